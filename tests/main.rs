@@ -127,6 +127,11 @@ mod faults {
     mod report;
 }
 
+/// What released versions stored still works.
+mod releases {
+    mod values;
+}
+
 /// The crash test, with which users try their handlers.
 mod crash_bench;
 

@@ -1,0 +1,136 @@
+//! Fingerprints, step keys, stored steps and results of `Once` are byte for byte those of 61e1f3f.
+//!
+//! They outlive the process in stores and at gateways. If a test here fails, change the code and not the golden file.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+};
+
+use axum::{Router, body::Body, routing::any};
+use http::{HeaderName, Request};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tower::ServiceExt;
+use tower_idempotency::{
+    Attempt, Fingerprint, Fingerprinter, IdempotencyKey, IdempotencyLayer, MemoryStore, Once, Scope, Store,
+    store::{Record, RecordId, State},
+};
+
+type Headers = &'static [(&'static str, &'static str)];
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+const FORM: (&str, &str) = ("content-type", "multipart/form-data; boundary=cut; charset=utf-8");
+const LONG: &str = "Bearer 0123456789012345678901234567890123456789012345678901234567890123456789\
+                    0123456789012345678901234567890123456789012345678901234567890123456789";
+
+/// The name, method, target, headers and body of each request.
+const REQUESTS: &[(&str, &str, &str, Headers, &str)] = &[
+    ("empty", "POST", "/charges", &[], ""),
+    ("empty-query", "PATCH", "/charges?", &[], ""),
+    ("nested", "POST", "/v1/charges?b=%20&a", &[("api-version", "7"), ("api-version", "8")], "text"),
+    ("json", "POST", "/charges", &[JSON], r#"{ "to": "\u00e9\n", "amount": [10.50, 1e21, -0, null] }"#),
+    ("inexact-json", "POST", "/charges", &[JSON], "[ 9007199254740993 ]"),
+    ("form", "POST", "/charges", &[FORM], "before\r\n--cut\r\na: b\r\n\r\none\r\n--cut\r\n\r\ntwo\r\n--cut--\r\nafter"),
+    ("broken-form", "POST", "/charges", &[FORM], "--cut\r\n\r\none"),
+    ("bearer", "POST", "/charges", &[("authorization", LONG), ("authorization", "second")], "text"),
+    ("cookies", "POST", "/charges", &[("cookie", "b=1;  a=2"), ("x-api-key", "k"), ("cookie", "c=3")], "text"),
+];
+
+/// A header for each word that marks a credential, and common headers that are none.
+const HEADERS: &str = "x-account x-auth x-cert x-client-id x-consumer x-credential x-email x-identity x-jwt x-key \
+    x-password x-principal x-secret x-session x-tenant x-token x-user x-csrf-token user-agent date host accept origin \
+    traceparent signature x-request-id x-forwarded-for content-encoding";
+
+#[tokio::test]
+async fn fingerprints_and_step_keys_of_requests_are_those_of_the_release() {
+    let version = || HeaderName::from_static("api-version");
+    let custom = Fingerprinter::custom(|_, body| Fingerprint::from_bytes(Sha256::digest(body).into()));
+    let modes = [
+        ("raw", Fingerprinter::new()),
+        ("headers", Fingerprinter::new().header(version()).header(http::header::ACCEPT)),
+        ("canonical-json", Fingerprinter::new().canonical_json()),
+        ("multipart", Fingerprinter::new().multipart()),
+        ("custom", custom.header(version())),
+    ];
+    let mut lines = Vec::new();
+    for (mode, fingerprinter) in modes {
+        for scope in [None, Some("shop")] {
+            for (name, method, target, headers, body) in REQUESTS {
+                let head = Request::builder().method(*method).uri(*target);
+                let head = headers.iter().fold(head, |head, (name, value)| head.header(*name, *value));
+                let values = values_of(head.body(Body::from(*body)).unwrap(), fingerprinter.clone(), scope).await;
+                lines.push(format!("{mode} {} {name} {values}", scope.unwrap_or("-")));
+            }
+        }
+    }
+    for name in HEADERS.split(' ') {
+        let request = Request::post("/charges").header(name, "a").body(Body::empty()).unwrap();
+        lines.push(format!("raw - {name} {}", values_of(request, Fingerprinter::new(), None).await));
+    }
+    assert_golden(&lines, include_str!("../golden/61e1f3f/requests.txt"));
+}
+
+#[tokio::test]
+async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_release() {
+    let mut lines = Vec::new();
+    for inputs in [&[][..], &[""], &["two chairs"], &["two ", "chairs"]] {
+        let store = Arc::new(MemoryStore::new());
+        let work = inputs.iter().fold(Once::new(store.clone()).key("orders", "7001"), |work, input| work.input(input));
+        let id = RecordId::new("orders".into(), IdempotencyKey::new("7001").unwrap());
+
+        work.clone().run(order).await.unwrap_err();
+        let Record { fingerprint, steps, .. } = store.lookup(&id).await.unwrap().unwrap();
+        lines.push(format!("{inputs:?} fingerprint {}", hex(fingerprint.as_bytes())));
+        lines.push(format!("{inputs:?} steps {}", steps.unwrap().as_encoded().escape_ascii()));
+
+        work.run(order).await.unwrap();
+        let State::Completed(result) = store.lookup(&id).await.unwrap().unwrap().state else { panic!("no result") };
+        lines.push(format!("{inputs:?} result {}", result.as_encoded().escape_ascii()));
+    }
+    assert_golden(&lines, include_str!("../golden/61e1f3f/once.txt"));
+}
+
+/// Has a failed step, a plain one, and one within another. The first attempt fails after them.
+async fn order(attempt: Attempt) -> Result<serde_json::Value, ()> {
+    attempt.step("declined", async |_| Err::<(), _>(())).await.unwrap_err();
+    let charge = step_key(&attempt, "charge").await;
+    let ship = async |key| Ok::<_, ()>((key, step_key(&attempt, "label \"é\"\n").await, 1.5, None::<u8>));
+    let shipment = attempt.step("ship", ship).await.unwrap();
+    if attempt.is_rerun() { Ok(json!({ "charge": charge, "shipment": shipment })) } else { Err(()) }
+}
+
+/// Returns the stored fingerprint of a request, and the key of its step.
+async fn values_of(mut request: Request<Body>, fingerprinter: Fingerprinter, scope: Option<&'static str>) -> String {
+    let store = Arc::new(MemoryStore::new());
+    let mut layer = IdempotencyLayer::new(store.clone()).fingerprint(fingerprinter);
+    if let Some(scope) = scope {
+        layer = layer.scope(move |_| Some(Scope::from(scope)));
+    }
+    let seen = Arc::new(Mutex::new(None));
+    let noted = seen.clone();
+    let handler = move |attempt: Attempt| async move {
+        let key = step_key(&attempt, "charge").await;
+        *noted.lock().unwrap() = Some((RecordId::new(attempt.scope().clone(), attempt.key().clone()), key));
+    };
+    let routes = Router::new().route("/charges", any(handler)).layer(layer);
+    request.headers_mut().insert("idempotency-key", "\"order 7001\"".parse().unwrap());
+    assert_eq!(routes.clone().nest("/v1", routes).oneshot(request).await.unwrap().status(), 200);
+    let (id, key) = seen.lock().unwrap().take().unwrap();
+    format!("{} {key}", hex(store.lookup(&id).await.unwrap().unwrap().fingerprint.as_bytes()))
+}
+
+async fn step_key(attempt: &Attempt, name: &str) -> String {
+    attempt.step(name, async |key| Ok::<_, Infallible>(key)).await.unwrap()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn assert_golden(lines: &[String], golden: &str) {
+    for (line, golden) in lines.iter().zip(golden.lines()) {
+        assert_eq!(line, golden);
+    }
+    assert_eq!(lines.len(), golden.lines().count());
+}
