@@ -1,16 +1,19 @@
 //! Guides to this crate, page by page.
 //!
-//! * Before you begin: [choosing a store](stores), [questions about the design](questions), [other layers](comparison),
-//!   [what it costs](costs), [all guarantees](guarantees), and [what is tested, and how](tested).
-//! * While you build: [transactional mode](transactions), [external gateways](gateways), [scoping tenants](tenants),
-//!   [layer order](layers), [clients of your API](clients), [messages, jobs and tools](work),
-//!   [other libraries and versions](recipes).
-//! * When it runs: [in production](production), [what to watch](observability), [away from a table of your own](migrating).
-//!
-//! All examples on these pages are compiled, and most of them run, in the package `tests`.
+//! * Build: [options and behaviour](behaviour), [choosing a store](stores), [transactional mode](transactions),
+//!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
+//!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
+//! * Run: [running in production](production), [metrics, spans and events](observability),
+//!   [migrating keys](migrating).
+//! * Evaluate: [what is guaranteed](guarantees), [what is tested](tested), [what it costs](costs),
+//!   [design questions](questions), [alternatives](comparison).
 
-// Each page begins with `links.md`. Of two definitions of a link the first one counts: those of `links.md` lead within this
-// documentation, and those at the end of a page lead within the repository.
+// The first definition of a link wins. So `links.md`, which points into rustdoc, overrides the definitions at the end of
+// each page, which point to files in the repository.
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/behaviour.md")]
+pub mod behaviour {}
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/clients.md")]

@@ -1,8 +1,12 @@
-//! The pages of the guide: their examples are compiled, and most of them run.
+//! The pages of the guide: their examples are doctests.
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/behaviour.md")]
+mod behaviour {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/clients.md")]

@@ -169,5 +169,16 @@ mod properties {
 
 /// What the README and the guide state.
 mod docs {
+    mod advice {
+        mod import;
+        mod keyed_gateway;
+        mod keyless_gateway;
+        mod new_store;
+        mod own_table;
+        mod repositories;
+        mod scope;
+        mod webhook;
+    }
+    mod defaults;
     mod readme;
 }

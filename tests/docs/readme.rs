@@ -1,10 +1,10 @@
-//! The tables of the README: what they name exists, and what they state is what the code says.
+//! The README and the guide: the pages, files, features and tests that they name exist.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::support::root;
 
-fn read(path: impl AsRef<Path>) -> String {
+pub(super) fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
@@ -33,7 +33,7 @@ fn test_names() -> BTreeSet<String> {
 
 #[test]
 fn every_guarantee_has_a_test_that_exists() {
-    let (names, page) = (test_names(), read("docs/guarantees.md"));
+    let (names, page) = (test_names(), read("tests/GUARANTEES.md"));
     let is_row = |line: &&str| line.starts_with("| ") && !["| promise | test |", "| --- | --- |"].contains(line);
     let rows: Vec<_> = page.lines().filter(is_row).collect();
     assert!(rows.len() > 120, "{} rows", rows.len());
@@ -41,21 +41,6 @@ fn every_guarantee_has_a_test_that_exists() {
         let cells = row.strip_prefix("| ").and_then(|row| row.strip_suffix("` |")?.split_once(" | `"));
         let (promise, test) = cells.unwrap_or_else(|| panic!("a row with one test: {row}"));
         assert!(names.contains(test), "there is no test {test} for {promise:?}");
-    }
-}
-
-#[test]
-fn every_option_states_its_default() {
-    let layer = read("src/layer.rs");
-    // A blank line stands before the documentation of each function.
-    let setters = layer.split("\n\n").filter_map(|text| text.split_once("    pub fn ")).filter(|(_, code)| {
-        let arguments = code.split_once('(').map_or("", |(_, arguments)| arguments.trim_start());
-        arguments.trim_start_matches("mut ").starts_with("self")
-    });
-    let setters: Vec<_> = setters.collect();
-    assert!(setters.len() >= 18, "{} setters", setters.len());
-    for (docs, code) in setters {
-        assert!(docs.contains("Default:"), "{} states no default", code.lines().next().unwrap());
     }
 }
 
@@ -79,7 +64,7 @@ fn pages() -> Vec<(String, String)> {
 fn every_page_is_part_of_the_documentation_and_linked_from_the_readme() {
     let (readme, guide, links) = (read("README.md"), read("src/guide.rs"), read("src/guide/links.md"));
     for (name, _) in pages() {
-        assert!(readme.contains(&format!("/guide/{name}/\n")), "README.md does not link to {name}");
+        assert!(readme.contains(&format!("](docs/{name}.md)")), "README.md does not link to {name}");
         assert!(guide.contains(&format!("]({name})")), "src/guide.rs does not link to {name}");
         assert!(links.contains(&format!("[{name}]: crate::guide::{name}\n")), "src/guide/links.md lacks {name}");
     }
@@ -102,6 +87,18 @@ fn every_link_of_a_page_leads_somewhere() {
     }
 }
 
+#[test]
+fn the_pages_can_be_read_in_the_repository() {
+    for (name, text) in pages().into_iter().chain([("README".to_owned(), read("README.md"))]) {
+        for published in ["docs.rs/tower-idempotency", "docs.rs/crate/tower-idempotency"] {
+            assert!(!text.contains(published), "{name} links to {published}");
+        }
+        for example in text.split("```rust").skip(1).filter_map(|rest| rest.split("```").next()) {
+            assert!(!example.contains("\n# "), "{name} has lines that only rustdoc hides: {example}");
+        }
+    }
+}
+
 /// The anchor that a heading gets.
 fn anchor(heading: &str) -> String {
     let kept = |letter: &char| letter.is_alphanumeric() || matches!(letter, ' ' | '-' | '_');
@@ -120,7 +117,7 @@ fn the_documentation_lists_the_features_of_the_manifest_in_its_order_and_what_ea
     let features = features(&manifest);
     for (feature, _) in &features {
         let stated = costs.lines().any(|line| line.starts_with(&format!("| `{feature}`")) || *feature == "default");
-        assert!(stated, "docs/costs.md does not say what a build with {feature} costs: scripts/crates-count --time");
+        assert!(stated, "docs/costs.md does not say what a build with {feature} costs: scripts/crates-count");
     }
     let on = features.iter().find(|(name, _)| *name == "default").expect("there are default features").1;
     let line = |(name, _): &(&str, &str)| {

@@ -1,6 +1,6 @@
 //! Compiles and runs the recipes, and has what they call but need not show.
-#![doc = include_str!("../../../docs/recipes.md")]
-#![doc = include_str!("../../../docs/work.md")]
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/recipes.md"))]
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/work.md"))]
 
 use std::{
     collections::HashMap,

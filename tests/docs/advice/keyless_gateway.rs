@@ -1,0 +1,76 @@
+//! Looking a charge up before a rerun, as `docs/gateways.md` advises.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::State,
+    http::{Request, Response, StatusCode},
+    response::IntoResponse,
+    routing::post,
+};
+use tokio::time::{Instant, advance};
+use tower::ServiceExt;
+use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Verdict};
+
+/// How long it can take until the gateway finds a new charge, according to its documentation.
+const FOUND_AFTER: Duration = Duration::from_secs(60 * 60);
+
+#[derive(Clone, Default)]
+struct Shop {
+    /// The gateway: each reference, and from when on it can be found.
+    gateway: Arc<Mutex<HashMap<String, Instant>>>,
+    /// Your own table: when each reference was sent.
+    sent: Arc<Mutex<HashMap<String, Instant>>>,
+}
+
+async fn create_charge(State(shop): State<Shop>, attempt: Attempt) -> impl IntoResponse {
+    let reference = attempt.key().as_str().to_owned();
+    shop.sent.lock().unwrap().insert(reference.clone(), Instant::now());
+    // The gateway charges, and its response gets lost.
+    shop.gateway.lock().unwrap().insert(reference, Instant::now() + Duration::from_secs(30));
+    (StatusCode::GATEWAY_TIMEOUT, Outcome::Interrupted)
+}
+
+fn policy(shop: Shop) -> OnAbandoned {
+    OnAbandoned::ask(move |abandoned| {
+        let reference = abandoned.key().as_str().to_owned();
+        let found = shop.gateway.lock().unwrap().get(&reference).is_some_and(|since| *since <= Instant::now());
+        let sent = shop.sent.lock().unwrap().get(&reference).copied();
+        async move {
+            match sent {
+                _ if found => {
+                    let mut response = Response::new(format!("charged: {reference}").into());
+                    *response.status_mut() = StatusCode::CREATED;
+                    Verdict::Respond(response)
+                }
+                // It was never sent, or the gateway would have found it by now.
+                None => Verdict::Rerun,
+                Some(at) if at.elapsed() > FOUND_AFTER => Verdict::Rerun,
+                Some(_) => Verdict::Refuse,
+            }
+        }
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_charge_that_the_search_does_not_find_yet_is_not_repeated() {
+    let shop = Shop::default();
+    let layer = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(policy(shop.clone()));
+    let app = Router::new().route("/charges", post(create_charge)).route_layer(layer).with_state(shop.clone());
+    let pay = async || {
+        let request = Request::post("/charges").header("Idempotency-Key", "order-7001").body(Body::empty()).unwrap();
+        app.clone().oneshot(request).await.unwrap().status()
+    };
+    assert_eq!(pay().await, StatusCode::GATEWAY_TIMEOUT);
+    // The gateway does not find the charge yet, so the retry is refused and nothing runs.
+    assert_eq!(pay().await, StatusCode::CONFLICT);
+    advance(Duration::from_secs(60)).await;
+    assert_eq!(pay().await, StatusCode::CREATED);
+    assert_eq!(shop.gateway.lock().unwrap().len(), 1);
+}

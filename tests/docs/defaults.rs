@@ -1,0 +1,88 @@
+//! The defaults in `docs/behaviour.md` and at the setters are those of the code.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore, OnAbandoned, OnOutage, Profile};
+
+use super::readme::read;
+
+type Layer = IdempotencyLayer<MemoryStore>;
+
+/// The default of each option, as the table in the guide states it.
+fn table() -> BTreeMap<String, String> {
+    let page = read("docs/behaviour.md").replace('`', "");
+    let rows = page.lines().skip_while(|line| !line.starts_with("| option |")).skip(2);
+    rows.map_while(|row| {
+        let mut cells = row.strip_prefix("| ")?.split(" | ").map(str::to_owned);
+        cells.next().zip(cells.next())
+    })
+    .collect()
+}
+
+/// What follows "Default:" in the documentation of each setter, without markup.
+fn setters() -> BTreeMap<String, String> {
+    // A blank line stands before the documentation of each function.
+    let setter = |item: &str| {
+        let (docs, code) = item.split_once("    pub fn ")?;
+        let (name, arguments) = code.split_once('(')?;
+        arguments.trim_start().trim_start_matches("mut ").strip_prefix("self")?;
+        let docs = docs.replace("\n    ///", "").replace(['`', '[', ']'], "");
+        let (_, default) = docs.split_once("Default: ").unwrap_or_else(|| panic!("{name} states no default"));
+        Some((name.split('<').next()?.to_owned(), default.to_owned()))
+    };
+    read("src/layer.rs").split("\n\n").filter_map(setter).collect()
+}
+
+/// Sets an option to the value that the documentation states. Returns `None` for a default that cannot be set.
+fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
+    let time = || humantime::parse_duration(value).unwrap();
+    let bytes = || value.strip_suffix(" MiB").unwrap().parse::<usize>().unwrap() << 20;
+    let list = || value.split(" and ");
+    let headers = || list().map(|name| name.parse::<http::HeaderName>().unwrap());
+    Some(match (option, value) {
+        ("methods", _) => layer.methods(list().map(|name| name.parse().unwrap())),
+        ("key_headers", _) => layer.key_headers(headers()),
+        ("never_replay", _) => layer.never_replay(headers()),
+        ("request_limit", _) => layer.request_limit(bytes()),
+        ("response_limit", _) => layer.response_limit(bytes()),
+        ("lease", _) => layer.lease(time()),
+        ("retention", _) => layer.retention(time()),
+        ("store_timeout", _) => layer.store_timeout(time()),
+        ("on_abandoned", "OnAbandoned::Rerun") => layer.on_abandoned(OnAbandoned::Rerun),
+        ("on_outage", "OnOutage::Refuse") => layer.on_outage(OnOutage::Refuse),
+        ("profile", "Profile::Default") => layer.profile(Profile::Default),
+        ("fingerprint", "Fingerprinter::new()") => layer.fingerprint(Fingerprinter::new()),
+        _ => return None,
+    })
+}
+
+#[test]
+fn the_guide_lists_every_option_and_no_other() {
+    let options = Vec::from_iter(setters().into_keys());
+    assert!(options.len() >= 18, "{options:?}");
+    assert_eq!(Vec::from_iter(table().into_keys()), options);
+}
+
+#[test]
+fn every_documented_default_is_the_real_one() {
+    let (layer, setters) = (Layer::new(MemoryStore::new()), setters());
+    let defaults = format!("{layer:?}");
+    assert_ne!(format!("{:?}", layer.clone().lease(Duration::from_secs(7))), defaults, "`Debug` shows the options");
+    for (option, value) in table() {
+        if let Some(explicit) = set(layer.clone(), &option, &value) {
+            assert_eq!(format!("{explicit:?}"), defaults, "the default of {option} is not {value}");
+            // The setter of `fingerprint` spells out what its default covers.
+            let agrees = option == "fingerprint" || setters[&option].starts_with(&value);
+            assert!(agrees, "the setter of {option} does not state {value}");
+            continue;
+        }
+        let field = match (option.as_str(), value.as_str()) {
+            (_, "off") => "false",
+            (_, "none") | ("outcome", "Outcome::of") => "None",
+            // `Debug` cannot show a function. The tests of each refusal check this default.
+            ("rejection_response", "problem documents") => continue,
+            _ => panic!("`set` cannot check that the default of {option} is {value}"),
+        };
+        assert!(defaults.contains(&format!(" {option}: {field}")), "the default of {option} is not {value}");
+    }
+}
