@@ -96,7 +96,7 @@ pub use self::{
     buffer::{Buffer, BufferError, BufferLayer},
     policy::RetryPolicy,
 };
-use crate::{key::HEADERS, tools::random_uuid};
+use crate::{key::HEADERS, random::random_uuid};
 
 /// Adds a new key to each request that has none and whose method is not safe (RFC 9110, section 9.2.1). The key is a
 /// UUID of version 4. All methods count as unsafe except GET, HEAD, OPTIONS, TRACE and QUERY (RFC 10008).

@@ -4,7 +4,7 @@ use std::{borrow::Cow, error::Error, fmt, str, sync::Arc};
 
 use http::{HeaderName, HeaderValue};
 
-use crate::{Profile, fingerprint::Digest};
+use crate::fingerprint::Digest;
 
 /// The headers that carry a key. Both count by default, because some clients retry a request if it has either of them.
 /// For example, Go's `net/http` then repeats a POST by itself.
@@ -150,6 +150,35 @@ fn bare(text: &[u8]) -> Result<&str, KeyError> {
 
 fn ascii(text: &[u8]) -> Result<&str, KeyError> {
     str::from_utf8(text).map_err(|_| KeyError::NotAscii)
+}
+
+/// The conventions for keys and for the layer's own responses.
+///
+/// ```
+/// # #[cfg(feature = "memory")] {
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, Profile};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new()).profile(Profile::Ietf);
+/// # let _ = layer;
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Profile {
+    /// A key sent with different content gets 400. Keys can be bare or quoted.
+    #[default]
+    Default,
+    /// The IETF draft "The Idempotency-Key HTTP Header Field". A key sent with different content gets 422, and keys
+    /// must be in double quotes (a String of RFC 9651).
+    Ietf,
+    /// Stripe's conventions, for clients such as Stripe's own libraries. This profile is like the default, except that:
+    ///
+    /// * Each problem document also carries Stripe's `error` object. Its type is `idempotency_error` for a mismatch,
+    ///   and its code is `idempotency_key_in_use` while the first request runs.
+    /// * Each rejection says in `Stripe-Should-Retry` whether a retry with the same key can succeed later. Without this
+    ///   header, Stripe's libraries retry every 409 and every 5xx.
+    /// * A bare key can contain any printable ASCII character, such as a space or a comma. So if a proxy joins two keys
+    ///   into one line, `a, b`, they count as one key and are not refused.
+    Stripe,
 }
 
 /// The reason why a key is refused.

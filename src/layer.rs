@@ -1,17 +1,39 @@
-//! `IdempotencyLayer`: every option of the layer, in reading order.
+//! The HTTP front end: `IdempotencyLayer` and its options, in reading order.
 
-use std::{fmt, marker::PhantomData, ops::RangeInclusive, sync::Arc, time::Duration};
+pub(crate) mod body;
+mod capture;
+pub(crate) mod config;
+#[cfg(feature = "axum")]
+pub(crate) mod extract;
+pub(crate) mod fingerprinter;
+mod framing;
+mod guard;
+#[cfg(feature = "utoipa")]
+mod openapi;
+mod operate;
+pub(crate) mod outcome;
+pub(crate) mod run_to_end;
+pub(crate) mod service;
+mod stream;
+
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderName, Method, Response, header, request, response};
-use tokio::sync::Semaphore;
 use tower_layer::Layer;
 
 use crate::{
-    Fingerprinter, Idempotency, OnAbandoned, OnOutage, Outcome, Profile, Rejection, Scope, Store,
-    config::{Config, Function, Shared},
-    run::Engine,
-    store::TransactionalStore,
+    key::{Profile, Scope},
+    layer::{
+        config::{Config, Shared},
+        fingerprinter::Fingerprinter,
+        outcome::Outcome,
+        service::Idempotency,
+    },
+    once::Once,
+    reject::Rejection,
+    run::{Engine, Function, OnAbandoned, OnOutage},
+    store::{Store, TransactionalStore},
 };
 
 /// Headers that cannot carry the key, because they have another meaning.
@@ -25,17 +47,6 @@ const TAKEN: [HeaderName; 8] = [
     header::TE,
     header::TRANSFER_ENCODING,
 ];
-
-/// The limits for a lease. A shorter one could not be renewed in time on a busy machine.
-const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=DAY;
-
-/// The limits for a wait.
-const WAITS: RangeInclusive<Duration> = Duration::from_millis(1)..=DAY;
-
-/// The shortest retention.
-const SHORTEST_RETENTION: Duration = Duration::from_secs(1);
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Makes the unsafe requests of an application safe to retry.
 ///
@@ -125,9 +136,8 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    fn set_engine(mut self, change: impl FnOnce(&mut Engine)) -> Self {
-        change(Arc::make_mut(&mut Arc::make_mut(&mut self.shared).engine));
-        self
+    fn engine_mut(&mut self) -> &mut Engine {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.shared).engine)
     }
 }
 
@@ -296,13 +306,11 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the lease is below 100 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn lease(self, term: Duration) -> Self {
-        assert!(LEASES.contains(&term), "a lease must be from 100 ms to 24 h, not {term:?}");
-        self.set_engine(|engine| {
-            engine.policy.lease = term;
-            // Runs under another term are renewed and drained apart.
-            engine.executions = Arc::default();
-        })
+    pub fn lease(mut self, term: Duration) -> Self {
+        self.engine_mut().policy.set_lease(term);
+        // Runs under another term are renewed and drained apart.
+        self.engine_mut().executions = Arc::default();
+        self
     }
 
     /// Sets how long a response is kept after the end of its run. Replays do not extend this time. Default: 24 h.
@@ -312,16 +320,17 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
     #[must_use]
     #[track_caller]
-    pub fn retention(self, retention: Duration) -> Self {
-        assert!(retention >= SHORTEST_RETENTION, "a retention must be at least 1 s, not {retention:?}");
-        self.set_engine(|engine| engine.policy.retention = retention)
+    pub fn retention(mut self, retention: Duration) -> Self {
+        self.engine_mut().policy.set_retention(retention);
+        self
     }
 
     /// Sets what happens to a key after an interrupted run, whose lease ended without a response. Default:
     /// [`OnAbandoned::Rerun`].
     #[must_use]
-    pub fn on_abandoned(self, decision: OnAbandoned) -> Self {
-        self.set_engine(|engine| engine.policy.abandoned = decision)
+    pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
+        self.engine_mut().policy.abandoned = decision;
+        self
     }
 
     /// Lets a retry wait for the response while the first request is running. After this time it gets 409. Default: no
@@ -335,9 +344,9 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the wait is below 1 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn wait(self, longest: Duration) -> Self {
-        assert!(WAITS.contains(&longest), "a wait must be from 1 ms to 24 h, not {longest:?}");
-        self.set_engine(|engine| engine.policy.wait = Some(longest))
+    pub fn wait(mut self, longest: Duration) -> Self {
+        self.engine_mut().policy.set_wait(longest);
+        self
     }
 }
 
@@ -391,9 +400,9 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the limit is above 1 GiB.
     #[must_use]
     #[track_caller]
-    pub fn response_limit(self, bytes: usize) -> Self {
-        assert!(bytes <= 1 << 30, "a response limit must be at most 1 GiB, not {bytes} bytes");
-        self.set(|config| config.response_limit = bytes)
+    pub fn response_limit(mut self, bytes: usize) -> Self {
+        self.engine_mut().policy.set_response_limit(bytes);
+        self
     }
 
     /// Sets what a response says about its request, which decides what a retry gets. See [`Outcome`]. Default:
@@ -463,8 +472,9 @@ impl<S> IdempotencyLayer<S> {
 impl<S> IdempotencyLayer<S> {
     /// Sets what happens to a request if the store is unavailable. Default: [`OnOutage::Refuse`].
     #[must_use]
-    pub fn on_outage(self, decision: OnOutage) -> Self {
-        self.set_engine(|engine| engine.policy.outage = decision)
+    pub fn on_outage(mut self, decision: OnOutage) -> Self {
+        self.engine_mut().policy.outage = decision;
+        self
     }
 
     /// Sets the time limit for a single store call. Default: 5 s. A call that writes a response has a second more for
@@ -475,9 +485,9 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the time is zero.
     #[must_use]
     #[track_caller]
-    pub fn store_timeout(self, longest: Duration) -> Self {
-        assert!(!longest.is_zero(), "the store timeout must be above zero");
-        self.set_engine(|engine| engine.policy.store_timeout = longest)
+    pub fn store_timeout(mut self, longest: Duration) -> Self {
+        self.engine_mut().policy.set_store_timeout(longest);
+        self
     }
 
     /// Limits how many requests run at the same time, including those whose client has disconnected. Further requests
@@ -489,15 +499,12 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// # Panics
     ///
-    /// Panics if the number is 0 or above [`Semaphore::MAX_PERMITS`].
+    /// Panics if the number is 0 or above [`Semaphore::MAX_PERMITS`](tokio::sync::Semaphore::MAX_PERMITS).
     #[must_use]
     #[track_caller]
-    pub fn max_runs(self, runs: usize) -> Self {
-        assert!(
-            (1..=Semaphore::MAX_PERMITS).contains(&runs),
-            "max_runs must be from 1 to Semaphore::MAX_PERMITS, not {runs}"
-        );
-        self.set_engine(|engine| engine.policy.max_runs = Some(Arc::new(Semaphore::new(runs))))
+    pub fn max_runs(mut self, runs: usize) -> Self {
+        self.engine_mut().policy.set_max_runs(runs);
+        self
     }
 }
 
@@ -562,6 +569,13 @@ impl<S: Store, Inner> Layer<Inner> for IdempotencyLayer<S> {
 
     fn layer(&self, inner: Inner) -> Self::Service {
         Idempotency { inner, shared: Arc::clone(&self.shared) }
+    }
+}
+
+/// Shares the store, the options and the running work with the layer.
+impl<S> From<IdempotencyLayer<S>> for Once {
+    fn from(layer: IdempotencyLayer<S>) -> Self {
+        Self { engine: Arc::clone(&layer.shared.engine) }
     }
 }
 

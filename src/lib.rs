@@ -83,53 +83,42 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-mod body;
-mod capture;
 #[cfg(feature = "client")]
 pub mod client;
-mod config;
-#[cfg(feature = "axum")]
-mod extract;
 mod fingerprint;
-mod guard;
 #[cfg(not(doctest))]
 pub mod guide;
-mod handler;
 mod key;
 mod layer;
 mod observe;
 mod once;
-#[cfg(feature = "utoipa")]
-mod openapi;
-mod operate;
 mod purge;
+mod random;
 mod reject;
 mod response;
 mod run;
-mod run_to_end;
-mod service;
 pub mod store;
-mod stream;
+mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod tools;
 
-pub use body::Body;
-pub use config::{Abandoned, OnAbandoned, Verdict};
+pub use fingerprint::Fingerprint;
+pub use key::{IdempotencyKey, KeyError, Profile, Scope};
 #[cfg(feature = "axum")]
-pub use extract::Checked;
-pub use fingerprint::{Fingerprint, Fingerprinter};
-pub use handler::{Attempt, NoTransaction, Outcome};
-pub use key::{IdempotencyKey, KeyError, Scope};
-pub use layer::IdempotencyLayer;
+pub use layer::extract::Checked;
+pub use layer::{
+    IdempotencyLayer,
+    body::Body,
+    fingerprinter::Fingerprinter,
+    outcome::Outcome,
+    run_to_end::{RunToEnd, RunToEndLayer},
+    service::{Idempotency, ResponseFuture},
+};
 pub use once::{Once, OnceError, OnceFuture, OnceKey, Ran};
-pub use operate::Settled;
 pub use purge::{Purge, PurgeHandle, PurgeStatus};
-pub use reject::{Profile, Rejection};
+pub use reject::Rejection;
 pub use response::{DamagedResponse, StoredResponse};
-pub use run::{OnOutage, StepError};
-pub use run_to_end::{RunToEnd, RunToEndFuture, RunToEndLayer};
-pub use service::{Idempotency, ResponseFuture};
+pub use run::{Abandoned, Attempt, NoTransaction, OnAbandoned, OnOutage, Settled, StepError, Verdict};
 pub use store::Store;
 #[cfg(feature = "cache")]
 pub use store::cached::CachedStore;
@@ -149,3 +138,4 @@ pub use store::sql::server::Isolation;
 pub use store::sql::{InvalidIdentifier, SqlTransaction, TransactionError, TransactionGuard};
 #[cfg(feature = "sqlite")]
 pub use store::sqlite::{SqliteStore, SqliteTransaction};
+pub use task::RunToEndFuture;

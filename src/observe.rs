@@ -15,7 +15,7 @@ mod metrics_0_24 {
     #[path = "metrics.rs"]
     mod metrics;
 
-    pub(super) use metrics::{describe, tell};
+    pub(super) use metrics::{describe, emit};
 }
 
 /// The metrics for version 0.25 of the crate `metrics`.
@@ -28,13 +28,13 @@ mod metrics_0_25 {
     #[path = "metrics.rs"]
     mod metrics;
 
-    pub(super) use metrics::{describe, tell};
+    pub(super) use metrics::{describe, emit};
 }
 
 #[cfg(not(any(feature = "metrics", feature = "tracing")))]
-pub(crate) use off::{Call, came_to, claimed, describe, identified, request, tell};
+pub(crate) use off::{Call, claimed, describe, emit, identified, request, set_outcome};
 #[cfg(any(feature = "metrics", feature = "tracing"))]
-pub(crate) use on::{Call, came_to, claimed, describe, identified, request, tell};
+pub(crate) use on::{Call, claimed, describe, emit, identified, request, set_outcome};
 
 use std::time::Duration;
 
@@ -105,7 +105,7 @@ pub(crate) enum Event<'a> {
     /// The store failed for too long, so the outcome of a run was never stored.
     GivenUp(&'a RecordId),
     /// The result of some work is too large, or cannot be written as JSON.
-    NotKept(&'a RecordId),
+    ResultNotStored(&'a RecordId),
     /// The steps of a run do not fit those of an earlier attempt. The text says why.
     StepsChanged(&'a RecordId, &'a str),
     /// A purge removed this many records.
@@ -119,15 +119,15 @@ pub(crate) enum Event<'a> {
     /// A store call ended. If it failed, `failure` is the kind of failure.
     Called { operation: &'static str, took: Duration, failure: Option<&'static str>, error: Option<&'a StoreError> },
     /// Something that a gauge counts began.
-    Entered(Lasting),
+    Entered(Gauged),
     /// Something that a gauge counts ended.
-    Left(Lasting),
+    Left(Gauged),
 }
 
 /// Something that a gauge counts while it lasts.
 #[derive(Debug, Clone, Copy)]
 #[allow(dead_code, reason = "unused without them")]
-pub(crate) enum Lasting {
+pub(crate) enum Gauged {
     /// A guarded request between its claim and its last write.
     ActiveRequest,
     /// The outcome of a run that could not be stored yet.
@@ -136,25 +136,25 @@ pub(crate) enum Lasting {
 
 /// Adds one to a gauge until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Level(Option<Lasting>);
+pub(crate) struct Level(Option<Gauged>);
 
 impl Level {
     pub(crate) fn active() -> Self {
-        Self::enter(Lasting::ActiveRequest)
+        Self::enter(Gauged::ActiveRequest)
     }
 
     pub(crate) fn pending() -> Self {
-        Self::enter(Lasting::PendingWrite)
+        Self::enter(Gauged::PendingWrite)
     }
 
-    fn enter(what: Lasting) -> Self {
-        tell(&Event::Entered(what));
+    fn enter(what: Gauged) -> Self {
+        emit(&Event::Entered(what));
         Self(Some(what))
     }
 
     pub(crate) fn leave(&mut self) {
         if let Some(what) = self.0.take() {
-            tell(&Event::Left(what));
+            emit(&Event::Left(what));
         }
     }
 }
@@ -181,9 +181,9 @@ mod off {
 
     pub(crate) fn claimed(_: u32) {}
 
-    pub(crate) fn came_to(_: Outcome) {}
+    pub(crate) fn set_outcome(_: Outcome) {}
 
-    pub(crate) fn tell(_: &Event<'_>) {}
+    pub(crate) fn emit(_: &Event<'_>) {}
 
     pub(crate) fn describe() {}
 
@@ -247,9 +247,9 @@ mod on {
 
     impl Drop for Request {
         fn drop(&mut self) {
-            tell(&Event::Ended(self.outcome.get()));
+            emit(&Event::Ended(self.outcome.get()));
             #[cfg(feature = "tracing")]
-            quietly(|| self.trace.ended(self.outcome.get()));
+            catch_panic(|| self.trace.ended(self.outcome.get()));
         }
     }
 
@@ -265,21 +265,21 @@ mod on {
     #[cfg_attr(not(feature = "tracing"), expect(unused_variables, reason = "metrics name no key"))]
     pub(crate) fn identified(id: &RecordId) {
         #[cfg(feature = "tracing")]
-        told(|request| request.trace.identified(id));
+        with_request(|request| request.trace.identified(id));
     }
 
     /// Reports that the request has claimed its record. If the request ended now, it would count as interrupted.
     pub(crate) fn claimed(attempt: u32) {
-        came_to(Outcome::Interrupted);
-        tell(&Event::Claimed(attempt));
+        set_outcome(Outcome::Interrupted);
+        emit(&Event::Claimed(attempt));
         #[cfg(feature = "tracing")]
-        told(|request| request.trace.claimed(attempt));
+        with_request(|request| request.trace.claimed(attempt));
     }
 
     /// Sets the outcome of the request, which a later call can replace. Only `Superseded` is final, whatever response
     /// the client gets.
-    pub(crate) fn came_to(outcome: Outcome) {
-        told(|request| {
+    pub(crate) fn set_outcome(outcome: Outcome) {
+        with_request(|request| {
             if request.outcome.get() != Outcome::Superseded {
                 request.outcome.set(outcome);
             }
@@ -287,20 +287,20 @@ mod on {
     }
 
     /// Reports an event.
-    pub(crate) fn tell(event: &Event<'_>) {
-        quietly(|| {
+    pub(crate) fn emit(event: &Event<'_>) {
+        catch_panic(|| {
             #[cfg(feature = "metrics")]
-            metrics_0_25::tell(event);
+            metrics_0_25::emit(event);
             #[cfg(feature = "metrics-0_24")]
-            metrics_0_24::tell(event);
+            metrics_0_24::emit(event);
             #[cfg(feature = "tracing")]
-            tracing::tell(event);
+            tracing::emit(event);
         });
     }
 
     /// Describes the metrics to the installed exporter.
     pub(crate) fn describe() {
-        quietly(|| {
+        catch_panic(|| {
             #[cfg(feature = "metrics")]
             metrics_0_25::describe();
             #[cfg(feature = "metrics-0_24")]
@@ -308,13 +308,13 @@ mod on {
         });
     }
 
-    fn told(tell: impl FnOnce(&Request)) {
+    fn with_request(emit: impl FnOnce(&Request)) {
         // There is no current request if, for example, the application settles a key.
-        quietly(|| REQUEST.try_with(tell));
+        catch_panic(|| REQUEST.try_with(emit));
     }
 
     /// Catches a panic of a subscriber or an exporter, so it cannot block a key.
-    pub(super) fn quietly<T>(observe: impl FnOnce() -> T) -> Option<T> {
+    pub(super) fn catch_panic<T>(observe: impl FnOnce() -> T) -> Option<T> {
         catch_unwind(AssertUnwindSafe(observe)).ok()
     }
 
@@ -332,16 +332,16 @@ mod on {
         }
 
         pub(crate) fn end(&mut self, error: Option<&StoreError>) {
-            self.tell(error.map(StoreError::name), error);
+            self.emit(error.map(StoreError::name), error);
         }
 
         pub(crate) fn fail(&mut self, failure: &'static str) {
-            self.tell(Some(failure), None);
+            self.emit(Some(failure), None);
         }
 
-        fn tell(&mut self, failure: Option<&'static str>, error: Option<&StoreError>) {
+        fn emit(&mut self, failure: Option<&'static str>, error: Option<&StoreError>) {
             let Some(start) = self.start.take() else { return };
-            tell(&Event::Called { operation: self.operation, took: start.elapsed(), failure, error });
+            emit(&Event::Called { operation: self.operation, took: start.elapsed(), failure, error });
         }
     }
 

@@ -15,20 +15,19 @@ use http::{HeaderValue, Response, StatusCode, header};
 use serde_core::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Attempt, Fingerprint, IdempotencyKey, IdempotencyLayer, KeyError, Rejection, RunToEndFuture, Scope, Store,
-    StoredResponse,
-    config::Shared,
-    guard::ask,
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, KeyError, Scope},
     observe::{self, Event},
-    run::{Reply, Run, Start},
-    run_to_end::MustFinish,
-    store::{RecordId, TransactionalStore},
-    tools::Catch,
+    reject::Rejection,
+    response::StoredResponse,
+    run::{Attempt, Engine, Reply, Run, Start},
+    store::{RecordId, Store, TransactionalStore},
+    task::{Catch, MustFinish, RunToEndFuture},
 };
 
 /// Runs async work once for each key, such as a queue message, a job, a webhook or a tool call.
 ///
-/// It makes the same promises as [`IdempotencyLayer`]. The first [`run`](OnceKey::run) with a key does the work and
+/// It makes the same promises as [`IdempotencyLayer`](crate::IdempotencyLayer). The first [`run`](OnceKey::run) with a key does the work and
 /// stores the result. Each later one returns that result without doing the work.
 ///
 /// ```
@@ -61,7 +60,7 @@ use crate::{
 /// # Options
 ///
 /// Set options on a layer, and turn the layer into a `Once`. Options that concern only HTTP have no effect here. To
-/// [settle](IdempotencyLayer::settle) or [release](IdempotencyLayer::release) a key, use the same layer or the program
+/// [settle](crate::IdempotencyLayer::settle) or [release](crate::IdempotencyLayer::release) a key, use the same layer or the program
 /// `idempotency`. If you settle a key, store the result as JSON, such as `7` or `null`.
 ///
 /// ```
@@ -79,14 +78,14 @@ use crate::{
 // Clones share everything.
 #[derive(Debug, Clone)]
 pub struct Once {
-    shared: Arc<Shared>,
+    pub(crate) engine: Arc<Engine>,
 }
 
 impl Once {
     /// Uses this store, with the default options of a layer.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        Self::from(IdempotencyLayer::new(store))
+        Self { engine: Arc::new(Engine::new(Arc::new(store), None)) }
     }
 
     /// Like [`new`](Self::new), but also commits what the work writes to the store's database. The writes and the
@@ -113,7 +112,8 @@ impl Once {
     /// ```
     #[must_use]
     pub fn transactional(store: impl TransactionalStore) -> Self {
-        Self::from(IdempotencyLayer::transactional(store))
+        let store = Arc::new(store);
+        Self { engine: Arc::new(Engine::new(Arc::clone(&store) as _, Some(store))) }
     }
 
     /// Names the work that should run once.
@@ -123,22 +123,15 @@ impl Once {
     ///   to 255 printable ASCII characters.
     pub fn key(&self, scope: impl Into<Scope>, key: impl AsRef<str>) -> OnceKey {
         let id = IdempotencyKey::new(key.as_ref()).map(|key| RecordId::new(scope.into(), key));
-        OnceKey { shared: Arc::clone(&self.shared), id, fingerprint: Fingerprint::from_bytes([0; 32]) }
+        OnceKey { engine: Arc::clone(&self.engine), id, fingerprint: Fingerprint::from_bytes([0; 32]) }
     }
 
     /// Waits until all work has ended and its results are stored, for at most `deadline`. Returns how many runs are
-    /// left. See [`IdempotencyLayer::drain`].
+    /// left. See [`IdempotencyLayer::drain`](crate::IdempotencyLayer::drain).
     #[must_use = "what is left is lost when the runtime ends"]
     pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
-        let executions = Arc::clone(&self.shared.engine.executions);
+        let executions = Arc::clone(&self.engine.executions);
         async move { executions.drain(deadline).await }
-    }
-}
-
-/// Shares the store, the options and the running work with the layer.
-impl<S> From<IdempotencyLayer<S>> for Once {
-    fn from(layer: IdempotencyLayer<S>) -> Self {
-        Self { shared: layer.shared }
     }
 }
 
@@ -146,7 +139,7 @@ impl<S> From<IdempotencyLayer<S>> for Once {
 #[derive(Debug, Clone)]
 #[must_use = "nothing happens before `run`"]
 pub struct OnceKey {
-    shared: Arc<Shared>,
+    engine: Arc<Engine>,
     id: Result<RecordId, KeyError>,
     fingerprint: Fingerprint,
 }
@@ -165,8 +158,8 @@ impl OnceKey {
     ///
     /// The work gets its [`Attempt`], which tells it whether an earlier run was interrupted.
     ///
-    /// The result is stored as JSON, for the [`retention`](IdempotencyLayer::retention) of the layer. If it is larger
-    /// than the [`response_limit`](IdempotencyLayer::response_limit), or cannot be written as JSON, it is returned but
+    /// The result is stored as JSON, for the [`retention`](crate::IdempotencyLayer::retention) of the layer. If it is larger
+    /// than the [`response_limit`](crate::IdempotencyLayer::response_limit), or cannot be written as JSON, it is returned but
     /// not stored. Later calls then get [`NotReplayable`](Rejection::NotReplayable).
     ///
     /// If the work returns an error, its run counts as interrupted, and the next one sees that it is attempt 2. If the
@@ -190,26 +183,21 @@ impl OnceKey {
         W: FnOnce(Attempt) -> F + Send + 'static,
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let Self { shared, id, fingerprint } = self;
+        let Self { engine, id, fingerprint } = self;
         let (must_finish, is_nothing) = (MustFinish::default(), Arc::new(OnceLock::new()));
         let (finishing, test) = (must_finish.clone(), Arc::clone(&is_nothing));
         let ran = async move {
             let id = id.map_err(|error| refuse(Rejection::KeyMalformed(error)))?;
             observe::identified(&id);
-            let run = Run::new(&shared.engine, id, fingerprint, finishing);
-            once(&shared, run, work, |error| test.get().is_some_and(|test: &Test<E>| test(error))).await
+            let run = Run::new(&engine, id, fingerprint, finishing);
+            once(run, work, |error| test.get().is_some_and(|test: &Test<E>| test(error))).await
         };
         OnceFuture { future: RunToEndFuture::new(observe::request(ran), must_finish), is_nothing }
     }
 }
 
 /// Claims the record, does the work, and keeps its result.
-async fn once<T, E, W, F>(
-    shared: &Shared,
-    mut run: Run,
-    work: W,
-    is_nothing: impl Fn(&E) -> bool,
-) -> Result<Ran<T>, OnceError<E>>
+async fn once<T, E, W, F>(mut run: Run, work: W, is_nothing: impl Fn(&E) -> bool) -> Result<Ran<T>, OnceError<E>>
 where
     T: Serialize + DeserializeOwned,
     W: FnOnce(Attempt) -> F,
@@ -226,7 +214,7 @@ where
         }
     }
     if run.attempt > 1 {
-        match ask(shared, &mut run).await {
+        match run.ask(|response| StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)).await {
             Ok(None) => {}
             Ok(Some(response)) => return read(response.into_body()),
             Err(reply) => return earlier(reply),
@@ -236,7 +224,7 @@ where
     // Nothing that the user wrote is called outside of this, so the run ends after each panic.
     let worked = async {
         match work(attempt).await {
-            Ok(result) => Ok((keep(shared, &run.id, &result), result)),
+            Ok(result) => Ok((encode(&run.engine, &run.id, &result), result)),
             Err(error) => Err((is_nothing(&error), error)),
         }
     };
@@ -249,7 +237,7 @@ where
             ended.map_or_else(earlier, |()| Ok(Ran::Now(result)))
         }
         Ok(Err((true, error))) => {
-            let _ = run.give_up().await;
+            let _ = run.end_without_effect().await;
             Err(OnceError::Failed(error))
         }
         Ok(Err((false, error))) => {
@@ -264,15 +252,15 @@ where
 }
 
 /// Encodes a result, or only the fact that there was one.
-fn keep<T: Serialize>(shared: &Shared, id: &RecordId, result: &T) -> StoredResponse {
+fn encode<T: Serialize>(engine: &Engine, id: &RecordId, result: &T) -> StoredResponse {
     match serde_json::to_vec(result) {
-        Ok(json) if json.len() <= shared.config.response_limit => {
+        Ok(json) if json.len() <= engine.policy.response_limit => {
             let mut response = Response::new(Bytes::from(json));
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             StoredResponse::of(&response)
         }
         _ => {
-            observe::tell(&Event::NotKept(id));
+            observe::emit(&Event::ResultNotStored(id));
             StoredResponse::not_replayable(StatusCode::OK)
         }
     }
@@ -282,7 +270,7 @@ fn keep<T: Serialize>(shared: &Shared, id: &RecordId, result: &T) -> StoredRespo
 fn earlier<T: DeserializeOwned, E>(reply: Reply) -> Result<Ran<T>, OnceError<E>> {
     match reply {
         Reply::Stored(stored) => {
-            observe::came_to(observe::Outcome::Replayed);
+            observe::set_outcome(observe::Outcome::Replayed);
             read(stored.body())
         }
         Reply::Refused(rejection) => Err(refuse(rejection)),
@@ -294,7 +282,7 @@ fn read<T: DeserializeOwned, E>(json: Bytes) -> Result<Ran<T>, OnceError<E>> {
 }
 
 fn refuse<E>(rejection: Rejection) -> OnceError<E> {
-    observe::came_to(observe::Outcome::Refused(rejection.name()));
+    observe::set_outcome(observe::Outcome::Refused(rejection.name()));
     OnceError::Refused(rejection)
 }
 
@@ -356,7 +344,7 @@ pub enum OnceError<E> {
     /// The call was refused, in most cases before the work ran. The most common reasons are:
     ///
     /// * [`InFlight`](Rejection::InFlight): the work is running elsewhere. Try again after
-    ///   [`retry_after`](Rejection::retry_after) seconds, or let the layer [wait](IdempotencyLayer::wait).
+    ///   [`retry_after`](Rejection::retry_after) seconds, or let the layer [wait](crate::IdempotencyLayer::wait).
     /// * [`Mismatch`](Rejection::Mismatch): the key was used for another input.
     /// * [`OutcomeUnknown`](Rejection::OutcomeUnknown): an earlier run was interrupted, and the layer does not run it
     ///   again by itself.

@@ -13,11 +13,10 @@ use tokio::{
 };
 
 use crate::{
-    Store,
     observe::{self, Event},
-    run::bounded,
-    store::StoreError,
-    tools::jittered,
+    random::jittered,
+    run::with_timeout,
+    store::{Store, StoreError},
 };
 
 /// Removes expired records from a store in batches, so that the table stays small and no statement takes long.
@@ -189,8 +188,8 @@ impl Purge {
 
     async fn step(&self) -> Result<(usize, Duration), StoreError> {
         let start = Instant::now();
-        let removed = bounded(|| LONGEST, "purge", self.store.purge(self.batch)).await?;
-        observe::tell(&Event::Purged(removed));
+        let removed = with_timeout(|| LONGEST, "purge", self.store.purge(self.batch)).await?;
+        observe::emit(&Event::Purged(removed));
         Ok((removed, start.elapsed()))
     }
 
@@ -302,8 +301,9 @@ pub struct PurgeStatus {
 mod tests {
     use super::*;
     use crate::{
-        Fingerprint, IdempotencyKey, MemoryStore, Scope,
-        store::{Claim, Lease, RecordId, Token},
+        fingerprint::Fingerprint,
+        key::{IdempotencyKey, Scope},
+        store::{Claim, Lease, RecordId, Token, memory::MemoryStore},
     };
 
     fn hours(hours: u64) -> Duration {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::key::KeyError;
+use crate::key::{KeyError, Profile};
 
 /// Tells Stripe's libraries whether to retry. They look at it before they look at the status.
 pub(crate) const STRIPE_SHOULD_RETRY: HeaderName = HeaderName::from_static("stripe-should-retry");
@@ -254,35 +254,6 @@ impl Rejection {
         }
         error
     }
-}
-
-/// The conventions for keys and for the layer's own responses.
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use tower_idempotency::{IdempotencyLayer, MemoryStore, Profile};
-///
-/// let layer = IdempotencyLayer::new(MemoryStore::new()).profile(Profile::Ietf);
-/// # let _ = layer;
-/// # }
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Profile {
-    /// A key sent with different content gets 400. Keys can be bare or quoted.
-    #[default]
-    Default,
-    /// The IETF draft "The Idempotency-Key HTTP Header Field". A key sent with different content gets 422, and keys
-    /// must be in double quotes (a String of RFC 9651).
-    Ietf,
-    /// Stripe's conventions, for clients such as Stripe's own libraries. This profile is like the default, except that:
-    ///
-    /// * Each problem document also carries Stripe's `error` object. Its type is `idempotency_error` for a mismatch,
-    ///   and its code is `idempotency_key_in_use` while the first request runs.
-    /// * Each rejection says in `Stripe-Should-Retry` whether a retry with the same key can succeed later. Without this
-    ///   header, Stripe's libraries retry every 409 and every 5xx.
-    /// * A bare key can contain any printable ASCII character, such as a space or a comma. So if a proxy joins two keys
-    ///   into one line, `a, b`, they count as one key and are not refused.
-    Stripe,
 }
 
 /// The tests over HTTP check that each rejection is a problem document with its status, type and `Retry-After`.

@@ -1,17 +1,20 @@
 //! The protocol. One [`Run`] carries a piece of guarded work from its claim to its end.
 //!
 //! ```text
-//! start ── claim ──► ours ───────► the work ──► complete   the response is stored, and retries get it
-//!            │                              ├─► give_up    nothing was done, and the key is as before
-//!            │                              └─► abandon    interrupted, and the next run has a higher attempt number
+//! start ── claim ──► ours ───────► the work ──► complete             retries get the stored response
+//!            │                              ├─► end_without_effect   the key is as before
+//!            │                              └─► abandon              the next run has a higher attempt number
 //!            └─────► another's ──► replay, wait, refuse, or take over an abandoned record
 //! ```
 //!
-//! Nothing in this file or its folder depends on HTTP or a database.
+//! Nothing in this file or its folder knows a request, a front end or a database. Responses are only values that it stores.
 
+mod abandoned;
+mod attempt;
 mod engine;
 mod executions;
 mod leases;
+mod policy;
 mod steps;
 mod transaction;
 mod writes;
@@ -20,19 +23,27 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::engine::Policy;
-pub use self::{engine::OnOutage, steps::StepError};
+use self::policy::Policy;
+pub use self::{
+    abandoned::Settled,
+    attempt::{Attempt, NoTransaction},
+    policy::{Abandoned, OnAbandoned, OnOutage, Verdict},
+    steps::StepError,
+};
 pub(crate) use self::{
-    engine::{Engine, bounded},
+    engine::{Engine, with_timeout},
     executions::{Execution, Executions},
+    policy::Function,
     writes::Ending,
 };
 use crate::{
-    Fingerprint, OnAbandoned, Rejection, StoredResponse,
+    fingerprint::Fingerprint,
     observe::{self, Event, Outcome},
-    run_to_end::MustFinish,
+    random::jittered,
+    reject::Rejection,
+    response::StoredResponse,
     store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, StoreTransaction, Token},
-    tools::jittered,
+    task::MustFinish,
 };
 
 /// How often a run tries to take over a record while others are faster, before it is refused with 503.
@@ -116,7 +127,7 @@ impl Run {
             takeovers += u32::from(!matches!(contender, Contender::Owner(_)));
             match contender {
                 // If this run is refused, it leaves the record to the earlier run, which may only be slow.
-                Contender::Abandoned(_) if !self.take_turn() => return self.refused(Rejection::TooManyRuns),
+                Contender::Abandoned(_) if !self.try_acquire_permit() => return self.refused(Rejection::TooManyRuns),
                 Contender::Abandoned(token) => self.claim.replaces = Some(token),
                 Contender::Successor => {}
                 Contender::Owner(token) => {
@@ -139,13 +150,13 @@ impl Run {
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
         self.must_finish.set(true);
         let sent = Instant::now();
-        let claimed = match self.engine.bounded("claim", self.engine.store.claim(&self.id, &self.claim)).await {
+        let claimed = match self.engine.with_timeout("claim", self.engine.store.claim(&self.id, &self.claim)).await {
             Ok(Claimed::Existing(record)) if Some(record.token) == outer => {
                 self.must_finish.set(false);
-                observe::came_to(Outcome::Nested);
+                observe::set_outcome(Outcome::Nested);
                 return Ok(Start::Nested);
             }
-            Ok(claimed) => self.seen_from_here(claimed),
+            Ok(claimed) => self.with_local_owner(claimed),
             Err(error) => return Ok(self.outage(&error)),
         };
         match decide(claimed, &self.claim, &self.engine.policy)? {
@@ -159,11 +170,11 @@ impl Run {
 
     /// Treats an abandoned record as in flight if this process is still running the key. Then only a renewal failed, or
     /// a retry that ran nothing took over the record.
-    fn seen_from_here(&self, mut claimed: Claimed) -> Claimed {
+    fn with_local_owner(&self, mut claimed: Claimed) -> Claimed {
         if let Claimed::Existing(record) = &mut claimed
             && matches!(record.state, State::Abandoned { .. })
             && record.token != self.claim.token
-            && let Some(token) = self.engine.executions.in_the_way(&self.id, record.token)
+            && let Some(token) = self.engine.executions.local_owner(&self.id, record.token)
         {
             record.token = token;
             record.state = State::InFlight { lease_left: self.engine.policy.lease };
@@ -173,7 +184,7 @@ impl Run {
 
     /// Starts to renew the lease after a successful claim.
     async fn hold(&mut self, sent: Instant) -> Result<Start, Contender> {
-        let part = self.claim.lease.term / leases::PART;
+        let part = self.claim.lease.term / leases::RENEWALS_PER_LEASE;
         let mut since = sent;
         if sent.elapsed() >= part {
             // The lease may have ended in the meantime. Boxed, because it is rare.
@@ -195,7 +206,7 @@ impl Run {
                 // The store lost the record of that run, or the record expired while this process was paused. Boxed,
                 // because it is rare.
                 let owner = live.token;
-                Box::pin(self.engine.hand_back(&self.id, &self.claim, self.attempt, live)).await;
+                Box::pin(self.engine.restore_owner(&self.id, &self.claim, self.attempt, live)).await;
                 return Err(Contender::Owner(owner));
             }
         }
@@ -237,14 +248,14 @@ impl Run {
     /// Handles a failed claim. If the claim was written all the same, its record is freed in the background.
     fn outage(&mut self, error: &StoreError) -> Start {
         if error.is_unavailable() {
-            self.give_back();
+            self.undo_failed_claim();
         }
         let rejection = match self.engine.policy.outage {
             _ if error.is_damaged() => Rejection::RecordDamaged,
             OnOutage::Proceed => {
                 // A drain waits for this run too.
                 self.execution();
-                observe::came_to(Outcome::Unprotected);
+                observe::set_outcome(Outcome::Unprotected);
                 return Start::Unprotected;
             }
             OnOutage::Refuse if error.is_full() => Rejection::StoreFull,
@@ -256,10 +267,10 @@ impl Run {
     /// Takes one of the turns if the number of runs is limited and there is work to do.
     async fn started(&mut self, start: Start) -> Start {
         match start {
-            Start::Run { .. } | Start::Unprotected if self.take_turn() => return start,
+            Start::Run { .. } | Start::Unprotected if self.try_acquire_permit() => return start,
             Start::Run { .. } => {
                 // Boxed, because it is rare.
-                let _ = Box::pin(self.give_up()).await;
+                let _ = Box::pin(self.end_without_effect()).await;
             }
             Start::Unprotected => {}
             Start::Nested | Start::Reply(_) => {
@@ -276,14 +287,14 @@ impl Run {
     }
 
     /// Takes one of the turns for runs. Returns `false` if there is none left.
-    fn take_turn(&mut self) -> bool {
-        let Some(turns) = &self.engine.policy.max_runs else { return true };
-        let turns = Arc::clone(turns);
-        let turn = &mut self.execution().turn;
-        if turn.is_none() {
-            *turn = turns.try_acquire_owned().ok();
+    fn try_acquire_permit(&mut self) -> bool {
+        let Some(permits) = &self.engine.policy.max_runs else { return true };
+        let permits = Arc::clone(permits);
+        let permit = &mut self.execution().permit;
+        if permit.is_none() {
+            *permit = permits.try_acquire_owned().ok();
         }
-        turn.is_some()
+        permit.is_some()
     }
 
     fn execution(&mut self) -> &mut Execution {
@@ -302,7 +313,7 @@ impl Run {
                 Some(superseding.unwrap_or(Reply::Refused(Rejection::InFlight)))
             }
             Err(_) => {
-                let _ = self.give_up().await;
+                let _ = self.end_without_effect().await;
                 Some(Reply::Refused(Rejection::StoreUnavailable))
             }
         }
@@ -325,7 +336,7 @@ impl Run {
     }
 
     /// Ends a run without an effect: nothing was done, or everything is rolled back.
-    pub(crate) async fn give_up(&mut self) -> Fenced {
+    pub(crate) async fn end_without_effect(&mut self) -> Fenced {
         self.roll_back().await;
         // This run did nothing, but an earlier one may have done something, and the next one has to learn of it.
         self.end(if self.attempt > 1 { Ending::Abandon(None) } else { Ending::Release }).await
@@ -334,9 +345,9 @@ impl Run {
     /// Ends an interrupted run. Its lease ends at once, and the next run has a higher attempt number.
     pub(crate) async fn abandon(&mut self) {
         self.roll_back().await;
-        observe::came_to(Outcome::Abandoned);
+        observe::set_outcome(Outcome::Abandoned);
         if let Ok(Fenced::Lost) = self.engine.abandon(&self.id, &self.claim).await {
-            observe::tell(&Event::LeaseLost(&self.id));
+            observe::emit(&Event::LeaseLost(&self.id));
         }
         self.execution = None;
     }
@@ -356,8 +367,8 @@ impl Run {
     }
 
     /// Gives the turn of this run to another one, because this run only waits from now on.
-    pub(crate) fn pass_turn(&mut self) {
-        self.execution().turn = None;
+    pub(crate) fn release_permit(&mut self) {
+        self.execution().permit = None;
     }
 
     /// Returns the reply for a key that another run has taken over, if there is such a run.
@@ -368,7 +379,7 @@ impl Run {
             // A retry gets the response.
             Err(_) => Rejection::InFlight,
         };
-        observe::came_to(Outcome::Superseded);
+        observe::set_outcome(Outcome::Superseded);
         Some(Reply::Refused(rejection))
     }
 
@@ -379,12 +390,12 @@ impl Run {
             Ok(_) => return None,
             Err(_) => Reply::Refused(Rejection::InFlight),
         };
-        observe::came_to(Outcome::Superseded);
+        observe::set_outcome(Outcome::Superseded);
         Some(reply)
     }
 
     async fn look_up(&self) -> Result<Option<Record>, StoreError> {
-        self.engine.bounded("lookup", self.engine.store.lookup(&self.id)).await
+        self.engine.with_timeout("lookup", self.engine.store.lookup(&self.id)).await
     }
 }
 

@@ -5,7 +5,12 @@ use std::{fmt, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use crate::{Fingerprint, IdempotencyKey, Scope, StoredResponse, fingerprint::Digest, tools::random_uuid};
+use crate::{
+    fingerprint::{Digest, Fingerprint},
+    key::{IdempotencyKey, Scope},
+    random::random_uuid,
+    response::StoredResponse,
+};
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
 #[cfg_attr(shuttle, allow(dead_code, reason = "only its lanes are tried there"))]
@@ -28,10 +33,12 @@ pub(crate) mod redis;
 pub(crate) mod sql;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+pub(crate) mod steps;
 mod transaction;
 
 pub use error::StoreError;
 pub use inspect::{Cursor, Filter, Inspect, Page, Phase, Stats, Summary};
+pub use steps::StoredStep;
 pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 
 /// Stores the records: who owns a key, and the response to its request.
@@ -413,6 +420,15 @@ impl Record {
     pub fn with_steps(mut self, steps: Option<StoredResponse>) -> Self {
         self.steps = steps;
         self
+    }
+
+    /// Returns the steps of the record in the order in which they began.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they are encrypted or damaged.
+    pub fn decode_steps(&self) -> Result<Vec<StoredStep>, StoreError> {
+        self.steps.as_ref().map_or(Ok(Vec::new()), steps::decode)
     }
 }
 

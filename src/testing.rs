@@ -71,7 +71,7 @@ pub use self::{
     leasing::*,
     transacting::*,
 };
-use crate::Store;
+use crate::store::Store;
 
 /// All cases of the kit, in the order of its files.
 pub const CASES: &[Case] = crate::store_tests!(@all table());

@@ -8,7 +8,7 @@ use super::facade::{
 };
 use crate::{
     Rejection,
-    observe::{Event, Lasting, Outcome},
+    observe::{Event, Gauged, Outcome},
 };
 
 const REQUESTS: &str = "idempotency_requests_total";
@@ -51,12 +51,12 @@ pub(crate) fn describe() {
     for key in OUTCOMES.iter().map(|(_, key)| key).chain([&TAKEOVERS, &LOST_LEASES, &PURGED_RECORDS]) {
         counter(key).increment(0);
     }
-    for what in [Lasting::ActiveRequest, Lasting::PendingWrite] {
+    for what in [Gauged::ActiveRequest, Gauged::PendingWrite] {
         gauge(what).increment(0.0);
     }
 }
 
-pub(crate) fn tell(event: &Event<'_>) {
+pub(crate) fn emit(event: &Event<'_>) {
     match *event {
         Event::Ended(outcome) => {
             if let Some(key) = find(&OUTCOMES, outcome.name()) {
@@ -78,14 +78,18 @@ pub(crate) fn tell(event: &Event<'_>) {
         Event::Entered(what) => gauge(what).increment(1.0),
         Event::Left(what) => gauge(what).decrement(1.0),
         // Outcomes that were given up are already counted by the gauge of pending writes.
-        Event::Claimed(_) | Event::GivenUp(_) | Event::NotKept(_) | Event::StepsChanged(..) | Event::Unscoped => {}
+        Event::Claimed(_)
+        | Event::GivenUp(_)
+        | Event::ResultNotStored(_)
+        | Event::StepsChanged(..)
+        | Event::Unscoped => {}
     }
 }
 
-fn gauge(what: Lasting) -> Gauge {
+fn gauge(what: Gauged) -> Gauge {
     let key = match what {
-        Lasting::ActiveRequest => &ACTIVE_REQUESTS,
-        Lasting::PendingWrite => &PENDING_WRITES,
+        Gauged::ActiveRequest => &ACTIVE_REQUESTS,
+        Gauged::PendingWrite => &PENDING_WRITES,
     };
     with_recorder(|recorder| recorder.register_gauge(key, &METADATA))
 }

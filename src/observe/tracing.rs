@@ -15,7 +15,7 @@ use std::{
 use pin_project_lite::pin_project;
 use tracing::{Level, Span, debug, enabled, error, field, info_span, span::Entered, warn};
 
-use super::{Event, Outcome, on::quietly};
+use super::{Event, Outcome, on::catch_panic};
 use crate::store::{RecordId, StoreError};
 
 /// The target of all spans and events, whatever file they are in.
@@ -23,9 +23,9 @@ const TARGET: &str = "tower_idempotency";
 
 /// The span of a guarded request, and the fields of its events. `None` if no subscriber is interested.
 #[derive(Clone)]
-pub(super) struct Trace(Option<Arc<Told>>);
+pub(super) struct Trace(Option<Arc<Fields>>);
 
-struct Told {
+struct Fields {
     span: Span,
     key_hash: OnceLock<String>,
     /// 0 until the record is claimed.
@@ -34,7 +34,7 @@ struct Told {
 
 impl Trace {
     pub(super) fn new() -> Self {
-        let told = quietly(|| {
+        let fields = catch_panic(|| {
             let span = info_span!(
                 target: TARGET,
                 "idempotency",
@@ -42,10 +42,10 @@ impl Trace {
                 idempotency.attempt = field::Empty,
                 idempotency.outcome = field::Empty,
             );
-            let somebody_listens = !span.is_disabled() || enabled!(target: TARGET, Level::WARN);
-            somebody_listens.then(|| Told { span, key_hash: OnceLock::new(), attempt: AtomicU32::new(0) })
+            let is_enabled = !span.is_disabled() || enabled!(target: TARGET, Level::WARN);
+            is_enabled.then(|| Fields { span, key_hash: OnceLock::new(), attempt: AtomicU32::new(0) })
         });
-        Self(told.flatten().map(Arc::new))
+        Self(fields.flatten().map(Arc::new))
     }
 
     /// Polls a future within the span.
@@ -54,30 +54,30 @@ impl Trace {
     }
 
     pub(super) fn identified(&self, id: &RecordId) {
-        let Some(told) = &self.0 else { return };
-        told.span.record("idempotency.key_hash", told.key_hash.get_or_init(|| id.key_hash()));
+        let Some(fields) = &self.0 else { return };
+        fields.span.record("idempotency.key_hash", fields.key_hash.get_or_init(|| id.key_hash()));
     }
 
     pub(super) fn claimed(&self, attempt: u32) {
-        let Some(told) = &self.0 else { return };
-        told.attempt.store(attempt, Ordering::Relaxed);
-        told.span.record("idempotency.attempt", attempt);
+        let Some(fields) = &self.0 else { return };
+        fields.attempt.store(attempt, Ordering::Relaxed);
+        fields.span.record("idempotency.attempt", attempt);
         if attempt > 1 {
             warn!(
                 target: TARGET,
-                { idempotency.key_hash = told.key_hash.get(), idempotency.attempt = attempt },
+                { idempotency.key_hash = fields.key_hash.get(), idempotency.attempt = attempt },
                 "a key was taken over after an interrupted run"
             );
         }
     }
 
     pub(super) fn ended(&self, outcome: Outcome) {
-        let Some(told) = &self.0 else { return };
-        let (name, hash, attempt) = (outcome.name(), told.key_hash.get(), told.attempt.load(Ordering::Relaxed));
+        let Some(fields) = &self.0 else { return };
+        let (name, hash, attempt) = (outcome.name(), fields.key_hash.get(), fields.attempt.load(Ordering::Relaxed));
         let attempt = (attempt > 0).then_some(attempt);
-        told.span.record("idempotency.outcome", name);
+        fields.span.record("idempotency.outcome", name);
         let _inside = Inside::enter(self);
-        macro_rules! tell {
+        macro_rules! emit {
             ($level:ident) => {
                 $level!(
                     target: TARGET,
@@ -92,20 +92,20 @@ impl Trace {
             | Outcome::Abandoned
             | Outcome::Superseded
             | Outcome::Unprotected => {
-                tell!(warn);
+                emit!(warn);
             }
-            _ => tell!(debug),
+            _ => emit!(debug),
         }
     }
 }
 
-impl Drop for Told {
+impl Drop for Fields {
     fn drop(&mut self) {
-        quietly(|| drop(mem::replace(&mut self.span, Span::none())));
+        catch_panic(|| drop(mem::replace(&mut self.span, Span::none())));
     }
 }
 
-pub(super) fn tell(event: &Event<'_>) {
+pub(super) fn emit(event: &Event<'_>) {
     match *event {
         Event::LeaseLost(id) => {
             let hash = id.key_hash();
@@ -127,7 +127,7 @@ pub(super) fn tell(event: &Event<'_>) {
             let hash = id.key_hash();
             warn!(target: TARGET, { idempotency.key_hash = hash, reason = why }, "a step did not run");
         }
-        Event::NotKept(id) => {
+        Event::ResultNotStored(id) => {
             let hash = id.key_hash();
             warn!(
                 target: TARGET,
@@ -203,14 +203,14 @@ struct Inside<'a>(Option<Entered<'a>>);
 
 impl<'a> Inside<'a> {
     fn enter(trace: &'a Trace) -> Self {
-        Self(trace.0.as_ref().and_then(|told| quietly(|| told.span.enter())))
+        Self(trace.0.as_ref().and_then(|fields| catch_panic(|| fields.span.enter())))
     }
 }
 
 impl Drop for Inside<'_> {
     fn drop(&mut self) {
         if let Some(entered) = self.0.take() {
-            quietly(|| drop(entered));
+            catch_panic(|| drop(entered));
         }
     }
 }

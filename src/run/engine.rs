@@ -14,10 +14,11 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-use super::Executions;
+use super::{Executions, Policy};
 use crate::{
-    OnAbandoned, Store, StoredResponse, observe,
-    store::{Lease, StoreError, TransactionalStore},
+    observe,
+    response::StoredResponse,
+    store::{Store, StoreError, TransactionalStore},
 };
 
 /// How many complete responses may wait for a failed store after their work was done, and how many keys are freed in
@@ -25,10 +26,7 @@ use crate::{
 pub(super) const BACKLOG: usize = 1024;
 
 /// How many failed claims may wait to be freed. Each takes a task, but does not keep its request.
-const GIVE_BACKS: usize = 64 * BACKLOG;
-
-/// The minimum time for which an abandoned record is kept.
-const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
+const FAILED_CLAIMS: usize = 64 * BACKLOG;
 
 /// What the runs of one layer and its clones share.
 #[derive(Debug, Clone)]
@@ -39,43 +37,8 @@ pub(crate) struct Engine {
     pub(crate) policy: Policy,
     pub(crate) executions: Arc<Executions>,
     pub(super) backlog: Arc<Semaphore>,
-    pub(super) give_backs: Arc<Semaphore>,
+    pub(super) failed_claims: Arc<Semaphore>,
     pub(super) freeing: Arc<Semaphore>,
-}
-
-/// The options that control runs.
-#[derive(Debug, Clone)]
-pub(crate) struct Policy {
-    pub(crate) lease: Duration,
-    pub(crate) retention: Duration,
-    pub(crate) abandoned: OnAbandoned,
-    pub(crate) wait: Option<Duration>,
-    pub(crate) outage: OnOutage,
-    pub(crate) store_timeout: Duration,
-    pub(crate) max_runs: Option<Arc<Semaphore>>,
-}
-
-/// What happens to a request with a key if the store is unavailable.
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnOutage};
-///
-/// // A second like is better than no like, but a second charge is not better than no charge.
-/// let likes = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Proceed);
-/// let charges = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Refuse);
-/// # let _ = (likes, charges);
-/// # }
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum OnOutage {
-    /// The request is refused with 503 before anything runs.
-    #[default]
-    Refuse,
-    /// The handler runs without protection: there is no record and no replay, and a key may run twice. There is one
-    /// exception. If the store has reported another run to this request and then fails, the request is refused.
-    Proceed,
 }
 
 impl Engine {
@@ -88,22 +51,26 @@ impl Engine {
             policy: Policy::default(),
             executions: Arc::default(),
             backlog: room(BACKLOG),
-            give_backs: room(GIVE_BACKS),
+            failed_claims: room(FAILED_CLAIMS),
             freeing: room(BACKLOG),
         }
     }
 
-    /// Awaits a store call like [`bounded`], with the time limit of the policy.
-    pub(crate) fn bounded<C, T>(&self, operation: &'static str, call: C) -> impl Future<Output = Result<T, StoreError>>
+    /// Awaits a store call like [`with_timeout`], with the time limit of the policy.
+    pub(crate) fn with_timeout<C, T>(
+        &self,
+        operation: &'static str,
+        call: C,
+    ) -> impl Future<Output = Result<T, StoreError>>
     where
         C: Future<Output = Result<T, StoreError>> + Unpin,
     {
-        bounded(|| self.policy.store_timeout, operation, call)
+        with_timeout(|| self.policy.store_timeout, operation, call)
     }
 
     /// The same for a call that writes a response. It has a second more for each MiB, as statements have in PostgreSQL
     /// and MySQL. Otherwise a slow store would never get a large response.
-    pub(crate) fn bounded_write<'a, C, T>(
+    pub(crate) fn with_write_timeout<'a, C, T>(
         &'a self,
         response: Option<&'a StoredResponse>,
         operation: &'static str,
@@ -116,39 +83,13 @@ impl Engine {
             let bytes = response.map_or(0, |response| response.as_encoded().len() as u64);
             self.policy.store_timeout.saturating_add(Duration::from_secs(bytes >> 20))
         };
-        bounded(longest, operation, call)
-    }
-}
-
-impl Default for Policy {
-    fn default() -> Self {
-        Self {
-            lease: Duration::from_secs(30),
-            retention: Duration::from_secs(24 * 60 * 60),
-            abandoned: OnAbandoned::Rerun,
-            wait: None,
-            outage: OnOutage::Refuse,
-            store_timeout: Duration::from_secs(5),
-            max_runs: None,
-        }
-    }
-}
-
-impl Policy {
-    /// Returns the lease of a claim. A record that has to be settled is kept until then.
-    pub(crate) fn lease(&self) -> Lease {
-        let unsettled = match self.abandoned {
-            // This is at least several leases, because a run may continue while its lease cannot be renewed.
-            OnAbandoned::Rerun => self.retention.max(10 * self.lease).max(SHORTEST_UNSETTLED),
-            OnAbandoned::Refuse | OnAbandoned::Ask(_) => Duration::MAX,
-        };
-        Lease { term: self.lease, unsettled }
+        with_timeout(longest, operation, call)
     }
 }
 
 /// Awaits a store call with a time limit. A panic counts as a failure like any other. Observers get the name of the
 /// operation. The limit is a function, because the future of each request contains what it borrows.
-pub(crate) fn bounded<C, T>(
+pub(crate) fn with_timeout<C, T>(
     longest: impl Fn() -> Duration,
     operation: &'static str,
     mut call: C,

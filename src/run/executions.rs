@@ -74,7 +74,7 @@ impl Executions {
     /// Adds an execution, which a drain waits for. It ends when the returned guard is dropped.
     pub(crate) fn enter(self: &Arc<Self>, token: Token) -> Execution {
         self.live.fetch_add(1, Ordering::SeqCst);
-        Execution { token, executions: Arc::clone(self), held: None, turn: None, active: observe::Level::active() }
+        Execution { token, executions: Arc::clone(self), held: None, permit: None, active: observe::Level::active() }
     }
 
     /// Waits until no execution is left, for at most `deadline`. Returns how many are left.
@@ -99,30 +99,30 @@ impl Executions {
 
     /// Returns whether this claim belongs to this process and has not been abandoned.
     pub(crate) fn holds(&self, id: &RecordId, token: Token) -> bool {
-        self.look(id, token, |entry| entry.stage != Stage::Ending).unwrap_or_default()
+        self.with_entry(id, token, |entry| entry.stage != Stage::Ending).unwrap_or_default()
     }
 
     /// Returns whether this run belongs to this process and its handler is running or its response is being stored.
     pub(crate) fn runs(&self, id: &RecordId, token: Token) -> bool {
-        self.look(id, token, |entry| entry.stage == Stage::Running).unwrap_or_default()
+        self.with_entry(id, token, |entry| entry.stage == Stage::Running).unwrap_or_default()
     }
 
     /// Returns the claim of this process that keeps others from the record, although the lease of `token` has ended. It
     /// belongs to a run that continues, or to one that is being freed.
-    pub(crate) fn in_the_way(&self, id: &RecordId, token: Token) -> Option<Token> {
-        let is_in_the_way = |entry: &Entry| match entry.stage {
+    pub(crate) fn local_owner(&self, id: &RecordId, token: Token) -> Option<Token> {
+        let is_owner = |entry: &Entry| match entry.stage {
             Stage::Running => entry.id == *id,
             Stage::Freeing => entry.claim.token == token,
             Stage::Ending => false,
         };
         let hash = self.hasher.hash_one(id);
-        self.lock().entries.find(hash, is_in_the_way).map(|entry| entry.claim.token)
+        self.lock().entries.find(hash, is_owner).map(|entry| entry.claim.token)
     }
 
     /// Resolves when the execution with this token ends or loses its record. Returns `None` if that has already
     /// happened, or if the execution belongs to another process.
     pub(crate) fn watch(&self, id: &RecordId, token: Token) -> Option<OwnedNotified> {
-        self.look(id, token, |entry| {
+        self.with_entry(id, token, |entry| {
             let is_awaited = entry.stage != Stage::Ending && !entry.is_lost;
             is_awaited.then(|| Arc::clone(entry.waiters.get_or_insert_default()).notified_owned())
         })?
@@ -134,7 +134,7 @@ impl Executions {
         if let Ending::Complete(_) = ending {
             return;
         }
-        self.look(id, token, |entry| {
+        self.with_entry(id, token, |entry| {
             let done = entry.steps.as_ref().and_then(|steps| steps.stored());
             if matches!(ending, Ending::Release) && !entry.is_shared && done.is_none() {
                 // Another run of the key may begin as soon as the store allows it.
@@ -150,7 +150,7 @@ impl Executions {
     /// Records that the claim with this token is about to replace that of another run. Returns `false` if it is being
     /// released.
     pub(crate) fn share(&self, id: &RecordId, token: Token) -> bool {
-        let is_shared = self.look(id, token, |entry| {
+        let is_shared = self.with_entry(id, token, |entry| {
             entry.is_shared |= entry.stage != Stage::Freeing;
             entry.is_shared
         });
@@ -160,7 +160,7 @@ impl Executions {
     /// Records when a lease has to be renewed next, and whether another run has the record. In that case this wakes up
     /// everything that waits for this run.
     pub(crate) fn renew_at(&self, id: &RecordId, token: Token, next: Option<Instant>, is_lost: bool) {
-        self.look(id, token, |entry| {
+        self.with_entry(id, token, |entry| {
             entry.is_renewing = false;
             entry.renew_at = next.filter(|_| entry.stage != Stage::Ending);
             entry.is_lost = is_lost;
@@ -172,12 +172,12 @@ impl Executions {
 
     /// Returns whether a renewal of this claim is under way.
     pub(crate) fn is_renewing(&self, id: &RecordId, token: Token) -> bool {
-        self.look(id, token, |entry| entry.is_renewing).unwrap_or_default()
+        self.with_entry(id, token, |entry| entry.is_renewing).unwrap_or_default()
     }
 
     /// Returns whether another run had the record in the meantime.
     pub(super) fn is_shared(&self, id: &RecordId, token: Token) -> bool {
-        self.look(id, token, |entry| entry.is_shared).unwrap_or_default()
+        self.with_entry(id, token, |entry| entry.is_shared).unwrap_or_default()
     }
 
     /// Returns this claim, and the steps of its run. The first call creates them. `None` if the run has ended.
@@ -186,12 +186,12 @@ impl Executions {
             (entry.stage == Stage::Running)
                 .then(|| (entry.claim.clone(), Arc::clone(entry.steps.get_or_insert_default())))
         };
-        self.look(id, token, steps)?
+        self.with_entry(id, token, steps)?
     }
 
     /// Returns the steps of this claim, if its run uses any.
     pub(super) fn used_steps(&self, id: &RecordId, token: Token) -> Option<Arc<Steps>> {
-        self.look(id, token, |entry| entry.steps.clone())?
+        self.with_entry(id, token, |entry| entry.steps.clone())?
     }
 
     /// Returns the claims of a runtime whose leases have to be renewed now, and the time when the next one is due. A
@@ -222,9 +222,9 @@ impl Executions {
     }
 
     /// Accesses the claim with this token, if it belongs to this process.
-    fn look<T>(&self, id: &RecordId, token: Token, see: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+    fn with_entry<T>(&self, id: &RecordId, token: Token, access: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let hash = self.hasher.hash_one(id);
-        self.lock().entries.find_mut(hash, |entry| entry.claim.token == token).map(see)
+        self.lock().entries.find_mut(hash, |entry| entry.claim.token == token).map(access)
     }
 
     // A panic cannot leave it in an inconsistent state, because only methods of maps run under the lock.
@@ -255,7 +255,7 @@ pub(crate) struct Execution {
     /// The hash of the record, if the claim was added.
     held: Option<u64>,
     /// The turn of this run, if the number of runs is limited.
-    pub(crate) turn: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
     active: observe::Level,
 }
 
@@ -320,7 +320,11 @@ impl Drop for Execution {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Fingerprint, IdempotencyKey, Scope, store::Lease};
+    use crate::{
+        fingerprint::Fingerprint,
+        key::{IdempotencyKey, Scope},
+        store::Lease,
+    };
 
     fn claim() -> (RecordId, Claim) {
         let lease = Lease { term: Duration::from_secs(1), unsettled: Duration::ZERO };

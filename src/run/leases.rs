@@ -26,14 +26,14 @@ use crate::store::{Claim, Fenced, RecordId, StoreError, Token};
 const CONCURRENT: usize = 1024;
 
 /// A lease is renewed after this fraction of it: one third.
-pub(super) const PART: u32 = 3;
+pub(super) const RENEWALS_PER_LEASE: u32 = 3;
 
 /// Starts to renew the leases of this runtime's executions.
 ///
 /// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
 /// not polled would lose its key.
 pub(super) async fn start(engine: &Arc<Engine>, task: Arc<()>) {
-    let awake = keep_awake(engine.policy.lease / (4 * PART));
+    let awake = keep_awake(engine.policy.lease / (4 * RENEWALS_PER_LEASE));
     tokio::spawn(run(Arc::clone(engine), task, awake));
     // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
     // would start the task.
@@ -44,42 +44,46 @@ pub(super) async fn start(engine: &Arc<Engine>, task: Arc<()>) {
 async fn run(engine: Arc<Engine>, _task: Arc<()>, _awake: Sender<()>) {
     let runtime = Handle::current().id();
     let term = engine.policy.lease;
-    let turns = Arc::new(Semaphore::new(CONCURRENT));
+    let permits = Arc::new(Semaphore::new(CONCURRENT));
     let mut renewals = JoinSet::new();
     loop {
         let now = Instant::now();
         let (due, next) = engine.executions.take_due(runtime, now);
         for (id, claim) in due {
-            renewals.spawn(renew(Arc::clone(&engine), id, claim, Arc::clone(&turns)));
+            renewals.spawn(renew(Arc::clone(&engine), id, claim, Arc::clone(&permits)));
         }
         while renewals.try_join_next().is_some() {}
         if next.is_none() && renewals.is_empty() && engine.executions.stop_renewing(runtime) {
             return;
         }
         // A renewal in progress may fail, and its retry must not come too late.
-        let at_latest = now + if renewals.is_empty() { term / PART } else { term / (4 * PART) };
-        let not_before = now + term / (4 * PART);
+        let at_latest =
+            now + if renewals.is_empty() { term / RENEWALS_PER_LEASE } else { term / (4 * RENEWALS_PER_LEASE) };
+        let not_before = now + term / (4 * RENEWALS_PER_LEASE);
         sleep_until(next.map_or(at_latest, |next| next.clamp(not_before, at_latest))).await;
     }
 }
 
-async fn renew(engine: Arc<Engine>, id: RecordId, claim: Claim, turns: Arc<Semaphore>) {
+async fn renew(engine: Arc<Engine>, id: RecordId, claim: Claim, permits: Arc<Semaphore>) {
     let Claim { token, lease, .. } = claim;
-    let turn = turns.acquire().await;
+    let permit = permits.acquire().await;
     let sent = Instant::now();
     // If a renewal hangs, it is given up early enough for another one before the lease ends.
-    let renewal = timeout(lease.term / PART, engine.bounded("renew", engine.store.renew(&id, token, lease, None)));
+    let renewal = timeout(
+        lease.term / RENEWALS_PER_LEASE,
+        engine.with_timeout("renew", engine.store.renew(&id, token, lease, None)),
+    );
     let mut renewal = pin!(renewal);
-    let outcome = match timeout(lease.term / (4 * PART), &mut renewal).await {
+    let outcome = match timeout(lease.term / (4 * RENEWALS_PER_LEASE), &mut renewal).await {
         Ok(outcome) => outcome,
         Err(_) => {
-            drop(turn);
+            drop(permit);
             renewal.await
         }
     };
-    let soon = Instant::now() + lease.term / (4 * PART);
+    let soon = Instant::now() + lease.term / (4 * RENEWALS_PER_LEASE);
     let (next, is_lost) = match outcome {
-        Ok(Ok(Fenced::Applied)) => (Some(sent + lease.term / PART), false),
+        Ok(Ok(Fenced::Applied)) => (Some(sent + lease.term / RENEWALS_PER_LEASE), false),
         Ok(Ok(Fenced::Lost)) => match engine.recover(&id, &claim).await {
             Ok(Reclaimed::Ours) if engine.executions.used_steps(&id, token).is_some() => {
                 // The store has lost them together with the record.
@@ -88,7 +92,7 @@ async fn renew(engine: Arc<Engine>, id: RecordId, claim: Claim, turns: Arc<Semap
             }
             Ok(Reclaimed::Ours) | Err(_) => (Some(soon), false),
             // That run may end without a response, and this one continues.
-            Ok(Reclaimed::Taken) => (Some(Instant::now() + lease.term / PART), true),
+            Ok(Reclaimed::Taken) => (Some(Instant::now() + lease.term / RENEWALS_PER_LEASE), true),
             Ok(Reclaimed::Over) => (None, true),
         },
         Ok(Err(_)) | Err(_) => (Some(soon), false),
@@ -119,10 +123,10 @@ impl Engine {
         let at_latest = Instant::now() + self.policy.store_timeout;
         loop {
             let sent = Instant::now();
-            if self.bounded("renew", self.store.renew(id, token, lease, None)).await? == Fenced::Lost {
+            if self.with_timeout("renew", self.store.renew(id, token, lease, None)).await? == Fenced::Lost {
                 return Ok(None);
             }
-            if sent.elapsed() < lease.term / PART {
+            if sent.elapsed() < lease.term / RENEWALS_PER_LEASE {
                 return Ok(Some(sent));
             }
             if Instant::now() >= at_latest {

@@ -6,8 +6,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use http::{HeaderValue, Response, header};
 use serde_core::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{Mutex as AsyncMutex, OnceCell},
@@ -19,10 +17,11 @@ use super::{
     writes::{FIRST_PAUSE, Reclaimed},
 };
 use crate::{
-    Attempt, StoredResponse,
     fingerprint::Digest,
     observe::{self, Event},
-    store::{Fenced, RecordId, StoreError, Token},
+    response::StoredResponse,
+    run::Attempt,
+    store::{Fenced, RecordId, StoreError, StoredStep, Token, steps::encode},
 };
 
 /// The maximum length of a name. Names are stored with the results.
@@ -160,18 +159,18 @@ impl Attempt {
             return Err(StepError::Store(StoreError::rejected(WHY)));
         }
         let changed = |why: String| {
-            observe::tell(&Event::StepsChanged(&self.id, &why));
+            observe::emit(&Event::StepsChanged(&self.id, &why));
             StepError::Changed(why)
         };
         let (_, steps) = engine.executions.steps(&self.id, token).ok_or(StepError::Lost)?;
         if self.number > 1 || engine.executions.is_shared(&self.id, token) {
-            steps.earlier.get_or_try_init(|| engine.read_steps(&self.id, token, &steps)).await.map_err(Broken::tell)?;
+            steps.earlier.get_or_try_init(|| engine.read_steps(&self.id, token, &steps)).await.map_err(Broken::emit)?;
         }
         let keep = || {
             // In its own task, so that it ends before the run does, even if this future is dropped.
             let (engine, id) = (Arc::clone(engine), self.id.clone());
             let kept = tokio::spawn(async move { engine.keep(&id, token).await });
-            async { kept.await.unwrap_or(Err(Broken::Lost)).map_err(Broken::tell) }
+            async { kept.await.unwrap_or(Err(Broken::Lost)).map_err(Broken::emit) }
         };
         if let Some(done) = steps.begin(name).await.map_err(changed)? {
             if steps.is_own(name) {
@@ -302,17 +301,13 @@ impl Steps {
     pub(super) fn stored(&self) -> Option<StoredResponse> {
         let list = self.lock();
         list.iter().find(|step| matches!(step.progress, Progress::Finished(..)))?;
-        let lines = list.iter().map(|step| {
-            let name = serde_json::Value::from(step.name.as_str());
-            match &step.progress {
-                Progress::Begun | Progress::Running => name.to_string(),
-                Progress::Finished(order, None) => format!("{name} {order}"),
-                Progress::Finished(order, Some(result)) => format!("{name} {order} {result}"),
-            }
-        });
-        let mut response = Response::new(Bytes::from(lines.collect::<Vec<_>>().join("\n")));
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-        Some(StoredResponse::of(&response))
+        Some(encode(list.iter().map(|step| {
+            let (order, result) = match &step.progress {
+                Progress::Begun | Progress::Running => (None, None),
+                Progress::Finished(order, result) => (Some(*order), result.clone()),
+            };
+            StoredStep { name: step.name.clone(), order, result }
+        })))
     }
 
     /// Waits until no step is being written.
@@ -321,26 +316,16 @@ impl Steps {
     }
 
     /// Adds the steps of other runs.
-    fn read(&self, stored: &StoredResponse) -> Option<()> {
-        let body = stored.body();
+    fn read(&self, stored: Vec<StoredStep>) {
         let mut list = self.lock();
-        for line in str::from_utf8(&body).ok()?.split('\n') {
-            let mut names = serde_json::Deserializer::from_str(line).into_iter::<String>();
-            let name = names.next()?.ok()?;
-            let progress = match line[names.byte_offset()..].trim_start().split_once(' ') {
-                Some((order, result)) => Progress::Finished(order.parse().ok()?, Some(result.to_owned())),
-                None => match line[names.byte_offset()..].trim_start() {
-                    "" => Progress::Begun,
-                    order => Progress::Finished(order.parse().ok()?, None),
-                },
-            };
+        for StoredStep { name, order, result } in stored {
+            let progress = order.map_or(Progress::Begun, |order| Progress::Finished(order, result));
             match list.iter_mut().find(|step| step.name == name) {
                 Some(step) if step.progress == Progress::Begun => step.progress = progress,
                 Some(_) => {}
                 None => list.push(Step { name, progress, is_seen: false, is_own: false, is_used: false }),
             }
         }
-        Some(())
     }
 
     // A panic cannot leave it in an inconsistent state, because only methods of lists run under the lock.
@@ -356,7 +341,7 @@ pub(super) enum Broken {
 }
 
 impl Broken {
-    fn tell<E>(self) -> StepError<E> {
+    fn emit<E>(self) -> StepError<E> {
         match self {
             Self::Lost => StepError::Lost,
             Self::Store(error) => StepError::Store(error),
@@ -367,13 +352,10 @@ impl Broken {
 impl Engine {
     /// Reads the steps that earlier attempts have finished.
     async fn read_steps(&self, id: &RecordId, token: Token, steps: &Steps) -> Result<(), Broken> {
-        let record = self.bounded("lookup", self.store.lookup(id)).await.map_err(Broken::Store)?;
+        let record = self.with_timeout("lookup", self.store.lookup(id)).await.map_err(Broken::Store)?;
         match record.filter(|record| record.token == token) {
             None => Err(Broken::Lost),
-            Some(record) => record
-                .steps
-                .map_or(Some(()), |stored| steps.read(&stored))
-                .ok_or_else(|| Broken::Store(StoreError::damaged("its steps cannot be read"))),
+            Some(record) => record.decode_steps().map(|stored| steps.read(stored)).map_err(Broken::Store),
         }
     }
 
@@ -392,7 +374,7 @@ impl Engine {
                 return Err(error);
             }
             let stored = steps.stored();
-            let written = self.bounded("renew", self.store.renew(id, token, claim.lease, stored.as_ref())).await;
+            let written = self.with_timeout("renew", self.store.renew(id, token, claim.lease, stored.as_ref())).await;
             match written {
                 Ok(Fenced::Applied) => return Ok(()),
                 Ok(Fenced::Lost) => match self.recover(id, &claim).await {

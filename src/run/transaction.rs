@@ -9,8 +9,10 @@ use http::Extensions;
 
 use super::{Reply, Run};
 use crate::{
-    Attempt, Rejection, StoredResponse,
     observe::{self, Event, Outcome},
+    reject::Rejection,
+    response::StoredResponse,
+    run::Attempt,
     store::{Committed, Fenced, Record, State, StoreError},
 };
 
@@ -27,7 +29,7 @@ impl Run {
             // The store may fail in any way, and a panic here would block the key for its lease.
             let prepare = || store.prepare(&self.id, self.claim.token, &mut transaction);
             let Ok(prepared) = catch_unwind(AssertUnwindSafe(prepare)) else {
-                let _ = Box::pin(self.give_up()).await;
+                let _ = Box::pin(self.end_without_effect()).await;
                 return Err(Rejection::StoreUnavailable);
             };
             self.transaction = Some(Box::new(prepared));
@@ -42,7 +44,7 @@ impl Run {
         })
     }
 
-    /// Ends the transaction of the work, if there is one, with its response. If `stands` returns `false`, the writes are
+    /// Ends the transaction of the work, if there is one, with its response. If `commits` returns `false`, the writes are
     /// rolled back. Returns the response if it was not committed, and [`complete`](Self::complete) has to store it.
     ///
     /// # Errors
@@ -52,17 +54,17 @@ impl Run {
     pub(crate) async fn finish(
         &mut self,
         response: StoredResponse,
-        stands: impl FnOnce(&StoredResponse) -> bool,
+        commits: impl FnOnce(&StoredResponse) -> bool,
     ) -> Result<Option<StoredResponse>, Reply> {
         if self.transaction.is_none() {
             return Ok(Some(response));
         }
-        let stands = stands(&response);
+        let commits = commits(&response);
         // Boxed, because a layer without transactions does not need the space.
-        Box::pin(self.commit(response, stands, &mut None::<()>)).await
+        Box::pin(self.commit(response, commits, &mut None::<()>)).await
     }
 
-    /// Commits the writes of the work together with the completion, or rolls them back if `stands` is `false`. If
+    /// Commits the writes of the work together with the completion, or rolls them back if `commits` is `false`. If
     /// nothing was committed, returns the response, whose completion still has to be written.
     ///
     /// `holding` is something that may still use the transaction, such as a body that is still being produced. It is
@@ -74,21 +76,23 @@ impl Run {
     pub(crate) async fn commit<T>(
         &mut self,
         mut response: StoredResponse,
-        stands: bool,
+        commits: bool,
         holding: &mut Option<T>,
     ) -> Result<Option<StoredResponse>, Reply> {
-        if !stands {
+        if !commits {
             self.roll_back().await;
             return Ok(Some(response));
         }
         let Some(mut transaction) = self.transaction.take() else { return Ok(Some(response)) };
         let retention = self.engine.policy.retention;
         let mut committed =
-            self.engine.bounded_write(Some(&response), "commit", transaction.commit(&response, retention)).await;
+            self.engine.with_write_timeout(Some(&response), "commit", transaction.commit(&response, retention)).await;
         if committed.as_ref().is_err_and(StoreError::is_rejected) {
             response = StoredResponse::not_replayable(response.status());
-            committed =
-                self.engine.bounded_write(Some(&response), "commit", transaction.commit(&response, retention)).await;
+            committed = self
+                .engine
+                .with_write_timeout(Some(&response), "commit", transaction.commit(&response, retention))
+                .await;
         }
         // Dropped before anything else is written, because it may have locked the record.
         drop(transaction);
@@ -96,11 +100,11 @@ impl Run {
             Ok(Committed::Untouched) => return Ok(Some(response)),
             Ok(Committed::Applied) => {
                 self.execution = None;
-                observe::came_to(Outcome::Completed);
+                observe::set_outcome(Outcome::Completed);
                 return Ok(None);
             }
             Ok(Committed::Lost) => {
-                observe::tell(&Event::LeaseLost(&self.id));
+                observe::emit(&Event::LeaseLost(&self.id));
                 self.execution = None;
                 self.look_up().await.ok().flatten()
             }
@@ -113,11 +117,11 @@ impl Run {
                 *holding = None;
                 // This write is fenced, so its result shows whether the commit succeeded. If it is applied, the commit
                 // never will.
-                match self.give_up().await {
+                match self.end_without_effect().await {
                     Fenced::Applied => None,
                     Fenced::Lost => match self.look_up().await.ok().flatten() {
                         Some(Record { token, state: State::Completed(_), .. }) if token == self.claim.token => {
-                            observe::came_to(Outcome::Completed);
+                            observe::set_outcome(Outcome::Completed);
                             return Ok(None);
                         }
                         record => record,
@@ -138,7 +142,7 @@ impl Run {
                 Ok(())
             });
             // If this takes too long, the transaction is dropped, which also rolls it back.
-            let _ = Box::pin(self.engine.bounded("rollback", rolled_back)).await;
+            let _ = Box::pin(self.engine.with_timeout("rollback", rolled_back)).await;
         }
     }
 }

@@ -6,8 +6,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{Engine, Run};
 use crate::{
-    OnAbandoned, StoredResponse,
     observe::{self, Event, Outcome},
+    response::StoredResponse,
+    run::OnAbandoned,
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, StoreError},
 };
 
@@ -68,22 +69,22 @@ impl Run {
             if !matches!(written, Ok(Fenced::Applied)) {
                 // From now on, another run may have the key, and its response takes precedence.
                 is_superseded = true;
-                observe::came_to(Outcome::Superseded);
-                observe::tell(&Event::LeaseLost(id));
+                observe::set_outcome(Outcome::Superseded);
+                observe::emit(&Event::LeaseLost(id));
             }
         }
         // The run is over, so another one may have its turn.
-        self.pass_turn();
+        self.release_permit();
         let execution = self.execution.take();
         match written {
             Ok(Fenced::Lost) => Fenced::Lost,
             Ok(Fenced::Applied) => {
                 let is_complete = matches!(ending, Ending::Complete(_));
-                observe::came_to(if is_complete { Outcome::Completed } else { Outcome::Released });
+                observe::set_outcome(if is_complete { Outcome::Completed } else { Outcome::Released });
                 Fenced::Applied
             }
             Err(error) => {
-                observe::came_to(Outcome::Pending);
+                observe::set_outcome(Outcome::Pending);
                 let permit = Arc::clone(&self.engine.backlog).try_acquire_owned().ok();
                 if error.is_rejected() || permit.is_none() {
                     ending.reduce();
@@ -95,7 +96,7 @@ impl Run {
                     let _until_then = (pending, execution, permit);
                     sleep(FIRST_PAUSE).await;
                     if engine.retry(&id, &claim, ending, engine.policy.retention).await.is_none() {
-                        observe::tell(&Event::GivenUp(&id));
+                        observe::emit(&Event::GivenUp(&id));
                     }
                 });
                 if is_superseded { Fenced::Lost } else { Fenced::Applied }
@@ -105,13 +106,13 @@ impl Run {
 
     /// Frees in the background what a failed claim may have written. Otherwise the key would be blocked for the rest of
     /// its lease, or longer if an abandoned key has to be settled. A takeover is abandoned again.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn undo_failed_claim(&mut self) {
         let Some(mut execution) = self.execution.take() else { return };
         // Above the limit nothing is freed, and the leases run out.
-        let Ok(permit) = Arc::clone(&self.engine.give_backs).try_acquire_owned() else { return };
+        let Ok(permit) = Arc::clone(&self.engine.failed_claims).try_acquire_owned() else { return };
         let (engine, id, claim) = (Arc::clone(&self.engine), self.id.clone(), self.claim.clone());
         // Nothing runs for it, so another key can have its turn.
-        execution.turn = None;
+        execution.permit = None;
         // Until then, other requests in this process see the key as in flight, and not as one with an unknown outcome.
         let _ = execution.hold(id.clone(), claim.clone(), None);
         tokio::spawn(async move {
@@ -165,7 +166,7 @@ impl Engine {
                 (None, "renew", self.store.renew(id, claim.token, ended, steps.as_ref()))
             }
         };
-        self.bounded_write(written, operation, call)
+        self.with_write_timeout(written, operation, call)
     }
 
     /// Ends a run that has lost its record, if it can get the record back.
@@ -186,7 +187,7 @@ impl Engine {
     async fn reclaim(&self, id: &RecordId, claim: &Claim) -> Result<Reclaimed, StoreError> {
         let mut claim = claim.clone();
         for _ in 0..2 {
-            let record = match self.bounded("claim", self.store.claim(id, &claim)).await {
+            let record = match self.with_timeout("claim", self.store.claim(id, &claim)).await {
                 Ok(Claimed::Acquired { .. }) => return Ok(Reclaimed::Ours),
                 Ok(Claimed::Existing(record)) => record,
                 Err(error) if error.is_unavailable() => return Err(error),
@@ -223,7 +224,7 @@ impl Engine {
     }
 
     /// Returns a record to a run of this process, after it was claimed beside that run.
-    pub(super) async fn hand_back(&self, id: &RecordId, claimed: &Claim, attempt: u32, mut live: Claim) {
+    pub(super) async fn restore_owner(&self, id: &RecordId, claimed: &Claim, attempt: u32, mut live: Claim) {
         // If something fails here, the next renewal of the run repeats it.
         if let Ok(Fenced::Applied) = self.write(id, claimed, &Ending::Abandon(None)).await {
             // Nothing ran under this claim, whether it was for the same request or for another one. With a later
@@ -239,14 +240,14 @@ impl Engine {
         let start = Instant::now();
         let mut pause = FIRST_PAUSE;
         loop {
-            let turn = match ending {
+            let permit = match ending {
                 Ending::Complete(_) => None,
                 // After an outage, thousands of these may be waiting. They must neither overload a recovering store nor
                 // delay a response.
                 Ending::Release | Ending::Abandon(_) => self.freeing.acquire().await.ok(),
             };
             let mut written = self.write(id, claim, &ending).await;
-            drop(turn);
+            drop(permit);
             if let (Ok(Fenced::Lost), Ending::Complete(_)) = (&written, &ending) {
                 written = self.write_again(id, claim, &ending).await;
             }

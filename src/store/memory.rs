@@ -13,7 +13,7 @@ use self::shard::{Content, Hashed, Moment, Shard};
 use crate::{
     StoredResponse,
     store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token},
-    tools::sync::{
+    task::sync::{
         Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },

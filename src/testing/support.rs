@@ -18,8 +18,8 @@ use tokio::{
 
 use crate::{
     Fingerprint, IdempotencyKey, Scope, StoredResponse,
+    random::random_uuid,
     store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, Store, Token},
-    tools::random_uuid,
 };
 
 /// A lease that does not end during a case.

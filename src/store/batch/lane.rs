@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::{Backend, Call, Travel, Write, WriteResult, has_to_be_repeated, send};
 use crate::{
     store::{RecordId, StoreError, error::Remedy},
-    tools::{
+    task::{
         Catch,
         sync::{Mutex, MutexGuard, spawn, to_end_with},
     },

@@ -18,7 +18,7 @@ use tokio::{
 #[cfg(feature = "mysql")]
 use super::mysql_number;
 use super::{COLUMNS, FORMAT, code, refused};
-use crate::{run_to_end::to_end, store::StoreError};
+use crate::{store::StoreError, task::to_end};
 
 /// An isolation level that PostgreSQL, MySQL and MariaDB all support.
 ///

@@ -25,7 +25,7 @@ use crate::{
         Committed, RecordId, StoreError, StoreTransaction, Token,
         batch::{Call, Write, check_length},
     },
-    tools::sync::{to_end, to_end_with},
+    task::sync::{to_end, to_end_with},
 };
 
 /// How long to wait for a rollback. After that the connection is left to the pool, which closes it if it is broken.

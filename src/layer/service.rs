@@ -15,11 +15,9 @@ use pin_project_lite::pin_project;
 use tower::{BoxError, Service};
 
 use crate::{
-    Body,
-    config::Shared,
-    guard::guard,
+    layer::{body::Body, config::Shared, guard::guard},
     observe,
-    run_to_end::{MustFinish, RunToEndFuture},
+    task::{MustFinish, RunToEndFuture},
 };
 
 /// Runs each unsafe request with a key once, and replays its response to retries.

@@ -100,7 +100,7 @@ fn sent_uri(head: &Parts) -> &Uri {
 
 /// The names of the headers that identify the caller, sorted so that the order in the request does not matter.
 ///
-/// These are `Cookie` and each header whose name contains a word of `names_somebody`, except `User-Agent` and the
+/// These are `Cookie` and each header whose name contains a word of `is_credential`, except `User-Agent` and the
 /// headers that can carry the idempotency key. A list of full names would not be enough, because each API chooses its
 /// own names.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ pub(crate) struct Credentials<'a>(Vec<&'a HeaderName>);
 impl<'a> Credentials<'a> {
     pub(crate) fn of(headers: &'a HeaderMap, key_headers: &[HeaderName]) -> Self {
         let mut names: Vec<_> =
-            headers.keys().filter(|name| names_somebody(name) && !key_headers.contains(name)).collect();
+            headers.keys().filter(|name| is_credential(name) && !key_headers.contains(name)).collect();
         names.sort_unstable_by_key(|name| name.as_str());
         Self(names)
     }
@@ -135,7 +135,7 @@ impl<'a> Credentials<'a> {
     }
 }
 
-fn names_somebody(name: &HeaderName) -> bool {
+fn is_credential(name: &HeaderName) -> bool {
     let text = name.as_str().as_bytes();
     // Looks at each letter once, because this runs for each header of each request.
     let begins = |at: usize, words: &[&[u8]]| words.iter().any(|word| text[at..].starts_with(word));
@@ -222,6 +222,6 @@ impl Frames {
 
     fn finish(mut self, layout: Layout) -> Fingerprint {
         self.0.update([layout as u8]);
-        Fingerprint(self.0.finalize().into())
+        Fingerprint::from_bytes(self.0.finalize().into())
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::{
 };
 use tower::BoxError;
 
-use crate::{Rejection, response::unmark};
+use crate::{layer::framing::unmark, reject::Rejection};
 
 pin_project! {
     /// The body of the requests that a guarded service receives and of the responses that it returns.

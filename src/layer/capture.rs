@@ -14,12 +14,16 @@ use tokio::time::sleep;
 use tower::BoxError;
 
 use crate::{
-    Body, StoredResponse,
-    body::without_marker,
-    config::{Config, Shared},
-    response::{Encoder, has_no_body},
-    stream::SHORT,
+    layer::{
+        body::{Body, without_marker},
+        config::{Config, Shared},
+        framing::has_no_body,
+    },
+    response::{Encoder, StoredResponse},
 };
+
+/// Why a body that ends too early is broken.
+pub(crate) const SHORT: &str = "the response is shorter than its Content-Length";
 
 /// The result of reading a response body.
 pub(crate) enum Captured<B: HttpBody> {
@@ -60,7 +64,7 @@ where
         let config = &shared.config;
         let keep = config.is_replayed(&head.headers);
         let (mut missing, mut trailers) = (stated_length(head).filter(|_| !is_head), None);
-        let is_large = body.size_hint().lower() > config.response_limit as u64;
+        let is_large = body.size_hint().lower() > shared.engine.policy.response_limit as u64;
         let is_switched = head.status == StatusCode::SWITCHING_PROTOCOLS;
         // The client gets only the head, which waits for the record however long the work takes.
         let is_empty =
@@ -99,7 +103,7 @@ where
                         missing = missing.map(|missing| missing.saturating_sub(data.len() as u64));
                         encoder.push(&data);
                         only = Some(data).filter(|data| data.len() == encoder.body_len());
-                        if encoder.body_len() > config.response_limit {
+                        if encoder.body_len() > shared.engine.policy.response_limit {
                             break 'flow (encoder.into_body(), None);
                         }
                     }

@@ -10,7 +10,12 @@ use axum::{
 };
 use http::{StatusCode, header, request::Parts};
 
-use crate::{Attempt, Outcome, Profile, Rejection, StepError, key};
+use crate::{
+    key::{self, Profile},
+    layer::outcome::Outcome,
+    reject::Rejection,
+    run::{Attempt, StepError},
+};
 
 /// Refuses a request that no [`IdempotencyLayer`](crate::IdempotencyLayer) guards: with 400 if it has no key, and with
 /// 500 if it has one. A 500 means that the client did its part, but the layer is missing on this route or does not
@@ -158,7 +163,11 @@ pub(crate) mod sql {
     use http::{StatusCode, header, request::Parts};
     use sqlx::Database;
 
-    use crate::{Attempt, NoTransaction, Outcome, SqlTransaction, TransactionError};
+    use crate::{
+        layer::outcome::Outcome,
+        run::{Attempt, NoTransaction},
+        store::sql::{SqlTransaction, TransactionError},
+    };
 
     /// Refuses a request that has no transaction with 500. This happens if the request has no key, if no layer in
     /// transactional mode guards the route, or if the store was down and the layer is set to

@@ -1,9 +1,10 @@
-//! Keeps a guarded request running when its client disconnects. Its future continues on the runtime if it is dropped
-//! while its claim may exist. `RunToEndLayer` does the same for the layers outside of `IdempotencyLayer`.
+//! Futures that outlive their caller or a panic.
 
 use std::{
+    any::Any,
     fmt,
     future::{Future, poll_fn},
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
         Arc,
@@ -12,96 +13,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use http::Request;
+use pin_project_lite::pin_project;
 use tokio::runtime::Handle;
-use tower::Service;
-use tower_layer::Layer;
-
-/// Runs a whole stack of layers to its end when a client disconnects, and not only the part inside of
-/// [`IdempotencyLayer`].
-///
-/// After a client disconnects, its guarded request continues. But the layers outside of `IdempotencyLayer` are dropped,
-/// and with them anything they hold for the handler, such as a lock, a transaction or a task-local. If you have such a
-/// layer, put it inside. If it has to stay outside, add this layer as the outermost one:
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use std::sync::Arc;
-///
-/// use axum::{Router, extract::Request, http::StatusCode, middleware::{self, Next}, routing::post};
-/// use tokio::sync::Mutex;
-/// use tower_idempotency::{IdempotencyLayer, MemoryStore, RunToEndLayer};
-///
-/// let account = Arc::new(Mutex::new(()));
-/// let one_by_one = middleware::from_fn(move |request: Request, next: Next| {
-///     let account = Arc::clone(&account);
-///     async move {
-///         let _held = account.lock().await;
-///         next.run(request).await
-///     }
-/// });
-///
-/// let app: Router = Router::new()
-///     .route("/v1/payouts", post(async || StatusCode::CREATED))
-///     .route_layer(IdempotencyLayer::new(MemoryStore::new()))
-///     .layer(one_by_one)
-///     .layer(RunToEndLayer);
-/// # }
-/// ```
-///
-/// Requests that are not guarded still end when their client disconnects.
-///
-/// [`IdempotencyLayer`]: crate::IdempotencyLayer
-#[derive(Debug, Clone, Copy, Default)]
-pub struct RunToEndLayer;
-
-impl<Inner> Layer<Inner> for RunToEndLayer {
-    type Service = RunToEnd<Inner>;
-
-    fn layer(&self, inner: Inner) -> Self::Service {
-        RunToEnd { inner }
-    }
-}
-
-/// The service created by [`RunToEndLayer`].
-///
-/// # Panics
-///
-/// Panics if it is called outside of a Tokio runtime.
-///
-/// ```
-/// use axum::Router;
-/// use tower::Layer;
-/// use tower_idempotency::{RunToEnd, RunToEndLayer};
-///
-/// let app: RunToEnd<Router> = RunToEndLayer.layer(Router::new());
-/// # let _ = app;
-/// ```
-#[derive(Debug, Clone)]
-pub struct RunToEnd<Inner> {
-    inner: Inner,
-}
-
-impl<Inner, B> Service<Request<B>> for RunToEnd<Inner>
-where
-    Inner: Service<Request<B>> + 'static,
-    Inner::Future: Send,
-    B: 'static,
-{
-    type Response = Inner::Response;
-    type Error = Inner::Error;
-    type Future = RunToEndFuture<Result<Inner::Response, Inner::Error>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.inner.poll_ready(cx)
-    }
-
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let must_finish = MustFinish::default();
-        request.extensions_mut().insert(must_finish.clone());
-        RunToEndFuture::new(self.inner.call(request), must_finish)
-    }
-}
 
 /// The future returned by [`RunToEnd`](crate::RunToEnd).
 ///
@@ -187,5 +100,76 @@ impl MustFinish {
 
     fn get(&self) -> bool {
         self.0.load(Ordering::Acquire)
+    }
+}
+
+/// The payload of a panic.
+type Panic = Box<dyn Any + Send>;
+
+pin_project! {
+    /// Awaits a future, and returns its panic as an error, so that its claim can be ended before the panic continues.
+    /// After a panic the future is not polled again.
+    pub(crate) struct Catch<F> {
+        #[pin]
+        pub(crate) future: F,
+    }
+}
+
+impl<F: Future> Future for Catch<F> {
+    type Output = Result<F::Output, Panic>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match catch_unwind(AssertUnwindSafe(|| self.project().future.poll(cx))) {
+            Ok(poll) => poll.map(Ok),
+            Err(panic) => Poll::Ready(Err(panic)),
+        }
+    }
+}
+
+/// Locks, atomics and tasks: the usual ones, or those of shuttle, which tries different interleavings
+/// (`scripts/check-shuttle`).
+#[allow(unused_imports, dead_code, reason = "each store takes some of them")]
+pub(crate) mod sync {
+    #[cfg(shuttle)]
+    pub(crate) use shuttle::{
+        future::spawn,
+        sync::{Mutex, MutexGuard, atomic},
+    };
+    #[cfg(not(shuttle))]
+    pub(crate) use std::sync::{Mutex, MutexGuard, atomic};
+    #[cfg(not(shuttle))]
+    pub(crate) use tokio::spawn;
+
+    #[cfg(not(shuttle))]
+    pub(crate) use super::to_end;
+
+    /// Ends with its caller, because shuttle has no runtime on which it could continue.
+    #[cfg(shuttle)]
+    pub(crate) fn to_end<T>(
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> std::pin::Pin<Box<dyn Future<Output = T> + Send>> {
+        Box::pin(future)
+    }
+
+    /// Tells a future whether anybody still waits for it.
+    pub(crate) struct Caller(std::sync::Weak<()>);
+
+    impl Caller {
+        pub(crate) fn is_gone(&self) -> bool {
+            self.0.strong_count() == 0
+        }
+    }
+
+    /// Runs a future as `to_end` does. It can ask whether its caller is gone.
+    pub(crate) async fn to_end_with<T, F>(run: impl FnOnce(Caller) -> F) -> T
+    where
+        T: 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let waiting = std::sync::Arc::new(());
+        let mut future = to_end(run(Caller(std::sync::Arc::downgrade(&waiting))));
+        // Dropped before the future, which then goes on alone.
+        let _waiting = waiting;
+        (&mut future).await
     }
 }

@@ -9,16 +9,19 @@ use http_body::Body as HttpBody;
 use tower::{BoxError, Service};
 
 use crate::{
-    Attempt, Body, OnAbandoned, Outcome, Rejection, StoredResponse,
-    body::collect,
-    capture::{Captured, Flow, capture, whole},
-    config::{Abandoned, Shared, Verdict},
+    layer::{
+        body::{Body, collect},
+        capture::{Captured, Flow, capture, whole},
+        config::Shared,
+        framing::{frame, unmark},
+        outcome::Outcome,
+        stream,
+    },
     observe,
-    response::{REPLAYED, frame, unmark},
-    run::{Reply, Run, Start},
-    run_to_end::MustFinish,
-    stream,
-    tools::Catch,
+    reject::Rejection,
+    response::{REPLAYED, StoredResponse},
+    run::{Attempt, Reply, Run, Start},
+    task::{Catch, MustFinish},
 };
 
 /// The response of a guarded service.
@@ -61,7 +64,11 @@ where
         }
     }
     if run.attempt > 1 {
-        match Box::pin(ask(&shared, &mut run)).await {
+        let encode = |response: &mut Response<Bytes>| {
+            unmark(response.headers_mut());
+            whole(&shared.config, response)
+        };
+        match Box::pin(run.ask(encode)).await {
             Ok(None) => {}
             Ok(Some(response)) => {
                 let (mut head, data) = response.into_parts();
@@ -116,29 +123,6 @@ where
     Ok((Run::new(&shared.engine, id, fingerprint, must_finish), data, trailers))
 }
 
-/// Asks the user's callback about the earlier runs, if there is one. Returns its response, or `None` if the work should
-/// run.
-pub(crate) async fn ask(shared: &Shared, run: &mut Run) -> Result<Option<Response<Bytes>>, Reply> {
-    let OnAbandoned::Ask(ask) = &shared.engine.policy.abandoned else { return Ok(None) };
-    match (Catch { future: ask.verdict(Abandoned { id: run.id.clone(), attempt: run.attempt }) }).await {
-        // The callback may have taken longer than the lease could be renewed.
-        Ok(Verdict::Rerun) => run.confirm().await.map_or(Ok(None), Err),
-        Ok(Verdict::Refuse) => {
-            run.abandon().await;
-            Err(Reply::Refused(Rejection::OutcomeUnknown))
-        }
-        Ok(Verdict::Respond(mut response)) => {
-            unmark(response.headers_mut());
-            run.complete(whole(&shared.config, &response)).await?;
-            Ok(Some(response))
-        }
-        Err(panic) => {
-            run.abandon().await;
-            resume_unwind(panic);
-        }
-    }
-}
-
 /// Ends a run with the handler's response. Returns the body for the client, or the reply that replaces the response.
 async fn finish<R>(
     shared: &Arc<Shared>,
@@ -155,7 +139,7 @@ where
     match shared.config.outcome_of(head) {
         Outcome::Done => {}
         Outcome::NothingDone => {
-            let _ = run.give_up().await;
+            let _ = run.end_without_effect().await;
             return Ok(Body::unmarked(body));
         }
         Outcome::Interrupted => {
@@ -166,7 +150,7 @@ where
     let (stored, body) = match capture(shared, head, body, is_head).await {
         Captured::Whole(stored, data, trailers) => (stored, Body::buffered(frame(head, data, is_head), trailers)),
         // Boxed, because it is rare.
-        Captured::Flowing(flow) => return Box::pin(let_flow(shared, run, head, *flow)).await,
+        Captured::Flowing(flow) => return Box::pin(stream_response(shared, run, head, *flow)).await,
         Captured::Broken(body) => {
             run.abandon().await;
             return Ok(body);
@@ -181,7 +165,7 @@ where
 
 /// Streams a response while it is produced, and continues the run until it is complete. The handler's writes are
 /// committed first, because the client could not be told later that they were not.
-async fn let_flow<R>(
+async fn stream_response<R>(
     shared: &Arc<Shared>,
     run: &mut Run,
     head: &response::Parts,
@@ -197,7 +181,7 @@ where
     // The flow was dropped because the commit seemed to fail, but it succeeded.
     let Some(flow) = flow else { return Err(Reply::Refused(Rejection::NotReplayable { status: head.status })) };
     if !is_committed {
-        observe::came_to(observe::Outcome::Streaming);
+        observe::set_outcome(observe::Outcome::Streaming);
     }
     Ok(stream::start(Arc::clone(shared), run.detach(), is_committed, head, flow))
 }
@@ -210,7 +194,7 @@ fn respond<R: HttpBody<Data = Bytes>>(shared: &Shared, reply: &Reply, is_head: b
             let (mut head, data) = response.into_parts();
             let data = frame(&mut head, data, is_head);
             head.headers.insert(REPLAYED.clone(), HeaderValue::from_static("true"));
-            observe::came_to(observe::Outcome::Replayed);
+            observe::set_outcome(observe::Outcome::Replayed);
             Response::from_parts(head, Body::buffered(data, trailers.map(Box::new)))
         }
         Reply::Refused(rejection) => refuse(shared, rejection, is_head),
@@ -221,7 +205,7 @@ fn respond<R: HttpBody<Data = Bytes>>(shared: &Shared, reply: &Reply, is_head: b
 fn refuse<R: HttpBody<Data = Bytes>>(shared: &Shared, rejection: &Rejection, is_head: bool) -> GuardedResponse<R> {
     let mut response = shared.config.refuse(rejection);
     response.extensions_mut().insert(Outcome::NothingDone);
-    observe::came_to(observe::Outcome::Refused(rejection.name()));
+    observe::set_outcome(observe::Outcome::Refused(rejection.name()));
     if is_head {
         // The length of the body that is not sent. An HTTP/2 server would send the body and break the stream.
         let length = std::mem::take(response.body_mut()).len();
@@ -238,7 +222,7 @@ mod tests {
     use tower::service_fn;
 
     use super::*;
-    use crate::{MemoryStore, run::Engine};
+    use crate::{run::Engine, store::memory::MemoryStore};
 
     #[test]
     fn the_guarded_future_stays_below_1_kib_and_nobody_who_observes_it_is_free() {

@@ -20,10 +20,12 @@ use tokio::{
 use tower::BoxError;
 
 use crate::{
-    Body, StoredResponse,
-    body::{Piece, without_marker},
-    capture::Flow,
-    config::Shared,
+    layer::{
+        body::{Body, Piece, without_marker},
+        capture::{Flow, SHORT},
+        config::Shared,
+    },
+    response::StoredResponse,
     run::{Ending, Run},
     store::Fenced,
 };
@@ -69,7 +71,7 @@ where
                     if let Some(record) = &mut flow.record {
                         record.push(&data);
                     }
-                    flow.record = flow.record.filter(|record| record.body_len() <= shared.config.response_limit);
+                    flow.record = flow.record.filter(|record| record.body_len() <= shared.engine.policy.response_limit);
                     if let Some(data) = last.replace(data) {
                         client.give(data, &mut run, patience(&flow, &shared)).await;
                     }
@@ -111,9 +113,6 @@ where
     body
 }
 
-/// Why a body that ends too early is broken.
-pub(crate) const SHORT: &str = "the response is shorter than its Content-Length";
-
 /// Returns how long the work waits for a client that has stopped reading. What is not recorded may fill no memory, so it
 /// waits without a limit.
 fn patience<B>(flow: &Flow<B>, shared: &Shared) -> Duration {
@@ -135,7 +134,7 @@ impl Client {
         let mut unread = Arc::clone(&self.turn).try_acquire_owned().ok();
         if unread.is_none() && !(self.has_stalled && patience < Duration::MAX) {
             // The client may take any time to read on. A slow reader must not keep other runs from their turn.
-            run.pass_turn();
+            run.release_permit();
             unread = timeout(patience, Arc::clone(&self.turn).acquire_owned()).await.ok().and_then(Result::ok);
         }
         self.has_stalled = unread.is_none();

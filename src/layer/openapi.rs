@@ -16,8 +16,15 @@ use utoipa::{
 };
 
 use crate::{
-    IdempotencyKey, IdempotencyLayer, OnAbandoned, OnOutage, Outcome, Rejection, config::Config, config::Shared,
+    key::IdempotencyKey,
+    layer::{
+        IdempotencyLayer,
+        config::{Config, Shared},
+        outcome::Outcome,
+    },
+    reject::Rejection,
     response::REPLAYED,
+    run::{OnAbandoned, OnOutage},
 };
 
 /// The name of the schema for our problem documents.
@@ -286,7 +293,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::MemoryStore;
+    use crate::store::memory::MemoryStore;
 
     #[test]
     fn what_is_said_by_reference_goes_on_to_hold() {

@@ -1,0 +1,88 @@
+//! What an application can do with a running layer: drain it, and settle or release keys.
+
+use std::{future::Future, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::Response;
+
+use crate::{
+    layer::{IdempotencyLayer, capture::whole},
+    run::Settled,
+    store::{RecordId, Store, StoreError},
+};
+
+/// Operating a running layer.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// use axum::{Router, body::Body, http::{Request, Response, StatusCode}, routing::post};
+/// use tower::ServiceExt;
+/// use tower_idempotency::{IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Scope, Settled, store::RecordId};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
+/// let app = Router::new().route("/payouts", post(async || (Outcome::Interrupted, "no response from the bank")));
+/// let app = app.route_layer(layer.clone());
+/// for key in ["payout-1", "payout-2"] {
+///     let request = Request::post("/payouts").header("Idempotency-Key", key).body(Body::empty())?;
+///     app.clone().oneshot(request).await?;
+/// }
+///
+/// // Someone has asked the bank: the first payout was made, and the second one never arrived there.
+/// let id = |key| IdempotencyKey::new(key).map(|key| RecordId::new(Scope::new(""), key));
+/// let response = Response::builder().status(StatusCode::CREATED).body("paid".into())?;
+/// assert_eq!(layer.settle(&id("payout-1")?, &response).await?, Settled::Done);
+/// assert_eq!(layer.release(&id("payout-2")?).await?, Settled::Done);
+///
+/// // At shutdown, after the server has stopped accepting requests:
+/// let left = layer.drain(Duration::from_secs(10)).await;
+/// assert_eq!(left, 0);
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+impl<S: Store> IdempotencyLayer<S> {
+    /// Waits until all runs of this layer and its clones have ended and their responses are stored, but at most for
+    /// `deadline`. This includes runs whose client has disconnected. Returns how many runs are left.
+    ///
+    /// Call it after the server has stopped accepting requests and before the runtime ends. The remaining runs are
+    /// interrupted when the runtime ends, and their keys count as abandoned when their leases end.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    #[must_use = "what is left is lost when the runtime ends"]
+    pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
+        let executions = Arc::clone(&self.shared.engine.executions);
+        async move { executions.drain(deadline).await }
+    }
+
+    /// Stores a response for an abandoned key, after you have found out what its request did. From now on, retries get
+    /// this response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does. Then the key is either still abandoned or has this response. An abandoned key is kept
+    /// until it is settled or taken over.
+    pub async fn settle(&self, id: &RecordId, response: &Response<Bytes>) -> Result<Settled, StoreError> {
+        self.shared.engine.settle(id, whole(&self.shared.config, response)).await
+    }
+
+    /// Frees an abandoned key, after you have found out that its request did nothing. The next retry runs as attempt 1.
+    ///
+    /// This releases the latest run. If retries run automatically ([`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun)),
+    /// another one may have been interrupted since you checked. In that case, call
+    /// [`Store::release`](crate::Store::release) with the token that [`Store::lookup`](crate::Store::lookup) returned
+    /// when you checked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does.
+    pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
+        self.shared.engine.release(id).await
+    }
+}

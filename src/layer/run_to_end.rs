@@ -1,0 +1,95 @@
+//! Keeps the layers outside of `IdempotencyLayer` running when the client of a guarded request disconnects.
+
+use std::task::{Context, Poll};
+
+use http::Request;
+use tower::Service;
+use tower_layer::Layer;
+
+use crate::task::{MustFinish, RunToEndFuture};
+
+/// Runs a whole stack of layers to its end when a client disconnects, and not only the part inside of
+/// [`IdempotencyLayer`].
+///
+/// After a client disconnects, its guarded request continues. But the layers outside of `IdempotencyLayer` are dropped,
+/// and with them anything they hold for the handler, such as a lock, a transaction or a task-local. If you have such a
+/// layer, put it inside. If it has to stay outside, add this layer as the outermost one:
+///
+/// ```
+/// # #[cfg(feature = "memory")] {
+/// use std::sync::Arc;
+///
+/// use axum::{Router, extract::Request, http::StatusCode, middleware::{self, Next}, routing::post};
+/// use tokio::sync::Mutex;
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, RunToEndLayer};
+///
+/// let account = Arc::new(Mutex::new(()));
+/// let one_by_one = middleware::from_fn(move |request: Request, next: Next| {
+///     let account = Arc::clone(&account);
+///     async move {
+///         let _held = account.lock().await;
+///         next.run(request).await
+///     }
+/// });
+///
+/// let app: Router = Router::new()
+///     .route("/v1/payouts", post(async || StatusCode::CREATED))
+///     .route_layer(IdempotencyLayer::new(MemoryStore::new()))
+///     .layer(one_by_one)
+///     .layer(RunToEndLayer);
+/// # }
+/// ```
+///
+/// Requests that are not guarded still end when their client disconnects.
+///
+/// [`IdempotencyLayer`]: crate::IdempotencyLayer
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RunToEndLayer;
+
+impl<Inner> Layer<Inner> for RunToEndLayer {
+    type Service = RunToEnd<Inner>;
+
+    fn layer(&self, inner: Inner) -> Self::Service {
+        RunToEnd { inner }
+    }
+}
+
+/// The service created by [`RunToEndLayer`].
+///
+/// # Panics
+///
+/// Panics if it is called outside of a Tokio runtime.
+///
+/// ```
+/// use axum::Router;
+/// use tower::Layer;
+/// use tower_idempotency::{RunToEnd, RunToEndLayer};
+///
+/// let app: RunToEnd<Router> = RunToEndLayer.layer(Router::new());
+/// # let _ = app;
+/// ```
+#[derive(Debug, Clone)]
+pub struct RunToEnd<Inner> {
+    inner: Inner,
+}
+
+impl<Inner, B> Service<Request<B>> for RunToEnd<Inner>
+where
+    Inner: Service<Request<B>> + 'static,
+    Inner::Future: Send,
+    B: 'static,
+{
+    type Response = Inner::Response;
+    type Error = Inner::Error;
+    type Future = RunToEndFuture<Result<Inner::Response, Inner::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let must_finish = MustFinish::default();
+        request.extensions_mut().insert(must_finish.clone());
+        RunToEndFuture::new(self.inner.call(request), must_finish)
+    }
+}

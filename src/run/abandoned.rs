@@ -1,0 +1,133 @@
+//! What becomes of an interrupted run: a callback decides, or an operator settles or releases its key.
+
+use std::{panic::resume_unwind, time::Duration};
+
+use bytes::Bytes;
+use http::Response;
+
+use super::{Abandoned, Ending, Engine, OnAbandoned, Reply, Run, Verdict};
+use crate::{
+    reject::Rejection,
+    response::StoredResponse,
+    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token},
+    task::Catch,
+};
+
+/// The result of settling or releasing a key.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use tower_idempotency::{IdempotencyKey, IdempotencyLayer, MemoryStore, Scope, Settled, store::RecordId};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new());
+/// let id = RecordId::new(Scope::new("org-7"), IdempotencyKey::new("payout-1")?);
+/// match layer.release(&id).await? {
+///     Settled::Done => println!("the next retry runs as the first"),
+///     Settled::Absent => println!("there is no such key in this scope"),
+///     other => println!("nothing to settle: {other:?}"),
+/// }
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+#[must_use = "only `Done` means that the record was changed"]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Settled {
+    /// The record was abandoned, and is now settled or released.
+    Done,
+    /// There is no record. Nothing was changed.
+    Absent,
+    /// A request is running, or has just taken over the key. Nothing was changed.
+    InFlight,
+    /// The key already has a response. Nothing was changed.
+    Completed,
+}
+
+impl From<Fenced> for Settled {
+    fn from(fenced: Fenced) -> Self {
+        match fenced {
+            Fenced::Applied => Self::Done,
+            Fenced::Lost => Self::InFlight,
+        }
+    }
+}
+
+impl Run {
+    /// Asks the user's callback about the earlier runs, if there is one. Returns its response, or `None` if the work should
+    /// run.
+    pub(crate) async fn ask(
+        &mut self,
+        encode: impl FnOnce(&mut Response<Bytes>) -> StoredResponse,
+    ) -> Result<Option<Response<Bytes>>, Reply> {
+        let OnAbandoned::Ask(ask) = &self.engine.policy.abandoned else { return Ok(None) };
+        match (Catch { future: ask.verdict(Abandoned { id: self.id.clone(), attempt: self.attempt }) }).await {
+            // The callback may have taken longer than the lease could be renewed.
+            Ok(Verdict::Rerun) => self.confirm().await.map_or(Ok(None), Err),
+            Ok(Verdict::Refuse) => {
+                self.abandon().await;
+                Err(Reply::Refused(Rejection::OutcomeUnknown))
+            }
+            Ok(Verdict::Respond(mut response)) => {
+                self.complete(encode(&mut response)).await?;
+                Ok(Some(response))
+            }
+            Err(panic) => {
+                self.abandon().await;
+                resume_unwind(panic);
+            }
+        }
+    }
+}
+
+impl Engine {
+    /// Stores a response for an abandoned record.
+    pub(crate) async fn settle(&self, id: &RecordId, stored: StoredResponse) -> Result<Settled, StoreError> {
+        let abandoned = match self.abandoned(id).await? {
+            Ok(abandoned) => abandoned,
+            Err(otherwise) => return Ok(otherwise),
+        };
+        // Taken over first, so that a late run in another process cannot believe that its own response was stored. If
+        // this is interrupted, the record is kept forever. The service may have another policy than this layer, and a
+        // key that has to be settled must not expire.
+        let lease = Lease { unsettled: Duration::MAX, ..self.policy.lease() };
+        let claim = Claim::new(Token::random(), abandoned.fingerprint, lease).replacing(abandoned.token);
+        let settled = match self.with_timeout("claim", self.store.claim(id, &claim)).await {
+            Err(error) => Err(error),
+            Ok(Claimed::Existing(Record { state: State::Completed(_), .. })) => Ok(Settled::Completed),
+            Ok(Claimed::Existing(record)) if record.token != claim.token => Ok(Settled::InFlight),
+            // This includes a claim that the store repeated.
+            Ok(_) => self.write(id, &claim, &Ending::Complete(stored)).await.map(Settled::from),
+        };
+        if settled.is_err() {
+            // Abandoned again, so that you can retry before the lease ends.
+            let _ = self.write(id, &claim, &Ending::Abandon(None)).await;
+        }
+        settled
+    }
+
+    /// Removes an abandoned record.
+    pub(crate) async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
+        match self.abandoned(id).await? {
+            Ok(abandoned) => {
+                self.with_timeout("release", self.store.release(id, abandoned.token)).await.map(Settled::from)
+            }
+            Err(otherwise) => Ok(otherwise),
+        }
+    }
+
+    /// Returns the record if it is abandoned, and otherwise the reason why it cannot be settled.
+    async fn abandoned(&self, id: &RecordId) -> Result<Result<Record, Settled>, StoreError> {
+        Ok(match self.with_timeout("lookup", self.store.lookup(id)).await? {
+            None => Err(Settled::Absent),
+            Some(Record { state: State::Completed(_), .. }) => Err(Settled::Completed),
+            Some(Record { state: State::InFlight { .. }, .. }) => Err(Settled::InFlight),
+            // Its run continues in this process, and only a renewal failed.
+            Some(record) if self.executions.local_owner(id, record.token).is_some() => Err(Settled::InFlight),
+            Some(record) => Ok(record),
+        })
+    }
+}

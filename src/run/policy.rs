@@ -1,0 +1,281 @@
+//! The options of runs, with their defaults and limits.
+
+use std::{fmt, ops::RangeInclusive, pin::Pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::Response;
+use tokio::sync::Semaphore;
+
+use crate::{
+    key::{IdempotencyKey, Scope},
+    store::{Lease, RecordId},
+};
+
+/// The limits for a lease. A shorter one could not be renewed in time on a busy machine.
+const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=DAY;
+
+/// The limits for a wait.
+const WAITS: RangeInclusive<Duration> = Duration::from_millis(1)..=DAY;
+
+/// The shortest retention.
+const SHORTEST_RETENTION: Duration = Duration::from_secs(1);
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The minimum time for which an abandoned record is kept.
+const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
+
+/// The options that control runs.
+#[derive(Debug, Clone)]
+pub(crate) struct Policy {
+    pub(crate) lease: Duration,
+    pub(crate) retention: Duration,
+    pub(crate) abandoned: OnAbandoned,
+    pub(crate) wait: Option<Duration>,
+    pub(crate) outage: OnOutage,
+    pub(crate) store_timeout: Duration,
+    pub(crate) max_runs: Option<Arc<Semaphore>>,
+    pub(crate) response_limit: usize,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            lease: Duration::from_secs(30),
+            retention: Duration::from_secs(24 * 60 * 60),
+            abandoned: OnAbandoned::Rerun,
+            wait: None,
+            outage: OnOutage::Refuse,
+            store_timeout: Duration::from_secs(5),
+            max_runs: None,
+            response_limit: 1024 * 1024,
+        }
+    }
+}
+
+impl Policy {
+    #[track_caller]
+    pub(crate) fn set_lease(&mut self, term: Duration) {
+        assert!(LEASES.contains(&term), "a lease must be from 100 ms to 24 h, not {term:?}");
+        self.lease = term;
+    }
+
+    #[track_caller]
+    pub(crate) fn set_retention(&mut self, retention: Duration) {
+        assert!(retention >= SHORTEST_RETENTION, "a retention must be at least 1 s, not {retention:?}");
+        self.retention = retention;
+    }
+
+    #[track_caller]
+    pub(crate) fn set_wait(&mut self, longest: Duration) {
+        assert!(WAITS.contains(&longest), "a wait must be from 1 ms to 24 h, not {longest:?}");
+        self.wait = Some(longest);
+    }
+
+    #[track_caller]
+    pub(crate) fn set_response_limit(&mut self, bytes: usize) {
+        assert!(bytes <= 1 << 30, "a response limit must be at most 1 GiB, not {bytes} bytes");
+        self.response_limit = bytes;
+    }
+
+    #[track_caller]
+    pub(crate) fn set_store_timeout(&mut self, longest: Duration) {
+        assert!(!longest.is_zero(), "the store timeout must be above zero");
+        self.store_timeout = longest;
+    }
+
+    #[track_caller]
+    pub(crate) fn set_max_runs(&mut self, runs: usize) {
+        assert!(
+            (1..=Semaphore::MAX_PERMITS).contains(&runs),
+            "max_runs must be from 1 to Semaphore::MAX_PERMITS, not {runs}"
+        );
+        self.max_runs = Some(Arc::new(Semaphore::new(runs)));
+    }
+
+    /// Returns the lease of a claim. A record that has to be settled is kept until then.
+    pub(crate) fn lease(&self) -> Lease {
+        let unsettled = match self.abandoned {
+            // This is at least several leases, because a run may continue while its lease cannot be renewed.
+            OnAbandoned::Rerun => self.retention.max(10 * self.lease).max(SHORTEST_UNSETTLED),
+            OnAbandoned::Refuse | OnAbandoned::Ask(_) => Duration::MAX,
+        };
+        Lease { term: self.lease, unsettled }
+    }
+}
+
+/// What happens to a request with a key if the store is unavailable.
+///
+/// ```
+/// # #[cfg(feature = "memory")] {
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnOutage};
+///
+/// // A second like is better than no like, but a second charge is not better than no charge.
+/// let likes = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Proceed);
+/// let charges = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Refuse);
+/// # let _ = (likes, charges);
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum OnOutage {
+    /// The request is refused with 503 before anything runs.
+    #[default]
+    Refuse,
+    /// The handler runs without protection: there is no record and no replay, and a key may run twice. There is one
+    /// exception. If the store has reported another run to this request and then fails, the request is refused.
+    Proceed,
+}
+
+/// What happens to a key after an interrupted run: the process died, the handler failed, or it said so.
+///
+/// ```
+/// # #[cfg(feature = "memory")] {
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned};
+///
+/// // Payouts are rare and expensive, so a person checks before one is repeated.
+/// let payouts = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
+/// # let _ = payouts;
+/// # }
+/// ```
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub enum OnAbandoned {
+    /// The next retry runs the handler again. The handler can see this with
+    /// [`Attempt::is_rerun`](crate::Attempt::is_rerun).
+    #[default]
+    Rerun,
+    /// Retries are refused with 409 (`outcome-unknown`) until you [`settle`](crate::IdempotencyLayer::settle) or
+    /// [`release`](crate::IdempotencyLayer::release) the key.
+    Refuse,
+    /// A callback decides. Create it with [`OnAbandoned::ask`].
+    Ask(Ask),
+}
+
+impl OnAbandoned {
+    /// Lets a callback decide, for example by asking the payment gateway about the key.
+    ///
+    /// While the callback runs, its request owns the record and the lease is renewed. So there is never more than one
+    /// callback for a key at the same time. Each call counts as an attempt. If the callback panics, the key counts as
+    /// interrupted again.
+    ///
+    /// ```
+    /// use http::{Response, StatusCode};
+    /// use tower_idempotency::{OnAbandoned, Verdict};
+    ///
+    /// let policy = OnAbandoned::ask(|abandoned| async move {
+    ///     match find_charge_at_gateway(abandoned.key().as_str()).await {
+    ///         Some(charge) => {
+    ///             let mut response = Response::new(charge.into());
+    ///             *response.status_mut() = StatusCode::CREATED;
+    ///             Verdict::Respond(response)
+    ///         }
+    ///         None => Verdict::Rerun,
+    ///     }
+    /// });
+    /// # async fn find_charge_at_gateway(_: &str) -> Option<String> { None }
+    /// ```
+    pub fn ask<F, Fut>(callback: F) -> Self
+    where
+        F: Fn(Abandoned) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Verdict> + Send + 'static,
+    {
+        Self::Ask(Ask(Function(Arc::new(move |abandoned| Box::pin(callback(abandoned))))))
+    }
+}
+
+type AskFn = dyn Fn(Abandoned) -> Pin<Box<dyn Future<Output = Verdict> + Send>> + Send + Sync;
+
+/// The callback of [`OnAbandoned::ask`].
+#[derive(Debug, Clone)]
+pub struct Ask(Function<AskFn>);
+
+impl Ask {
+    pub(crate) async fn verdict(&self, abandoned: Abandoned) -> Verdict {
+        (self.0.0)(abandoned).await
+    }
+}
+
+/// An interrupted run, as the callback of [`OnAbandoned::ask`] sees it.
+///
+/// ```
+/// use tower_idempotency::{Abandoned, OnAbandoned, Verdict};
+///
+/// /// Retries once automatically, and then waits for a person to check.
+/// async fn decide(abandoned: Abandoned) -> Verdict {
+///     if abandoned.next_attempt() <= 2 { Verdict::Rerun } else { Verdict::Refuse }
+/// }
+/// let policy = OnAbandoned::ask(decide);
+/// # let _ = policy;
+/// ```
+#[derive(Debug, Clone)]
+pub struct Abandoned {
+    pub(crate) id: RecordId,
+    pub(crate) attempt: u32,
+}
+
+impl Abandoned {
+    /// Returns the key that the client sent.
+    #[must_use]
+    pub fn key(&self) -> &IdempotencyKey {
+        self.id.key()
+    }
+
+    /// Returns the scope of the key, which is empty if the layer sets no scope.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        self.id.scope()
+    }
+
+    /// Returns the attempt number of the next run, which is the number of claims so far, including this one.
+    #[must_use]
+    pub fn next_attempt(&self) -> u32 {
+        self.attempt
+    }
+}
+
+/// The decision of a callback of [`OnAbandoned::ask`].
+///
+/// ```
+/// use http::{Response, StatusCode};
+/// use tower_idempotency::Verdict;
+///
+/// /// What a bank reports about a payout.
+/// enum Payout { Made, Unknown, NeverReceived }
+///
+/// fn verdict(payout: Payout) -> Verdict {
+///     match payout {
+///         Payout::Made => Verdict::Respond(Response::builder().status(StatusCode::CREATED).body("paid".into()).unwrap()),
+///         Payout::Unknown => Verdict::Refuse,
+///         Payout::NeverReceived => Verdict::Rerun,
+///     }
+/// }
+/// # assert!(matches!(verdict(Payout::Made), Verdict::Respond(_)));
+/// # assert!(matches!((verdict(Payout::Unknown), verdict(Payout::NeverReceived)), (Verdict::Refuse, Verdict::Rerun)));
+/// ```
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Run the handler. Choose this if nothing happened, or if running again does no harm.
+    Rerun,
+    /// Refuse this retry with 409 (`outcome-unknown`), and ask again at the next one. Choose this if the outcome is not
+    /// known yet.
+    Refuse,
+    /// Store this response for the key, and send it. Choose this if the request took effect.
+    Respond(Response<Bytes>),
+}
+
+/// A function set by the user.
+pub(crate) struct Function<F: ?Sized>(pub(crate) Arc<F>);
+
+impl<F: ?Sized> Clone for Function<F> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<F: ?Sized> fmt::Debug for Function<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Function")
+    }
+}

@@ -1,0 +1,81 @@
+//! The stored form of steps.
+//!
+//! Each step is a line with its name as a JSON string. For a finished step, its place in the order of finishing follows,
+//! and then its result as JSON if that was stored: `"charge" 0 "ch_1"`.
+
+use std::fmt;
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, header};
+
+use super::StoreError;
+use crate::response::StoredResponse;
+
+/// A [step](crate::Attempt::step) as its record keeps it. See [`Record::decode_steps`](super::Record::decode_steps).
+#[derive(Clone, PartialEq, Eq)]
+pub struct StoredStep {
+    pub(crate) name: String,
+    /// Its place in the order in which the steps finished.
+    pub(crate) order: Option<usize>,
+    pub(crate) result: Option<String>,
+}
+
+impl StoredStep {
+    /// Returns the name of the step.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns whether the step has finished. If not, it has begun and may have taken effect.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// Returns the result as JSON, or `None` if the step has not finished or its result could not be stored.
+    #[must_use]
+    pub fn result(&self) -> Option<&str> {
+        self.result.as_deref()
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut names = serde_json::Deserializer::from_str(line).into_iter::<String>();
+        let name = names.next()?.ok()?;
+        let rest = line[names.byte_offset()..].trim_start();
+        let (order, result) = rest.split_once(' ').map_or((rest, None), |(order, result)| (order, Some(result)));
+        let order = if order.is_empty() { None } else { Some(order.parse().ok()?) };
+        Some(Self { name, order, result: result.map(str::to_owned) })
+    }
+
+    fn line(&self) -> String {
+        let name = serde_json::Value::from(self.name.as_str());
+        match (self.order, &self.result) {
+            (None, _) => name.to_string(),
+            (Some(order), None) => format!("{name} {order}"),
+            // In JSON, a line break is nothing but space.
+            (Some(order), Some(result)) => format!("{name} {order} {}", result.replace(['\n', '\r'], " ")),
+        }
+    }
+}
+
+/// Omits the result.
+impl fmt::Debug for StoredStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoredStep").field("name", &self.name).field("is_finished", &self.is_finished()).finish()
+    }
+}
+
+pub(crate) fn encode(steps: impl Iterator<Item = StoredStep>) -> StoredResponse {
+    let mut response = Response::new(Bytes::from(steps.map(|step| step.line()).collect::<Vec<_>>().join("\n")));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    StoredResponse::of(&response)
+}
+
+pub(super) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreError> {
+    if stored.is_sealed() {
+        return Err(StoreError::damaged("its steps are encrypted with a key that this process does not have"));
+    }
+    let steps = str::from_utf8(&stored.body()).ok().and_then(|text| text.split('\n').map(StoredStep::parse).collect());
+    steps.ok_or_else(|| StoreError::damaged("its steps cannot be read"))
+}
