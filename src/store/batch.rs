@@ -5,7 +5,7 @@
 
 use std::{future::Future, slice, sync::Arc, time::Duration};
 
-use super::{Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token, error::Remedy};
+use super::{Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token, error::Retry};
 use crate::StoredResponse;
 
 mod lane;
@@ -14,7 +14,7 @@ use lane::Lane;
 
 /// The maximum size of a stored response in bytes. For a longer one, the layer stores only that the request was
 /// completed.
-const LONGEST_RESPONSE: usize = 128 << 20;
+const MAX_RESPONSE_BYTES: usize = 128 << 20;
 
 /// A write to one record.
 #[derive(Debug)]
@@ -22,9 +22,9 @@ pub(crate) struct Call {
     pub(crate) id: RecordId,
     pub(crate) write: Write,
     /// Whether the call was sent before and is sent once more.
-    pub(crate) is_repeated: bool,
+    pub(crate) is_resent: bool,
     /// How often the record was locked.
-    held: u32,
+    lock_failures: u32,
 }
 
 /// The kind of write and its values. All except the claim are fenced by their token.
@@ -60,7 +60,7 @@ pub(crate) type WriteResult = Result<Written, StoreError>;
 
 impl Call {
     pub(crate) fn new(id: &RecordId, write: Write) -> Self {
-        Self { id: id.clone(), write, is_repeated: false, held: 0 }
+        Self { id: id.clone(), write, is_resent: false, lock_failures: 0 }
     }
 
     /// Returns roughly how many bytes the call adds to a batch.
@@ -101,15 +101,15 @@ impl Written {
 
 /// How a store groups its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(dead_code, reason = "each store travels in one way")]
-pub(crate) enum Travel {
+#[allow(dead_code, reason = "each store batches in one way")]
+pub(crate) enum Batching {
     /// In batches of one kind, which are sent side by side. A call that is larger than a batch is sent separately at
     /// once.
     ByKind,
     /// All kinds in one batch, because all writes share a connection.
-    Together,
+    Mixed,
     /// Each write separately.
-    Alone,
+    Off,
 }
 
 /// What each database implements for the batcher.
@@ -117,7 +117,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// The connection on which batches are sent.
     type Session: Send + 'static;
 
-    fn travel(&self) -> Travel;
+    fn batching(&self) -> Batching;
 
     /// Returns roughly how many bytes a call adds to a batch.
     fn bytes(call: &Call) -> usize {
@@ -129,7 +129,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Sends a batch, which is ordered by record and has one call per record. Returns the results in the order of the
     /// calls.
     ///
-    /// An error means that nothing was done, and its [`Remedy`] says what follows. `is_fallback` is set if a call is
+    /// An error means that nothing was done, and its [`Retry`] says what follows. `is_fallback` is set if a call is
     /// sent alone because its batch failed. All other calls wait in the meantime.
     fn send(
         &self,
@@ -149,17 +149,17 @@ pub(crate) trait Backend: Send + Sync + 'static {
 /// Each lane sends one batch at a time, because a few large batches are faster than many small ones side by side.
 pub(crate) struct Batcher<B: Backend> {
     backend: Arc<B>,
-    /// One lane for each kind, one for all kinds, or none. See [`Travel`].
+    /// One lane for each kind, one for all kinds, or none. See [`Batching`].
     lanes: Vec<Arc<Lane<B>>>,
 }
 
 impl<B: Backend> Batcher<B> {
     pub(crate) fn new(backend: impl Into<Arc<B>>) -> Self {
         let backend = backend.into();
-        let lanes = match backend.travel() {
-            Travel::ByKind => Kind::ALL.len(),
-            Travel::Together => 1,
-            Travel::Alone => 0,
+        let lanes = match backend.batching() {
+            Batching::ByKind => Kind::ALL.len(),
+            Batching::Mixed => 1,
+            Batching::Off => 0,
         };
         Self { lanes: (0..lanes).map(|_| Arc::new(Lane::new(&backend))).collect(), backend }
     }
@@ -194,10 +194,10 @@ impl<B: Backend> Batcher<B> {
         loop {
             let mut session = self.backend.connect().await?;
             let outcome = send(&*self.backend, &mut session, slice::from_ref(&call)).await.remove(0);
-            if !has_to_be_repeated(&call, &outcome) {
+            if !needs_resend(&call, &outcome) {
                 return outcome;
             }
-            call.is_repeated = true;
+            call.is_resent = true;
         }
     }
 }
@@ -205,8 +205,8 @@ impl<B: Backend> Batcher<B> {
 /// Refuses a response that is too long for every database.
 pub(crate) fn check_length(response: &StoredResponse) -> Result<(), StoreError> {
     let bytes = response.as_encoded().len();
-    if bytes > LONGEST_RESPONSE {
-        return Err(StoreError::rejected(format!("the response takes {bytes} bytes, more than {LONGEST_RESPONSE}")));
+    if bytes > MAX_RESPONSE_BYTES {
+        return Err(StoreError::rejected(format!("the response takes {bytes} bytes, more than {MAX_RESPONSE_BYTES}")));
     }
     Ok(())
 }
@@ -217,7 +217,7 @@ async fn send<B: Backend>(backend: &B, session: &mut B::Session, calls: &[Call])
         Ok(outcomes) => return outcomes,
         Err(error) => error,
     };
-    if calls.len() == 1 || !matches!(error.remedy(), Remedy::Alone | Remedy::Aside) {
+    if calls.len() == 1 || !matches!(error.retry(), Retry::SplitBatch | Retry::RowLocked) {
         return calls.iter().map(|_| Err(error.clone())).collect();
     }
     let mut outcomes = Vec::with_capacity(calls.len());
@@ -232,8 +232,8 @@ async fn send<B: Backend>(backend: &B, session: &mut B::Session, calls: &[Call])
 
 /// Returns whether a call has to be sent once more. A release is not repeated, because a second one could not show
 /// whether the first was applied.
-fn has_to_be_repeated(call: &Call, outcome: &WriteResult) -> bool {
-    !call.is_repeated
+fn needs_resend(call: &Call, outcome: &WriteResult) -> bool {
+    !call.is_resent
         && !matches!(call.write, Write::Release(_))
-        && outcome.as_ref().is_err_and(|error| error.remedy() == Remedy::Repeat)
+        && outcome.as_ref().is_err_and(|error| error.retry() == Retry::Resend)
 }

@@ -27,7 +27,7 @@ pub struct StoreError {
     kind: Kind,
     source: Option<Arc<dyn StdError + Send + Sync>>,
     #[allow(dead_code, reason = "only databases need one")]
-    remedy: Remedy,
+    retry: Retry,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,18 +41,18 @@ enum Kind {
 /// What the batcher can do about a failed write before it reports the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store has some of them")]
-pub(crate) enum Remedy {
+pub(crate) enum Retry {
     /// Nothing, because every call would fail in the same way.
-    None,
+    Never,
     /// A conflict such as a deadlock. Nothing was done, and the sender retries a few times.
-    Again,
+    Conflict,
     /// One call of the batch caused the failure, so each call is sent alone.
-    Alone,
+    SplitBatch,
     /// Something else holds a lock on the record, and nothing was done. The call is sent again outside of the batches,
     /// so it delays no other call.
-    Aside,
+    RowLocked,
     /// The connection broke, or the call needs another command. The call is sent once more with the next batch.
-    Repeat,
+    Resend,
 }
 
 impl StoreError {
@@ -65,7 +65,7 @@ impl StoreError {
     /// The store has no room for another record. Nothing was written.
     #[must_use]
     pub fn full() -> Self {
-        Self { kind: Kind::Full, source: None, remedy: Remedy::None }
+        Self { kind: Kind::Full, source: None, retry: Retry::Never }
     }
 
     /// The store can never accept this write, for example because the response is too long. The layer then stores only
@@ -83,17 +83,17 @@ impl StoreError {
     }
 
     fn new(kind: Kind, cause: Box<dyn StdError + Send + Sync>) -> Self {
-        Self { kind, source: Some(Arc::from(cause)), remedy: Remedy::None }
+        Self { kind, source: Some(Arc::from(cause)), retry: Retry::Never }
     }
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
-    pub(crate) fn with(self, remedy: Remedy) -> Self {
-        Self { remedy, ..self }
+    pub(crate) fn with(self, retry: Retry) -> Self {
+        Self { retry, ..self }
     }
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
-    pub(crate) fn remedy(&self) -> Remedy {
-        self.remedy
+    pub(crate) fn retry(&self) -> Retry {
+        self.retry
     }
 
     /// Makes a rejection temporary. After a failed transaction, the same write may succeed in a new one.

@@ -174,11 +174,11 @@ impl MySqlStore {
             schema: None,
             table: TABLE.to_owned(),
             statement_time: Duration::from_secs(5),
-            seen: Arc::default(),
-            purged: Arc::default(),
+            resolved: Arc::default(),
+            purge_cursor: Arc::default(),
             connections: Arc::new(Connections::new(pool.clone())),
             begin: START.to_owned(),
-            handlers: pool,
+            transaction_pool: pool,
         };
         Self { writes: Arc::new(Batcher::new(table.clone())), table }
     }
@@ -233,7 +233,7 @@ impl MySqlStore {
     /// to another application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
         // Another call may have been faster.
-        let _ = self.table.seen.set(self.table.migrate().await?);
+        let _ = self.table.resolved.set(self.table.migrate().await?);
         Ok(())
     }
 
@@ -251,13 +251,13 @@ impl MySqlStore {
     /// Fails if the server does or is too old, or if the table is missing, belongs to another application or has a
     /// newer format.
     pub async fn check(&self) -> Result<(), StoreError> {
-        let _ = self.table.seen.set(self.table.check().await?);
+        let _ = self.table.resolved.set(self.table.check().await?);
         Ok(())
     }
 
     fn change(mut self, change: impl FnOnce(&mut Table)) -> Self {
         change(&mut self.table);
-        self.table.seen = Arc::default();
+        self.table.resolved = Arc::default();
         self.writes = Arc::new(Batcher::new(self.table.clone()));
         self
     }

@@ -136,13 +136,13 @@ impl PostgresStore {
             table: TABLE.to_owned(),
             protocol: Protocol::Prepared,
             statement_time: Duration::from_secs(5),
-            seen: Arc::default(),
-            given_up: Arc::default(),
-            purged: Arc::default(),
+            resolved: Arc::default(),
+            timed_out: Arc::default(),
+            purge_cursor: Arc::default(),
             connections: Arc::new(Connections::new(pool.clone())),
             begin: "start transaction".to_owned(),
             takes_roles: Arc::default(),
-            handlers: pool,
+            transaction_pool: pool,
         };
         Self { writes: Arc::new(Batcher::new(table.clone())), table, purge_time: Duration::from_secs(1) }
     }
@@ -230,7 +230,7 @@ impl PostgresStore {
     /// application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
         // Another call may have been faster.
-        let _ = self.table.seen.set(self.table.migrate().await?);
+        let _ = self.table.resolved.set(self.table.migrate().await?);
         Ok(())
     }
 
@@ -249,13 +249,13 @@ impl PostgresStore {
     ///
     /// Fails if the database does, or if the table is missing, belongs to another application or has a newer format.
     pub async fn check(&self) -> Result<(), StoreError> {
-        let _ = self.table.seen.set(self.table.check().await?);
+        let _ = self.table.resolved.set(self.table.check().await?);
         Ok(())
     }
 
     fn change(mut self, change: impl FnOnce(&mut Table)) -> Self {
         change(&mut self.table);
-        self.table.seen = Arc::default();
+        self.table.resolved = Arc::default();
         self.writes = Arc::new(Batcher::new(self.table.clone()));
         self
     }

@@ -16,12 +16,12 @@ pub(crate) const TABLE: &str = "idempotency_keys";
 
 /// PostgreSQL truncates names at 63 bytes, and MySQL refuses names over 64 characters. This limit leaves room for the
 /// suffix of an index.
-const MOST_BYTES: usize = 48;
+const MAX_NAME_BYTES: usize = 48;
 
 /// Checks that a name can be used in a statement without quotes.
 pub(crate) fn identifier(name: &str) -> Result<String, InvalidIdentifier> {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'_' || byte.is_ascii_digit();
-    let is_valid = name.len() <= MOST_BYTES
+    let is_valid = name.len() <= MAX_NAME_BYTES
         && name.bytes().all(plain)
         && name.bytes().next().is_some_and(|byte| !byte.is_ascii_digit());
     if is_valid { Ok(name.to_owned()) } else { Err(InvalidIdentifier(name.to_owned())) }
@@ -52,7 +52,7 @@ impl fmt::Display for InvalidIdentifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is not a valid table or schema name; use 1 to {MOST_BYTES} characters a-z, 0-9 and _, not starting \
+            "{:?} is not a valid table or schema name; use 1 to {MAX_NAME_BYTES} characters a-z, 0-9 and _, not starting \
              with a digit",
             self.0
         )

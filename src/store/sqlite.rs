@@ -28,7 +28,7 @@ mod adapter;
 mod file;
 mod statements;
 
-use file::{Opening, Table};
+use file::{Settings, Table};
 
 /// The transaction of a guarded run under [`SqliteStore`].
 ///
@@ -202,8 +202,8 @@ impl SqliteStore {
     #[must_use]
     pub fn new(pool: SqlitePool) -> Self {
         let (options, lock_time) = ((*pool.connect_options()).clone(), Duration::from_secs(5));
-        let opening = Opening { options, pool: pool.options().clone(), lock_time };
-        Self::with(opening, TABLE.to_owned())
+        let settings = Settings { options, pool: pool.options().clone(), lock_time };
+        Self::with(settings, TABLE.to_owned())
     }
 
     /// Sets the name of the table. Default: `idempotency_keys`. Neither the table nor its view, `<name>_format`, may
@@ -213,7 +213,7 @@ impl SqliteStore {
     ///
     /// [`InvalidIdentifier`] if the name needs quotes or is longer than 48 bytes.
     pub fn table(self, name: &str) -> Result<Self, InvalidIdentifier> {
-        Ok(Self::with(self.table.opening.clone(), identifier(name)?))
+        Ok(Self::with(self.table.settings.clone(), identifier(name)?))
     }
 
     /// Sets how long a call waits for the write lock: first for other writes of this process, and then for other
@@ -227,7 +227,7 @@ impl SqliteStore {
     pub fn lock_time(self, longest: Duration) -> Self {
         let bounds = Duration::from_millis(1)..=Duration::from_secs(60 * 60);
         assert!(bounds.contains(&longest), "the lock time must be from 1 ms to 1 h, not {longest:?}");
-        Self::with(Opening { lock_time: longest, ..self.table.opening.clone() }, self.table.table.clone())
+        Self::with(Settings { lock_time: longest, ..self.table.settings.clone() }, self.table.table.clone())
     }
 
     /// Puts the database in WAL mode permanently, and creates the table, its index and its view if they do not exist.
@@ -262,8 +262,8 @@ impl SqliteStore {
         self.table.check().await
     }
 
-    fn with(opening: Opening, table: String) -> Self {
-        let table = Arc::new(Table::new(opening, table));
+    fn with(settings: Settings, table: String) -> Self {
+        let table = Arc::new(Table::new(settings, table));
         Self { writes: Arc::new(Batcher::new(Arc::clone(&table))), table }
     }
 }

@@ -8,9 +8,9 @@ use std::{
 
 use tokio::sync::{Semaphore, oneshot};
 
-use super::{Backend, Call, Travel, Write, WriteResult, has_to_be_repeated, send};
+use super::{Backend, Batching, Call, Write, WriteResult, needs_resend, send};
 use crate::{
-    store::{RecordId, StoreError, error::Remedy},
+    store::{RecordId, StoreError, error::Retry},
     task::{
         Catch,
         sync::{Mutex, MutexGuard, spawn, to_end_with},
@@ -21,16 +21,16 @@ use crate::{
 mod interleavings;
 
 /// The maximum number of waiting calls in a lane. Further calls wait for room.
-const QUEUE: usize = 4096;
+const MAX_QUEUED: usize = 4096;
 
 /// The maximum number of calls in a batch. Larger batches are not faster, and affect more calls if they fail.
-const MOST_CALLS: usize = 256;
+const MAX_BATCH_CALLS: usize = 256;
 
 /// The maximum size of a batch in bytes, not counting its first call.
-const MOST_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// How often a call is sent whose record is locked.
-const HELD_TRIES: u32 = 5;
+const MAX_LOCK_TRIES: u32 = 5;
 
 /// The calls that wait for their batch.
 ///
@@ -40,19 +40,19 @@ const HELD_TRIES: u32 = 5;
 pub(super) struct Lane<B> {
     backend: Arc<B>,
     queue: Mutex<Queue>,
-    room: Semaphore,
+    capacity: Semaphore,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// Indexed by [`Way`].
+    /// Indexed by [`Route`].
     lines: [Line; 2],
     /// Whether a call travels alone.
-    is_alone: bool,
+    has_inline_call: bool,
     /// The number of calls in the last batch.
-    last: usize,
+    last_batch_len: usize,
     /// The records that were locked at the last attempt.
-    held: HashSet<RecordId>,
+    locked: HashSet<RecordId>,
 }
 
 #[derive(Default)]
@@ -65,23 +65,23 @@ struct Line {
 type Waiting = (Call, oneshot::Sender<WriteResult>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    Batches,
-    Aside,
+enum Route {
+    Batched,
+    Single,
 }
 
 impl<B: Backend> Lane<B> {
     pub(super) fn new(backend: &Arc<B>) -> Self {
-        Self { backend: Arc::clone(backend), queue: Mutex::default(), room: Semaphore::new(QUEUE) }
+        Self { backend: Arc::clone(backend), queue: Mutex::default(), capacity: Semaphore::new(MAX_QUEUED) }
     }
 
     /// Sends a call with the next batch, or at once if no batch is being sent.
     pub(super) async fn call(self: &Arc<Self>, mut call: Call) -> WriteResult {
-        if let Some(alone) = self.alone(&call) {
+        if let Some(inline) = self.try_inline(&call) {
             // Runs to its end, because a caller with a short time limit must not end a connection each time before it is
             // ready. But the call of a caller that is gone is left out, as it is from a batch.
             let sent = to_end_with(async move |caller| {
-                let backend = &*alone.0.backend;
+                let backend = &*inline.0.backend;
                 let outcome = match backend.connect().await {
                     Ok(_) if caller.is_gone() => Err(StoreError::unavailable("the caller is gone")),
                     Ok(mut session) => send(backend, &mut session, slice::from_ref(&call)).await.remove(0),
@@ -95,15 +95,15 @@ impl<B: Backend> Lane<B> {
             };
             call = sent;
             match &outcome {
-                _ if has_to_be_repeated(&call, &outcome) => call.is_repeated = true,
-                Err(error) if error.remedy() == Remedy::Aside => {
-                    call.held += 1;
-                    self.hold(&call.id);
+                _ if needs_resend(&call, &outcome) => call.is_resent = true,
+                Err(error) if error.retry() == Retry::RowLocked => {
+                    call.lock_failures += 1;
+                    self.mark_locked(&call.id);
                 }
                 _ => return outcome,
             }
         }
-        let _room = self.room.acquire().await.map_err(StoreError::unavailable)?;
+        let _permit = self.capacity.acquire().await.map_err(StoreError::unavailable)?;
         let (caller, outcome) = oneshot::channel();
         self.start(self.enqueue((call, caller)));
         outcome.await.unwrap_or_else(|_| Err(StoreError::unavailable("the runtime shut down during the statement")))
@@ -117,72 +117,72 @@ impl<B: Backend> Lane<B> {
     /// Starts a runner if necessary.
     ///
     /// This must not hold the lock, because a runtime that is shutting down drops the task within `spawn`.
-    fn start(self: &Arc<Self>, way: Option<Way>) {
-        if let Some(way) = way {
-            spawn(Runner { lane: Arc::clone(self), way, over: false }.run());
+    fn start(self: &Arc<Self>, route: Option<Route>) {
+        if let Some(route) = route {
+            spawn(Runner { lane: Arc::clone(self), route, is_finished: false }.run());
         }
     }
 
     /// Adds a call to its queue. Returns which runner has to be started, if any.
-    fn enqueue(&self, (call, caller): Waiting) -> Option<Way> {
+    fn enqueue(&self, (call, caller): Waiting) -> Option<Route> {
         let mut queue = self.queue();
-        let is_long = self.backend.travel() == Travel::ByKind && B::bytes(&call) > MOST_BYTES;
-        let way = if is_long || queue.held.contains(&call.id) { Way::Aside } else { Way::Batches };
-        let line = &mut queue.lines[way as usize];
-        if line.waiting.len() >= QUEUE {
+        let is_long = self.backend.batching() == Batching::ByKind && B::bytes(&call) > MAX_BATCH_BYTES;
+        let route = if is_long || queue.locked.contains(&call.id) { Route::Single } else { Route::Batched };
+        let line = &mut queue.lines[route as usize];
+        if line.waiting.len() >= MAX_QUEUED {
             line.waiting.retain(|(_, caller)| !caller.is_closed());
         }
         line.waiting.push_back((call, caller));
-        (!mem::replace(&mut line.running, true)).then_some(way)
+        (!mem::replace(&mut line.running, true)).then_some(route)
     }
 
     /// Lets a call travel alone, in the task of its caller, if no other one is under way. That saves waking a task.
     ///
     /// Others do not wait for it, because nobody can tell when its caller is polled again. So it can overtake another call
     /// of its kind, which matters only to renewals.
-    fn alone(self: &Arc<Self>, call: &Call) -> Option<Alone<B>> {
-        if self.backend.travel() == Travel::Together || matches!(call.write, Write::Renew(..)) {
+    fn try_inline(self: &Arc<Self>, call: &Call) -> Option<InlineCall<B>> {
+        if self.backend.batching() == Batching::Mixed || matches!(call.write, Write::Renew(..)) {
             return None;
         }
         let mut queue = self.queue();
         // Where calls meet each other, batches save more.
-        let is_busy = queue.is_alone || queue.last > 1 || queue.lines.iter().any(|line| line.running);
-        if is_busy || queue.held.contains(&call.id) {
+        let is_busy = queue.has_inline_call || queue.last_batch_len > 1 || queue.lines.iter().any(|line| line.running);
+        if is_busy || queue.locked.contains(&call.id) {
             return None;
         }
-        queue.is_alone = true;
-        Some(Alone(Arc::clone(self)))
+        queue.has_inline_call = true;
+        Some(InlineCall(Arc::clone(self)))
     }
 
     /// Remembers that a record is locked.
-    fn hold(&self, id: &RecordId) {
-        let held = &mut self.queue().held;
+    fn mark_locked(&self, id: &RecordId) {
+        let locked = &mut self.queue().locked;
         // Forgetting a locked record costs only a wait, and the set must not grow without limit.
-        if held.len() >= QUEUE {
-            held.clear();
+        if locked.len() >= MAX_QUEUED {
+            locked.clear();
         }
-        held.insert(id.clone());
+        locked.insert(id.clone());
     }
 
     /// Returns whether no call is waiting. In that case the runner ends.
-    fn is_idle(&self, way: Way) -> bool {
-        let line = &mut self.queue().lines[way as usize];
+    fn is_idle(&self, route: Route) -> bool {
+        let line = &mut self.queue().lines[route as usize];
         line.running = !line.waiting.is_empty();
         !line.running
     }
 
     /// Takes the next batch, ordered by record, or the next call that is sent alone. If there is none, the runner ends.
-    fn next(&self, way: Way) -> Vec<Waiting> {
+    fn next(&self, route: Route) -> Vec<Waiting> {
         let mut queue = self.queue();
-        let line = &mut queue.lines[way as usize];
-        let most_calls = if way == Way::Aside { 1 } else { MOST_CALLS };
+        let line = &mut queue.lines[route as usize];
+        let max_calls = if route == Route::Single { 1 } else { MAX_BATCH_CALLS };
         let (mut batch, mut records, mut bytes, mut is_full) = (Vec::new(), HashSet::new(), 0, false);
         let mut waiting = mem::take(&mut line.waiting);
         while !is_full && let Some((call, caller)) = waiting.pop_front() {
             if caller.is_closed() {
                 continue;
             }
-            is_full |= batch.len() == most_calls || !batch.is_empty() && bytes + B::bytes(&call) > MOST_BYTES;
+            is_full |= batch.len() == max_calls || !batch.is_empty() && bytes + B::bytes(&call) > MAX_BATCH_BYTES;
             if is_full || !records.insert(call.id.clone()) {
                 line.waiting.push_back((call, caller));
             } else {
@@ -192,8 +192,8 @@ impl<B: Backend> Lane<B> {
         }
         line.waiting.append(&mut waiting);
         line.running = !batch.is_empty();
-        if way == Way::Batches && !batch.is_empty() {
-            queue.last = batch.len();
+        if route == Route::Batched && !batch.is_empty() {
+            queue.last_batch_len = batch.len();
         }
         drop(queue);
         batch.sort_unstable_by(|(one, _), (other, _)| {
@@ -204,19 +204,19 @@ impl<B: Backend> Lane<B> {
 }
 
 /// A call that travels alone.
-struct Alone<B: Backend>(Arc<Lane<B>>);
+struct InlineCall<B: Backend>(Arc<Lane<B>>);
 
-impl<B: Backend> Drop for Alone<B> {
+impl<B: Backend> Drop for InlineCall<B> {
     fn drop(&mut self) {
-        self.0.queue().is_alone = false;
+        self.0.queue().has_inline_call = false;
     }
 }
 
 /// The task that sends the batches of a line until no call is waiting.
 struct Runner<B: Backend> {
     lane: Arc<Lane<B>>,
-    way: Way,
-    over: bool,
+    route: Route,
+    is_finished: bool,
 }
 
 impl<B: Backend> Runner<B> {
@@ -228,16 +228,16 @@ impl<B: Backend> Runner<B> {
                 Some(session) => Ok(session),
                 // Connecting now could fail, and a later call would get that error although the store may be back by
                 // then.
-                None if self.lane.is_idle(self.way) => {
-                    self.over = true;
+                None if self.lane.is_idle(self.route) => {
+                    self.is_finished = true;
                     return;
                 }
                 None => backend.connect().await,
             };
             // Taken after connecting, so calls that arrived in the meantime are included.
-            let batch = self.lane.next(self.way);
+            let batch = self.lane.next(self.route);
             if batch.is_empty() {
-                self.over = true;
+                self.is_finished = true;
                 return;
             }
             let (calls, callers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
@@ -252,27 +252,27 @@ impl<B: Backend> Runner<B> {
                 }
                 Err(error) => calls.iter().map(|_| Err(error.clone())).collect(),
             };
-            self.tell(calls, callers, outcomes);
+            self.deliver(calls, callers, outcomes);
         }
     }
 
     /// Sends the results to the callers, except for calls that are sent once more.
-    fn tell(&self, calls: Vec<Call>, callers: Vec<oneshot::Sender<WriteResult>>, outcomes: Vec<WriteResult>) {
+    fn deliver(&self, calls: Vec<Call>, callers: Vec<oneshot::Sender<WriteResult>>, outcomes: Vec<WriteResult>) {
         for ((mut call, caller), outcome) in calls.into_iter().zip(callers).zip(outcomes) {
-            if has_to_be_repeated(&call, &outcome) {
-                call.is_repeated = true;
-                self.lane.queue().lines[self.way as usize].waiting.push_front((call, caller));
+            if needs_resend(&call, &outcome) {
+                call.is_resent = true;
+                self.lane.queue().lines[self.route as usize].waiting.push_front((call, caller));
                 continue;
             }
             match &outcome {
-                Err(error) if error.remedy() == Remedy::Aside && call.held + 1 < HELD_TRIES => {
-                    call.held += 1;
-                    self.lane.hold(&call.id);
+                Err(error) if error.retry() == Retry::RowLocked && call.lock_failures + 1 < MAX_LOCK_TRIES => {
+                    call.lock_failures += 1;
+                    self.lane.mark_locked(&call.id);
                     self.lane.start(self.lane.enqueue((call, caller)));
                     continue;
                 }
-                Ok(_) if self.way == Way::Aside => {
-                    self.lane.queue().held.remove(&call.id);
+                Ok(_) if self.route == Route::Single => {
+                    self.lane.queue().locked.remove(&call.id);
                 }
                 _ => {}
             }
@@ -286,9 +286,9 @@ impl<B: Backend> Runner<B> {
 /// new runner.
 impl<B: Backend> Drop for Runner<B> {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.is_finished {
             let mut queue = self.lane.queue();
-            let line = &mut queue.lines[self.way as usize];
+            let line = &mut queue.lines[self.route as usize];
             line.running = false;
             let abandoned = mem::take(&mut line.waiting);
             // After the lock is released, because each of these wakes its caller.
@@ -315,12 +315,12 @@ mod tests {
     };
 
     /// A store to which nothing is sent.
-    struct Silent(Travel);
+    struct Silent(Batching);
 
     impl Backend for Silent {
         type Session = ();
 
-        fn travel(&self) -> Travel {
+        fn batching(&self) -> Batching {
             self.0
         }
 
@@ -346,15 +346,15 @@ mod tests {
         outcome
     }
 
-    fn lane(travel: Travel) -> Lane<Silent> {
-        Lane::new(&Arc::new(Silent(travel)))
+    fn lane(batching: Batching) -> Lane<Silent> {
+        Lane::new(&Arc::new(Silent(batching)))
     }
 
     /// Returns the number of calls in each batch for waiting calls of these sizes.
     fn batches(calls: &[usize]) -> Vec<usize> {
-        let lane = lane(Travel::Together);
+        let lane = lane(Batching::Mixed);
         let _waiting: Vec<_> = calls.iter().enumerate().map(|(number, bytes)| enqueue(&lane, number, *bytes)).collect();
-        std::iter::repeat_with(|| lane.next(Way::Batches).len()).take_while(|calls| *calls > 0).collect()
+        std::iter::repeat_with(|| lane.next(Route::Batched).len()).take_while(|calls| *calls > 0).collect()
     }
 
     #[test]
@@ -368,21 +368,21 @@ mod tests {
 
     #[test]
     fn a_long_call_holds_up_no_others_where_it_can_go_aside() {
-        let lane = lane(Travel::ByKind);
-        let calls = (0..).zip([2 * MOST_BYTES, 1, 2 * MOST_BYTES, MOST_BYTES - 1]);
+        let lane = lane(Batching::ByKind);
+        let calls = (0..).zip([2 * MAX_BATCH_BYTES, 1, 2 * MAX_BATCH_BYTES, MAX_BATCH_BYTES - 1]);
         let _waiting: Vec<_> = calls.map(|(number, bytes)| enqueue(&lane, number, bytes)).collect();
-        assert_eq!([Way::Batches, Way::Aside, Way::Aside].map(|way| lane.next(way).len()), [2, 1, 1]);
+        assert_eq!([Route::Batched, Route::Single, Route::Single].map(|route| lane.next(route).len()), [2, 1, 1]);
     }
 
     #[test]
     fn calls_that_nobody_waits_for_do_not_fill_the_queue() {
-        let lane = lane(Travel::Together);
-        let mut waiting: Vec<_> = (0..QUEUE).map(|number| enqueue(&lane, number, 1)).collect();
+        let lane = lane(Batching::Mixed);
+        let mut waiting: Vec<_> = (0..MAX_QUEUED).map(|number| enqueue(&lane, number, 1)).collect();
         let _first = waiting.swap_remove(0);
         drop(waiting);
-        let _last = enqueue(&lane, QUEUE, 1);
+        let _last = enqueue(&lane, MAX_QUEUED, 1);
         assert_eq!(lane.queue().lines[0].waiting.len(), 2);
-        assert_eq!(lane.next(Way::Batches).len(), 2);
+        assert_eq!(lane.next(Route::Batched).len(), 2);
     }
 
     /// A store that is down and counts connection attempts.
@@ -391,8 +391,8 @@ mod tests {
     impl Backend for Down {
         type Session = ();
 
-        fn travel(&self) -> Travel {
-            Travel::Together
+        fn batching(&self) -> Batching {
+            Batching::Mixed
         }
 
         async fn connect(&self) -> Result<(), StoreError> {
@@ -429,8 +429,8 @@ mod tests {
     impl Backend for Hanging {
         type Session = ();
 
-        fn travel(&self) -> Travel {
-            Travel::ByKind
+        fn batching(&self) -> Batching {
+            Batching::ByKind
         }
 
         async fn connect(&self) -> Result<(), StoreError> {
@@ -457,12 +457,12 @@ mod tests {
         let mut hanging = Box::pin(call("first"));
         assert!(tokio::time::timeout(Duration::ZERO, &mut hanging).await.is_err());
         call("second").await.unwrap();
-        assert!(lane.queue().is_alone);
+        assert!(lane.queue().has_inline_call);
         drop(hanging);
         call("third").await.unwrap();
-        assert!(lane.queue().is_alone, "its connection is not given up");
+        assert!(lane.queue().has_inline_call, "its connection is not given up");
         lane.backend.permit.add_permits(1);
-        while lane.queue().is_alone {
+        while lane.queue().has_inline_call {
             tokio::task::yield_now().await;
         }
         assert_eq!(*lane.backend.sent.lock().unwrap(), ["second", "third"]);

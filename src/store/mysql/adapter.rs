@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     MySqlStore,
-    session::{Session, Table, Value, execute, fill, listed},
+    session::{Session, Table, Value, execute, fill, where_ids},
     statements::{BEGIN, COMMIT, LIMITS, RESTORE, ROLLBACK, SETTINGS},
 };
 use crate::{
@@ -26,22 +26,22 @@ use crate::{
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError,
         StoreTransaction, Token, TransactionalStore,
-        batch::{Backend, Call, Travel, Write, WriteResult, Written, check_length},
-        error::Remedy,
+        batch::{Backend, Batching, Call, Write, WriteResult, Written, check_length},
+        error::Retry,
         sql::{
             mysql_number,
-            rows::{self, Columns, MOST_ROWS, Place, identity, is_completed_by, live_record, page, token},
-            server::{PAUSE, TRIES, begin, is_read_only, leave, read},
+            rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, page, token},
+            server::{MAX_TRIES, RETRY_DELAY, begin, close_idle, is_read_only, read},
             transaction::{Transact, prepare},
         },
     },
 };
 
 /// The maximum number of records that one transaction of a purge removes.
-const PURGED: usize = 500;
+const PURGE_BATCH: usize = 500;
 
 /// The duration that stands for forever. MySQL supports dates up to the year 9999.
-const FOR_EVER: i64 = 7500 * 365 * 24 * 60 * 60 * 1_000_000;
+const FOREVER: i64 = 7500 * 365 * 24 * 60 * 60 * 1_000_000;
 
 /// Begins a handler's transaction. With `read write`, a read-only server refuses this statement, and not only the
 /// handler's first write.
@@ -54,7 +54,7 @@ const SAVEPOINT: &str = "savepoint tower_idempotency";
 const RELEASE: &str = "release savepoint tower_idempotency";
 
 /// The size of the longest statement without its response, in bytes.
-const AROUND: usize = 8192;
+const STATEMENT_OVERHEAD: usize = 8192;
 
 /// Ends the completion. The layer may give up on a commit that takes too long, and mark the run as interrupted. Nothing of
 /// the run may be committed after that.
@@ -112,7 +112,7 @@ impl Store for MySqlStore {
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let mut removed = 0;
         while removed < limit {
-            let wanted = PURGED.min(limit - removed);
+            let wanted = PURGE_BATCH.min(limit - removed);
             let rows = self.table.purge(wanted).await?;
             removed += rows;
             if rows < wanted {
@@ -126,8 +126,8 @@ impl Store for MySqlStore {
 #[async_trait]
 impl Inspect for MySqlStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        let (table, limit) = (&self.table, limit.clamp(1, MOST_ROWS));
-        let place = Place::after(filter, after)?;
+        let (table, limit) = (&self.table, limit.clamp(1, MAX_ROWS));
+        let place = Position::after(filter, after)?;
         let mut session = table.acquire().await?;
         let (scope, key) = (Value::Bytes(place.scope.as_bytes()), Value::Bytes(place.key.as_bytes()));
         let most = Value::Number(i64::try_from(limit).unwrap_or(i64::MAX));
@@ -144,8 +144,8 @@ impl Inspect for MySqlStore {
 impl Backend for Table {
     type Session = Session;
 
-    fn travel(&self) -> Travel {
-        Travel::ByKind
+    fn batching(&self) -> Batching {
+        Batching::ByKind
     }
 
     fn bytes(call: &Call) -> usize {
@@ -154,7 +154,7 @@ impl Backend for Table {
     }
 
     async fn connect(&self) -> Result<Session, StoreError> {
-        self.see().await?;
+        self.resolve().await?;
         Ok(Session::new(self.connections.acquire_untested().await.map_err(|error| self.failed(error))?))
     }
 
@@ -166,7 +166,7 @@ impl Backend for Table {
         is_fallback: bool,
     ) -> Result<Vec<WriteResult>, StoreError> {
         if let (true, [call]) = (is_fallback, calls) {
-            self.expect_free(session, &call.id).await?;
+            self.check_unlocked(session, &call.id).await?;
         }
         if let Some(Call { write: Write::Claim(_), .. }) = calls.first() {
             return self.claim(session, calls).await;
@@ -210,19 +210,19 @@ impl Table {
             self.transact(session, &[self.select(calls.iter().map(|call| &call.id))]).await.unwrap_or_default();
         let rows = replies.iter().flat_map(|reply| &reply.rows);
         let rows: HashMap<_, _> = rows.filter_map(|row| Some((identity_of(row).ok()?, row))).collect();
-        let met = calls.iter().map(|call| {
+        let existing = calls.iter().map(|call| {
             let (scope, key) = identity(&call.id);
             let row = *rows.get(&(scope.as_bytes().to_vec(), key.as_bytes().to_vec()))?;
             Some((row, token(row, 3).is_ok_and(|token| token == call.write.token())))
         });
-        let met: Vec<_> = met.collect();
-        let own = met.iter().flatten().filter(|(_, is_own)| *is_own).count();
+        let existing: Vec<_> = existing.collect();
+        let own = existing.iter().flatten().filter(|(_, is_own)| *is_own).count();
         // A repeated claim finds a record with its own token that it created earlier. Then the counts differ, and each
         // record is claimed alone.
         let is_clear = inserted == own as u64;
         let mut outcomes = Vec::with_capacity(calls.len());
-        for (call, met) in calls.iter().zip(met) {
-            let claimed = match met {
+        for (call, existing) in calls.iter().zip(existing) {
+            let claimed = match existing {
                 Some((_, true)) if is_clear => Ok(Some(Claimed::Acquired { attempt: 1 })),
                 Some((row, false)) => live_record(row, 2).map(|record| record.map(Claimed::Existing)),
                 _ => Ok(None),
@@ -258,7 +258,7 @@ impl Table {
         );
         let (insert, row) = (&self.statements().insert, self.statement(call));
         let statements = [update, format!("{insert}{row}"), self.select(iter::once(&call.id))];
-        for _ in 0..TRIES {
+        for _ in 0..MAX_TRIES {
             let replies = self.transact(session, &statements).await?;
             let affected = |at: usize| replies.get(at).map_or(0, |reply| reply.affected);
             let Some(row) = replies.get(2).and_then(|reply| reply.rows.first()) else { continue };
@@ -273,8 +273,8 @@ impl Table {
     }
 
     /// Fails at once if the record is locked. Otherwise the server would wait for at least a second.
-    async fn expect_free(&self, session: &mut Session, id: &RecordId) -> Result<(), StoreError> {
-        let held = listed(&self.statements().hold, [identity(id)].iter().map(as_bytes));
+    async fn check_unlocked(&self, session: &mut Session, id: &RecordId) -> Result<(), StoreError> {
+        let held = where_ids(&self.statements().lock, [identity(id)].iter().map(as_bytes));
         self.transact(session, &[format!("{held} for update nowait")]).await.map(drop)
     }
 
@@ -290,8 +290,8 @@ impl Table {
         let start = Instant::now();
         loop {
             match self.remove(&mut self.acquire().await?, rows).await {
-                Err(error) if error.remedy() == Remedy::Again && start.elapsed() < self.statement_time => {
-                    sleep(PAUSE).await;
+                Err(error) if error.retry() == Retry::Conflict && start.elapsed() < self.statement_time => {
+                    sleep(RETRY_DELAY).await;
                 }
                 outcome => return outcome,
             }
@@ -300,23 +300,23 @@ impl Table {
 
     /// Removes records without locking gaps, so new records do not have to wait.
     async fn remove(&self, session: &mut Session, rows: usize) -> Result<usize, StoreError> {
-        let longest = self.statement_time;
-        let (from, most) = (self.purged.load(Ordering::Relaxed), i64::try_from(rows).unwrap_or(i64::MAX));
+        let time_limit = self.statement_time;
+        let (from, most) = (self.purge_cursor.load(Ordering::Relaxed), i64::try_from(rows).unwrap_or(i64::MAX));
         let due = fill(&self.statements().due, [Value::Number(from), Value::Number(most)]);
-        let settings = self.limited(SETTINGS, longest);
+        let settings = self.with_limits(SETTINGS, time_limit);
         let begin = format!("{settings}; set transaction isolation level read committed; {BEGIN}; {due}");
-        let replies = self.send(session, longest, begin).await?;
+        let replies = self.send(session, time_limit, begin).await?;
         let due = replies.last().map_or(&[][..], |reply| &reply.rows);
         let last = due.last().map_or(Ok(None), |row| row.number(2))?;
         let named = due.iter().map(identity_of).collect::<Result<Vec<_>, _>>()?;
         let ids = named.iter().map(|(scope, key)| (&scope[..], &key[..]));
-        let delete = if named.is_empty() { String::new() } else { listed(&self.statements().delete, ids) + "; " };
-        let replies = self.send(session, longest, format!("{delete}{COMMIT}; {RESTORE}")).await?;
+        let delete = if named.is_empty() { String::new() } else { where_ids(&self.statements().delete, ids) + "; " };
+        let replies = self.send(session, time_limit, format!("{delete}{COMMIT}; {RESTORE}")).await?;
         let removed = replies.first().map_or(0, |reply| usize::try_from(reply.affected).unwrap_or(usize::MAX));
         session.is_busy = false;
         // After the last record the purge starts again from the beginning, because it skips rows that others have
         // locked.
-        self.purged.store(last.filter(|_| removed == rows).unwrap_or_default(), Ordering::Relaxed);
+        self.purge_cursor.store(last.filter(|_| removed == rows).unwrap_or_default(), Ordering::Relaxed);
         Ok(removed)
     }
 
@@ -347,7 +347,7 @@ impl Table {
     /// Returns the statement that reads some records.
     fn select<'a>(&self, ids: impl Iterator<Item = &'a RecordId>) -> String {
         let ids: Vec<_> = ids.map(identity).collect();
-        listed(&self.statements().select, ids.iter().map(as_bytes))
+        where_ids(&self.statements().select, ids.iter().map(as_bytes))
     }
 }
 
@@ -361,24 +361,27 @@ impl TransactionalStore for MySqlStore {
 impl Transact<MySql> for Table {
     async fn begin(&self, _: &Arc<AtomicBool>) -> Result<Transaction<'static, MySql>, Error> {
         let statements = format!("{}; {SAVEPOINT}", self.begin);
-        for tries in 1..TRIES {
-            match begin(&self.handlers, statements.clone()).await {
+        for tries in 1..MAX_TRIES {
+            match begin(&self.transaction_pool, statements.clone()).await {
                 Err(error) if is_read_only(&error) => {
                     // The failed connection is returning to the pool, and is closed together with the others.
-                    sleep(PAUSE * tries).await;
-                    leave(&self.handlers);
+                    sleep(RETRY_DELAY * tries).await;
+                    close_idle(&self.transaction_pool);
                 }
                 begun => return begun,
             }
         }
-        begin(&self.handlers, statements).await
+        begin(&self.transaction_pool, statements).await
     }
 
     fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
         check_length(response)?;
         // A response takes twice its size in a statement.
         let bytes = response.as_encoded().len();
-        let most = self.seen.get().map_or(usize::MAX, |seen| seen.max_packet.saturating_sub(AROUND) / 2);
+        let most = self
+            .resolved
+            .get()
+            .map_or(usize::MAX, |resolved| resolved.max_packet.saturating_sub(STATEMENT_OVERHEAD) / 2);
         if bytes > most {
             return Err(StoreError::rejected(format!(
                 "the response takes {bytes} bytes, and max_allowed_packet has room for {most} only"
@@ -389,14 +392,14 @@ impl Transact<MySql> for Table {
 
     /// Completes and commits in one round trip.
     async fn write(&self, connection: &mut MySqlConnection, completion: &Call) -> Result<Committed, StoreError> {
-        let is_mariadb = self.see().await?.is_mariadb;
+        let is_mariadb = self.resolve().await?.is_mariadb;
         let completion = format!("{}{UNLESS_ABANDONED}", self.statement(completion));
-        let longest = self.longest(completion.len());
+        let time_limit = self.time_limit(completion.len());
         let text = if is_mariadb {
-            let limits = self.limited(LIMITS, longest);
+            let limits = self.with_limits(LIMITS, time_limit);
             format!("{RELEASE}; {limits}{completion}; {UNLESS_LOST}; {limits}{COMMIT}")
         } else {
-            let settings = self.limited(SETTINGS, longest);
+            let settings = self.with_limits(SETTINGS, time_limit);
             format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {RESTORE}")
         };
         let Err(error) = execute(connection, text).await else { return Ok(Committed::Applied) };
@@ -416,7 +419,7 @@ impl Transact<MySql> for Table {
 
     async fn roll_back(&self, mut transaction: Transaction<'static, MySql>) {
         // If this fails, the connection is broken, and the pool closes it.
-        let is_mariadb = self.seen.get().is_some_and(|seen| seen.is_mariadb);
+        let is_mariadb = self.resolved.get().is_some_and(|resolved| resolved.is_mariadb);
         let undo = if is_mariadb { ROLLBACK.to_owned() } else { format!("{ROLLBACK}; {RESTORE}") };
         let _ = execute(&mut transaction, undo).await;
     }
@@ -437,7 +440,7 @@ fn lease(lease: Lease) -> [Value<'static>; 3] {
 
 /// Returns whole microseconds, rounded up and limited to what a date can hold.
 fn micros(duration: Duration) -> i64 {
-    rows::micros(duration).unwrap_or(FOR_EVER)
+    rows::micros(duration).unwrap_or(FOREVER)
 }
 
 /// Reads the stored scope and key of a row.

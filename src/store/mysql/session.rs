@@ -20,21 +20,21 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::statements::{BEGIN, BEGUN, COMMIT, LIMITS, RESTORE, ROLLBACK, SAVED, SETTINGS, Seen, Statements};
+use super::statements::{BEGIN, BEGUN, COMMIT, LIMITS, RESTORE, ROLLBACK, Resolved, SAVED, SETTINGS, Statements};
 use crate::{
     fingerprint::hex,
     store::{
         StoreError,
-        error::Remedy,
+        error::Retry,
         sql::{
             missing, mysql_number,
-            server::{self, Connections, NOT_IN_TIME, PAUSE, TRIES, is_broken},
+            server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
         },
     },
 };
 
 /// The longest time that a server setting accepts, in seconds.
-const A_YEAR: u64 = 365 * 24 * 60 * 60;
+const MAX_SETTING_SECONDS: u64 = 365 * 24 * 60 * 60;
 
 /// A table and the connections to its database.
 #[derive(Debug, Clone)]
@@ -44,41 +44,41 @@ pub(super) struct Table {
     pub(super) table: String,
     pub(super) statement_time: Duration,
     /// What the first call found out about the table.
-    pub(super) seen: Arc<OnceCell<Seen>>,
+    pub(super) resolved: Arc<OnceCell<Resolved>>,
     /// The `purge_at` that the purge has reached, in microseconds since 1970. 0 if it has reached the end.
-    pub(super) purged: Arc<AtomicI64>,
+    pub(super) purge_cursor: Arc<AtomicI64>,
     /// The pool of the application, for the transactions of handlers.
-    pub(super) handlers: MySqlPool,
+    pub(super) transaction_pool: MySqlPool,
     /// The statement that begins a handler's transaction.
     pub(super) begin: String,
 }
 
 impl Table {
     /// Returns what is known about the table. The first call looks it up.
-    pub(super) async fn see(&self) -> Result<&Seen, StoreError> {
-        self.seen.get_or_try_init(|| self.check()).await
+    pub(super) async fn resolve(&self) -> Result<&Resolved, StoreError> {
+        self.resolved.get_or_try_init(|| self.check()).await
     }
 
     /// Returns the statements. The caller must have a connection of this table.
     pub(super) fn statements(&self) -> &Statements {
-        &self.seen.get().expect("a connection is taken after the table was seen").statements
+        &self.resolved.get().expect("a connection is taken after the table was resolved").statements
     }
 
     /// Takes a connection that works.
     pub(super) async fn acquire(&self) -> Result<Session, StoreError> {
-        self.see().await?;
+        self.resolve().await?;
         Ok(Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?))
     }
 
     /// Returns the time limit for statements, which is longer for long responses.
-    pub(super) fn longest(&self, bytes: usize) -> Duration {
+    pub(super) fn time_limit(&self, bytes: usize) -> Duration {
         self.statement_time.saturating_add(Duration::from_secs(bytes as u64 >> 20))
     }
 
     /// Returns `SETTINGS` or `LIMITS` with their values. The server's limits are a little longer than the store's, so
     /// the store decides when to give up.
-    pub(super) fn limited(&self, settings: &str, longest: Duration) -> String {
-        let seconds = longest.as_secs().saturating_add(2).min(A_YEAR);
+    pub(super) fn with_limits(&self, settings: &str, time_limit: Duration) -> String {
+        let seconds = time_limit.as_secs().saturating_add(2).min(MAX_SETTING_SECONDS);
         let seconds = Value::Number(seconds.cast_signed());
         fill(settings, [seconds, seconds])
     }
@@ -90,28 +90,28 @@ impl Table {
         session: &mut Session,
         statements: &[impl Borrow<str> + Sync],
     ) -> Result<Vec<Reply>, StoreError> {
-        let longest = self.longest(statements.iter().map(|statement| statement.borrow().len()).sum());
-        let is_mariadb = self.see().await?.is_mariadb;
+        let time_limit = self.time_limit(statements.iter().map(|statement| statement.borrow().len()).sum());
+        let is_mariadb = self.resolve().await?.is_mariadb;
         let (begun, text) = match statements {
             // The commit is for sessions without `autocommit`.
             [one] if is_mariadb => {
-                let limits = self.limited(LIMITS, longest);
+                let limits = self.with_limits(LIMITS, time_limit);
                 (0, format!("{limits}{}; {limits}{COMMIT}", one.borrow()))
             }
             _ => {
-                let (settings, statements) = (self.limited(SETTINGS, longest), statements.join("; "));
+                let (settings, statements) = (self.with_limits(SETTINGS, time_limit), statements.join("; "));
                 (BEGUN, format!("{settings}; {BEGIN}; {statements}; {COMMIT}; {RESTORE}"))
             }
         };
-        if self.see().await?.max_packet <= text.len() {
+        if self.resolve().await?.max_packet <= text.len() {
             // Not sent, because the server may close the connection before it reports that the message is too long.
-            return Err(StoreError::rejected("the statement is longer than max_allowed_packet").with(Remedy::Alone));
+            return Err(StoreError::rejected("the statement is longer than max_allowed_packet").with(Retry::SplitBatch));
         }
         let mut tries = 1;
         loop {
-            match self.send(session, longest, text.clone()).await {
-                Err(error) if error.remedy() == Remedy::Again && tries < TRIES => {
-                    sleep(PAUSE * tries).await;
+            match self.send(session, time_limit, text.clone()).await {
+                Err(error) if error.retry() == Retry::Conflict && tries < MAX_TRIES => {
+                    sleep(RETRY_DELAY * tries).await;
                     tries += 1;
                 }
                 outcome => {
@@ -127,23 +127,23 @@ impl Table {
     pub(super) async fn send(
         &self,
         session: &mut Session,
-        longest: Duration,
+        time_limit: Duration,
         statements: String,
     ) -> Result<Vec<Reply>, StoreError> {
         let Some(connection) = &mut session.connection else {
-            return Err(StoreError::unavailable("the connection has already failed").with(Remedy::Repeat));
+            return Err(StoreError::unavailable("the connection has already failed").with(Retry::Resend));
         };
         session.is_busy = true;
         // A purge changes the settings in its first message and restores them in its second one.
         let is_set = statements.starts_with(SAVED) || statements.ends_with(RESTORE);
         let undo = if is_set { format!("{ROLLBACK}; {RESTORE}") } else { ROLLBACK.to_owned() };
-        let outcome = timeout(longest, execute(connection, statements)).await;
+        let outcome = timeout(time_limit, execute(connection, statements)).await;
         let error = match outcome {
             Ok(Ok(replies)) => return Ok(replies),
             Ok(Err(error)) => error,
             Err(_) => {
                 session.close();
-                return Err(StoreError::unavailable(NOT_IN_TIME));
+                return Err(StoreError::unavailable(TIMED_OUT));
             }
         };
         let is_rolled_back = error.as_database_error().is_some() && !is_broken(&error) && {
@@ -155,26 +155,26 @@ impl Table {
             session.close();
         }
         if is_broken(&error) {
-            self.connections.leave();
+            self.connections.close_idle();
         }
         Err(self.failed(error))
     }
 
     /// Converts a database error into a store error.
     pub(super) fn failed(&self, error: Error) -> StoreError {
-        let remedy = match mysql_number(&error) {
+        let retry = match mysql_number(&error) {
             Some(NO_SUCH_TABLE) => {
                 return StoreError::unavailable(missing("MySqlStore", &self.name(), Some(error)));
             }
             // Errors about a value.
-            Some(PACKET_TOO_LARGE | DATA_TOO_LONG) => return StoreError::rejected(error).with(Remedy::Alone),
-            Some(SIGNAL | ROW_REFERENCED | CONSTRAINT_FAILED) => Remedy::Alone,
-            Some(LOCK_WAIT_TIMEOUT | LOCK_NOWAIT) => Remedy::Aside,
-            Some(DEADLOCK | CHECKREAD) => Remedy::Again,
-            _ if is_broken(&error) => Remedy::Repeat,
-            _ => Remedy::None,
+            Some(PACKET_TOO_LARGE | DATA_TOO_LONG) => return StoreError::rejected(error).with(Retry::SplitBatch),
+            Some(SIGNAL | ROW_REFERENCED | CONSTRAINT_FAILED) => Retry::SplitBatch,
+            Some(LOCK_WAIT_TIMEOUT | LOCK_NOWAIT) => Retry::RowLocked,
+            Some(DEADLOCK | CHECKREAD) => Retry::Conflict,
+            _ if is_broken(&error) => Retry::Resend,
+            _ => Retry::Never,
         };
-        StoreError::unavailable(error).with(remedy)
+        StoreError::unavailable(error).with(retry)
     }
 }
 
@@ -260,7 +260,7 @@ impl Value<'_> {
 /// Appends a condition for some records to a statement.
 ///
 /// A single record is not written as a list, because MariaDB would then scan the whole table to delete it.
-pub(super) fn listed<'a>(statement: &str, mut ids: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])>) -> String {
+pub(super) fn where_ids<'a>(statement: &str, mut ids: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])>) -> String {
     let values = |(scope, key): (&'a [u8], &'a [u8])| [Value::Bytes(scope), Value::Bytes(key)];
     if ids.len() == 1 {
         let id = ids.next().into_iter().flat_map(values);

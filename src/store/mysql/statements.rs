@@ -13,7 +13,7 @@ use crate::store::{
     sql::{
         FORMAT, missing,
         rows::Columns,
-        server::{MARK, judge},
+        server::{MARK, check_format},
     },
 };
 
@@ -30,7 +30,7 @@ const LISTED: &str = "scope, idempotency_key, attempt, status, response_status, 
     case when expires_at < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), expires_at) end";
 
 /// Shows in the server's process list and logs which application a statement belongs to.
-const NAMED: &str = "/* tower-idempotency */ ";
+const TAG: &str = "/* tower-idempotency */ ";
 
 /// The number of statements before those of a batch: `SETTINGS` and this one. It is not `begin`, because that opens a
 /// block in Oracle mode.
@@ -81,7 +81,7 @@ pub(super) struct Statements {
     /// Reads records. Their identities follow this text.
     pub(super) select: Arc<str>,
     /// Finds a record to lock it. Its identity follows this text.
-    pub(super) hold: Arc<str>,
+    pub(super) lock: Arc<str>,
     /// Reads the records after a position by the primary key, so a page costs the same wherever it begins. First come
     /// the remaining records of the scope, and then those of later scopes, because neither server searches an index for
     /// a pair.
@@ -127,7 +127,7 @@ impl Statements {
             let text = text.replace("{table}", table).replace("{record}", RECORD).replace("{listed}", LISTED);
             text.replace("{at}", &at("?")).into()
         };
-        let named = |text: &str| fill(&format!("{NAMED}{text}"));
+        let named = |text: &str| fill(&format!("{TAG}{text}"));
         Self {
             insert: named(
                 "insert ignore into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
@@ -135,7 +135,7 @@ impl Statements {
             ),
             row: fill("(?, ?, 'STARTED', 1, ?, ?, {at}, {at}, {at}, utc_timestamp(6), utc_timestamp(6))"),
             select: named("select {record} from {table} where "),
-            hold: named("select 1 from {table} where "),
+            lock: named("select 1 from {table} where "),
             list: named(
                 "select {listed} from {table} force index (primary) where scope = ? and idempotency_key > ? or scope > ? \
                  order by scope, idempotency_key limit ?",
@@ -183,7 +183,7 @@ impl Statements {
 // ---- the table ----
 
 /// The time limit for a check. The caller may have a shorter one.
-const LONGEST: Duration = Duration::from_secs(30);
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name in the version of a server that is not MySQL.
 const MARIADB: &str = "MariaDB";
@@ -194,7 +194,7 @@ const OLDEST_MYSQL: (u32, u32) = (8, 0);
 
 /// The table as the store first saw it. Later changes to a session cannot redirect the statements to another table.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct Resolved {
     schema: String,
     name: String,
     pub(super) statements: Statements,
@@ -206,8 +206,8 @@ pub(super) struct Seen {
 impl Table {
     /// Returns the name of the table for use in statements.
     pub(super) fn name(&self) -> String {
-        match (self.seen.get(), &self.schema) {
-            (Some(seen), _) => seen.name.clone(),
+        match (self.resolved.get(), &self.schema) {
+            (Some(resolved), _) => resolved.name.clone(),
             (None, Some(schema)) => format!("`{schema}`.`{}`", self.table),
             (None, None) => format!("`{}`", self.table),
         }
@@ -242,33 +242,33 @@ impl Table {
     }
 
     /// Creates the table. A table that has a newer format or belongs to another application is not changed.
-    pub(super) async fn migrate(&self) -> Result<Seen, StoreError> {
+    pub(super) async fn migrate(&self) -> Result<Resolved, StoreError> {
         let mut session = Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?);
-        self.send(&mut session, LONGEST, format!("{NAMED}{}", self.ddl())).await?;
+        self.send(&mut session, SCHEMA_TIMEOUT, format!("{TAG}{}", self.ddl())).await?;
         self.find(&mut session).await
     }
 
     /// Checks that the server is new enough, and that the table exists and has this format.
-    pub(super) async fn check(&self) -> Result<Seen, StoreError> {
+    pub(super) async fn check(&self) -> Result<Resolved, StoreError> {
         self.find(&mut Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?)).await
     }
 
     /// Looks for the table. A table that was copied or restored without its comment is recognized by its columns.
-    async fn find(&self, session: &mut Session) -> Result<Seen, StoreError> {
-        let schema = self.seen.get().map(|seen| &seen.schema).or(self.schema.as_ref());
+    async fn find(&self, session: &mut Session) -> Result<Resolved, StoreError> {
+        let schema = self.resolved.get().map(|resolved| &resolved.schema).or(self.schema.as_ref());
         // A literal has no collation of its own that could conflict.
         let schema =
             schema.map_or("database()".to_owned(), |schema| fill("_utf8mb4 ?", [Value::Bytes(schema.as_bytes())]));
         let place = format!("where table_schema = {schema} and table_name = '{}'", self.table);
         // Sent in its own transaction, which also ends in a session without `autocommit`.
         let ask = format!(
-            "{BEGIN}; {NAMED}select version(), @@max_allowed_packet, {schema}, \
+            "{BEGIN}; {TAG}select version(), @@max_allowed_packet, {schema}, \
              (select engine from information_schema.tables {place}), \
              (select table_comment from information_schema.tables {place}), \
              (select group_concat(column_name order by column_name separator ' ') from information_schema.columns {place}); \
              {COMMIT}"
         );
-        let replies = self.send(session, LONGEST, ask).await?;
+        let replies = self.send(session, SCHEMA_TIMEOUT, ask).await?;
         session.is_busy = false;
         let row = replies.get(1).and_then(|reply| reply.rows.first());
         let row = row.ok_or_else(|| StoreError::unavailable("the server did not report its version"))?;
@@ -280,7 +280,7 @@ impl Table {
         let (Some(schema), Some(engine)) = (text(2)?, text(3)?) else {
             return Err(StoreError::unavailable(missing("MySqlStore", &self.name(), None)));
         };
-        judge(&self.name(), text(4)?.as_deref(), text(5)?.as_deref())?;
+        check_format(&self.name(), text(4)?.as_deref(), text(5)?.as_deref())?;
         if engine != "InnoDB" {
             return Err(StoreError::unavailable(format!(
                 "the table {} uses the engine {engine}, which has no transactions; change it to InnoDB",
@@ -288,7 +288,13 @@ impl Table {
             )));
         }
         let name = format!("`{}`.`{}`", schema.replace('`', "``"), self.table);
-        Ok(Seen { statements: Statements::new(&name), is_mariadb: version.contains(MARIADB), schema, name, max_packet })
+        Ok(Resolved {
+            statements: Statements::new(&name),
+            is_mariadb: version.contains(MARIADB),
+            schema,
+            name,
+            max_packet,
+        })
     }
 }
 

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::{
     PostgresStore,
-    session::{PATIENCE, PATIENCE_AMONG_OTHERS, Protocol, Session, Table, Value, execute, is_forbidden},
+    session::{LOCK_TIMEOUT_MS, Protocol, SPLIT_LOCK_TIMEOUT_MS, Session, Table, Value, execute, is_forbidden},
     statements::{KEEP_ROLE, MARK_RUN, ROLL_BACK, TAKES_ROLES},
 };
 use crate::{
@@ -25,10 +25,10 @@ use crate::{
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError,
         StoreTransaction, Token, TransactionalStore,
-        batch::{Backend, Call, Travel, Write, WriteResult, Written},
+        batch::{Backend, Batching, Call, Write, WriteResult, Written},
         sql::{
-            rows::{self, Columns, MOST_ROWS, Place, identity, is_completed_by, live_record, micros, page},
-            server::{TRIES, begin, read},
+            rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, micros, page},
+            server::{MAX_TRIES, begin, read},
             transaction::{Transact, prepare},
         },
     },
@@ -103,8 +103,8 @@ impl Store for PostgresStore {
 #[async_trait]
 impl Inspect for PostgresStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        let (table, limit) = (&self.table, limit.clamp(1, MOST_ROWS));
-        let place = Place::after(filter, after)?;
+        let (table, limit) = (&self.table, limit.clamp(1, MAX_ROWS));
+        let place = Position::after(filter, after)?;
         let values = [
             Value::Texts(vec![place.scope.into()]),
             Value::Texts(vec![place.key.into()]),
@@ -122,13 +122,13 @@ impl Inspect for PostgresStore {
 impl Backend for Table {
     type Session = Session;
 
-    fn travel(&self) -> Travel {
-        Travel::ByKind
+    fn batching(&self) -> Batching {
+        Batching::ByKind
     }
 
     async fn connect(&self) -> Result<Session, StoreError> {
-        self.see().await?;
-        Ok(Session::new(self.end_late(self.connections.acquire_untested().await).await?))
+        self.resolve().await?;
+        Ok(Session::new(self.terminate_timed_out(self.connections.acquire_untested().await).await?))
     }
 
     /// Sends one statement for all calls, and another one for each claim that may take over an existing record.
@@ -139,11 +139,11 @@ impl Backend for Table {
         is_fallback: bool,
     ) -> Result<Vec<WriteResult>, StoreError> {
         let statements = self.statements();
-        let patience = if is_fallback { PATIENCE_AMONG_OTHERS } else { PATIENCE };
+        let lock_timeout = if is_fallback { SPLIT_LOCK_TIMEOUT_MS } else { LOCK_TIMEOUT_MS };
         let statement = match calls {
             [] => return Ok(Vec::new()),
             [call @ Call { write: Write::Claim(claim), .. }] => {
-                return Ok(vec![self.claim_one(session, call, claim, patience).await]);
+                return Ok(vec![self.claim_one(session, call, claim, lock_timeout).await]);
             }
             [Call { write: Write::Complete(..), .. }] => &statements.complete_one,
             [first, ..] => match first.write {
@@ -154,7 +154,11 @@ impl Backend for Table {
             },
         };
         let mut values = parameters(calls);
-        values.push(if statement.is_for_batches { terms(patience) } else { Value::Integers(vec![Some(patience)]) });
+        values.push(if statement.is_for_batches {
+            batch_settings(lock_timeout)
+        } else {
+            Value::Integers(vec![Some(lock_timeout)])
+        });
         let rows = self.fetch(session, statement, &values).await?;
         let mut rows: HashMap<_, _> = rows.into_iter().filter_map(|row| Some((row.number(0).ok()??, row))).collect();
         let mut outcomes = Vec::with_capacity(calls.len());
@@ -171,7 +175,7 @@ impl Table {
         match (&call.write, row) {
             (Write::Claim(claim), row) => match row.map_or(Ok(None), |row| claimed(&row))? {
                 Some(claimed) if !claim.may_take_over(&claimed) => Ok(Written::Claimed(claimed)),
-                _ => self.claim_one(session, call, claim, PATIENCE_AMONG_OTHERS).await,
+                _ => self.claim_one(session, call, claim, SPLIT_LOCK_TIMEOUT_MS).await,
             },
             (Write::Complete(token, ..), None) => {
                 // This call may have completed the record before.
@@ -183,12 +187,12 @@ impl Table {
     }
 
     /// Claims one record with its own statements, which also replace an expired or abandoned record.
-    async fn claim_one(&self, session: &mut Session, call: &Call, claim: &Claim, patience: i64) -> WriteResult {
+    async fn claim_one(&self, session: &mut Session, call: &Call, claim: &Claim, lock_timeout: i64) -> WriteResult {
         let mut values = parameters(slice::from_ref(call));
-        values.push(Value::Integers(vec![Some(patience)]));
+        values.push(Value::Integers(vec![Some(lock_timeout)]));
         // No token is nil, so nil replaces nothing.
         values.push(Value::Uuids(vec![claim.replaces.map_or(Uuid::nil(), |token| *token.as_uuid())]));
-        for _ in 0..TRIES {
+        for _ in 0..MAX_TRIES {
             let mut rows = self.fetch(session, &self.statements().insert, &values[..values.len() - 1]).await?;
             if rows.is_empty() {
                 rows = self.fetch(session, &self.statements().replace, &values).await?;
@@ -202,13 +206,13 @@ impl Table {
 
     /// Removes expired records. Returns `None` if it took too long. In that case the server stopped it, and nothing was
     /// removed.
-    async fn purge_batch(&self, rows: usize, longest: Duration) -> Result<Option<usize>, StoreError> {
+    async fn purge_batch(&self, rows: usize, time_limit: Duration) -> Result<Option<usize>, StoreError> {
         let mut connection = self.acquire().await?;
-        let begin = format!("begin; set local statement_timeout = {}", longest.as_millis());
+        let begin = format!("begin; set local statement_timeout = {}", time_limit.as_millis());
         let mut transaction = connection.begin_with(AssertSqlSafe(begin)).await.map_err(|error| self.failed(error))?;
         let values = [
             Value::Integers(vec![Some(i64::try_from(rows).unwrap_or(i64::MAX))]),
-            Value::Integers(vec![Some(self.purged.load(Ordering::Relaxed))]),
+            Value::Integers(vec![Some(self.purge_cursor.load(Ordering::Relaxed))]),
         ];
         match execute(&mut transaction, self.protocol, &self.statements().purge, &values).await {
             Ok(counted) => {
@@ -218,7 +222,7 @@ impl Table {
                 let removed = usize::try_from(removed).unwrap_or_default();
                 // After the last record the purge starts again from the beginning, because it skips rows that others
                 // have locked.
-                self.purged.store(if removed == rows { last } else { 0 }, Ordering::Relaxed);
+                self.purge_cursor.store(if removed == rows { last } else { 0 }, Ordering::Relaxed);
                 Ok(Some(removed))
             }
             Err(error) if error.as_database_error().is_some_and(|it| it.code().as_deref() == Some("57014")) => {
@@ -273,8 +277,8 @@ fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
 
 /// Returns the last parameter of a batch: a `limit` that only matters to the planner, and the lock timeout in
 /// milliseconds.
-fn terms(patience: i64) -> Value<'static> {
-    Value::Integers(vec![Some(i64::MAX), Some(patience)])
+fn batch_settings(lock_timeout: i64) -> Value<'static> {
+    Value::Integers(vec![Some(i64::MAX), Some(lock_timeout)])
 }
 
 /// Reads a row of a claim. Returns `None` if the record has expired, or appeared or disappeared during the claim.
@@ -308,21 +312,21 @@ impl Transact<Postgres> for Table {
         let takes_roles = match self.takes_roles() {
             Some(known) => known,
             None => {
-                let row = sqlx::raw_sql(TAKES_ROLES).fetch_one(&self.handlers).await?;
+                let row = sqlx::raw_sql(TAKES_ROLES).fetch_one(&self.transaction_pool).await?;
                 *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?)
             }
         };
         let keep_role = if takes_roles { format!("{KEEP_ROLE}; ") } else { String::new() };
-        begin(&self.handlers, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
+        begin(&self.transaction_pool, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
     }
 
     async fn write(&self, connection: &mut PgConnection, completion: &Call) -> Result<Committed, StoreError> {
-        let statements = &self.see().await?.statements;
+        let statements = &self.resolve().await?.statements;
         let mut values = parameters(slice::from_ref(completion));
         let is_new = || StoreError::unavailable("the handler has taken a role that was granted only recently");
         let mut role = None;
         if self.takes_roles() != Some(false) {
-            let entered = execute(connection, self.protocol, &statements.enter, &[]).await;
+            let entered = execute(connection, self.protocol, &statements.switch_role, &[]).await;
             let entered = entered.map_err(|error| self.failed(error))?;
             let Some(row) = entered.first() else {
                 return Err(StoreError::unavailable("the database returned no row"));

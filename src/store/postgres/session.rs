@@ -19,24 +19,24 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::statements::{NAMED, Seen, Statement, Statements};
+use super::statements::{Resolved, Statement, Statements, TAG};
 use crate::{
     fingerprint::hex,
     store::{
         StoreError,
-        error::Remedy,
+        error::Retry,
         sql::{
             code,
-            server::{self, Connections, NOT_IN_TIME, PAUSE, TRIES, is_broken},
+            server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
         },
     },
 };
 
 /// How long a call waits for a locked row, in milliseconds. After that it is retried outside of the batches.
-pub(super) const PATIENCE: i64 = 50;
+pub(super) const LOCK_TIMEOUT_MS: i64 = 50;
 
 /// The same limit for each call of a batch that met a locked row. It is shorter because all other calls wait.
-pub(super) const PATIENCE_AMONG_OTHERS: i64 = 10;
+pub(super) const SPLIT_LOCK_TIMEOUT_MS: i64 = 10;
 
 /// A table and the connections to its database.
 #[derive(Debug, Clone)]
@@ -47,13 +47,13 @@ pub(super) struct Table {
     pub(super) protocol: Protocol,
     pub(super) statement_time: Duration,
     /// What the first call found out about the table.
-    pub(super) seen: Arc<OnceCell<Seen>>,
+    pub(super) resolved: Arc<OnceCell<Resolved>>,
     /// Until this moment the server may still be running statements that the store gave up on.
-    pub(super) given_up: Arc<Mutex<Option<Instant>>>,
+    pub(super) timed_out: Arc<Mutex<Option<Instant>>>,
     /// The `purge_at` that the purge has reached, in microseconds since 1970. 0 if it has reached the end.
-    pub(super) purged: Arc<AtomicI64>,
+    pub(super) purge_cursor: Arc<AtomicI64>,
     /// The pool of the application, for the transactions of handlers.
-    pub(super) handlers: PgPool,
+    pub(super) transaction_pool: PgPool,
     /// The statement that begins a handler's transaction.
     pub(super) begin: String,
     /// Whether the sessions of handlers could take another role. Unknown before the first transaction.
@@ -62,35 +62,35 @@ pub(super) struct Table {
 
 impl Table {
     /// Returns what is known about the table. The first call looks it up.
-    pub(super) async fn see(&self) -> Result<&Seen, StoreError> {
-        self.seen.get_or_try_init(|| self.check()).await
+    pub(super) async fn resolve(&self) -> Result<&Resolved, StoreError> {
+        self.resolved.get_or_try_init(|| self.check()).await
     }
 
     /// Returns the statements. The caller must have a connection of this table.
     pub(super) fn statements(&self) -> &Statements {
-        &self.seen.get().expect("a connection is taken after the table was seen").statements
+        &self.resolved.get().expect("a connection is taken after the table was resolved").statements
     }
 
     /// Takes a connection that works.
     pub(super) async fn acquire(&self) -> Result<PoolConnection<Postgres>, StoreError> {
-        self.see().await?;
-        self.end_late(self.connections.acquire().await).await
+        self.resolve().await?;
+        self.terminate_timed_out(self.connections.acquire().await).await
     }
 
     /// Prepares a connection for use. If the store gave up on a statement earlier, this first ends it on the server.
-    pub(super) async fn end_late(
+    pub(super) async fn terminate_timed_out(
         &self,
         acquired: Result<PoolConnection<Postgres>, Error>,
     ) -> Result<PoolConnection<Postgres>, StoreError> {
         let mut connection = acquired.map_err(|error| self.failed(error))?;
-        let given_up = *self.given_up.lock().unwrap_or_else(PoisonError::into_inner);
-        if given_up.is_some_and(|until| Instant::now() < until) {
-            let longest = [Value::Integers(vec![i64::try_from(self.statement_time.as_micros()).ok()])];
-            let end = execute(&mut connection, self.protocol, &self.statements().end_late, &longest);
+        let timed_out = *self.timed_out.lock().unwrap_or_else(PoisonError::into_inner);
+        if timed_out.is_some_and(|until| Instant::now() < until) {
+            let time_limit = [Value::Integers(vec![i64::try_from(self.statement_time.as_micros()).ok()])];
+            let end = execute(&mut connection, self.protocol, &self.statements().terminate_timed_out, &time_limit);
             // Some roles may not do this, and then the statement just ends later.
             if timeout(self.statement_time, end).await.is_err() {
                 connection.close_on_drop();
-                return Err(StoreError::unavailable(NOT_IN_TIME));
+                return Err(StoreError::unavailable(TIMED_OUT));
             }
         }
         Ok(connection)
@@ -105,25 +105,25 @@ impl Table {
         values: &[Value<'_>],
     ) -> Result<Vec<PgRow>, StoreError> {
         let Some(connection) = &mut session.connection else {
-            return Err(StoreError::unavailable("the connection has already failed").with(Remedy::Repeat));
+            return Err(StoreError::unavailable("the connection has already failed").with(Retry::Resend));
         };
         session.is_busy = true;
         let in_progress = InProgress(self);
-        let patiently = async {
+        let with_retries = async {
             let mut tries = 1;
             loop {
                 match execute(connection, self.protocol, statement, values).await {
-                    Err(error) if is_conflict(&error) && tries < TRIES => {
-                        sleep(PAUSE * tries).await;
+                    Err(error) if is_conflict(&error) && tries < MAX_TRIES => {
+                        sleep(RETRY_DELAY * tries).await;
                         tries += 1;
                     }
                     outcome => return outcome,
                 }
             }
         };
-        let Ok(outcome) = timeout(self.longest(values), patiently).await else {
+        let Ok(outcome) = timeout(self.time_limit(values), with_retries).await else {
             session.close();
-            return Err(StoreError::unavailable(NOT_IN_TIME));
+            return Err(StoreError::unavailable(TIMED_OUT));
         };
         mem::forget(in_progress);
         session.is_busy = false;
@@ -132,14 +132,14 @@ impl Table {
                 session.close();
             }
             if is_broken(&error) {
-                self.connections.leave();
+                self.connections.close_idle();
             }
             self.failed(error)
         })
     }
 
     /// Returns the time limit for a statement, which is longer for long responses.
-    fn longest(&self, values: &[Value<'_>]) -> Duration {
+    fn time_limit(&self, values: &[Value<'_>]) -> Duration {
         let bytes = |value: &Value<'_>| match value {
             Value::Blobs(blobs) => blobs.iter().map(|blob| blob.len() as u64).sum(),
             _ => 0,
@@ -150,19 +150,19 @@ impl Table {
     /// Converts a database error into a store error.
     pub(super) fn failed(&self, error: Error) -> StoreError {
         if is_broken(&error) {
-            return StoreError::unavailable(error).with(Remedy::Repeat);
+            return StoreError::unavailable(error).with(Retry::Resend);
         }
         let Some(code) = code(&error) else { return StoreError::unavailable(error) };
         match (&code[..2], &*code) {
             (_, "42P01" | "3F000") => self.missing(Some(error)),
-            (_, "55P03") => StoreError::unavailable(error).with(Remedy::Aside),
-            (_, "40001" | "40P01") => StoreError::unavailable(error).with(Remedy::Again),
+            (_, "55P03") => StoreError::unavailable(error).with(Retry::RowLocked),
+            (_, "40001" | "40P01") => StoreError::unavailable(error).with(Retry::Conflict),
             // Insufficient resources, operator intervention, a damaged server, or missing objects or rights. These
             // affect every call.
             ("53" | "57" | "58" | "XX" | "42" | "3F" | "3D" | "28", _) => StoreError::unavailable(error),
             // Errors about a value.
-            ("22" | "23" | "54", _) => StoreError::rejected(error).with(Remedy::Alone),
-            _ => StoreError::unavailable(error).with(Remedy::Alone),
+            ("22" | "23" | "54", _) => StoreError::rejected(error).with(Retry::SplitBatch),
+            _ => StoreError::unavailable(error).with(Retry::SplitBatch),
         }
     }
 }
@@ -186,7 +186,7 @@ struct InProgress<'a>(&'a Table);
 impl Drop for InProgress<'_> {
     fn drop(&mut self) {
         let until = Instant::now() + 2 * self.0.statement_time;
-        *self.0.given_up.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        *self.0.timed_out.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
     }
 }
 
@@ -231,7 +231,7 @@ pub(super) async fn execute(
             sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments).fetch_all(connection).await
         }
         Protocol::Text => {
-            let text = format!("{NAMED} {READABLE}; {}", inlined(statement, values));
+            let text = format!("{TAG} {HEX_OUTPUT}; {}", inlined(statement, values));
             sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
         }
     }
@@ -249,13 +249,13 @@ where
 }
 
 /// The driver can read bytes in text form only in this format.
-const READABLE: &str = "set local bytea_output = hex";
+const HEX_OUTPUT: &str = "set local bytea_output = hex";
 
 /// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
 /// The only backslash is in an `E''` string, which does not depend on `standard_conforming_strings`.
 fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
     let mut text = String::with_capacity(statement.text.len());
-    let mut pieces = statement.text.trim_start_matches(NAMED).split('$');
+    let mut pieces = statement.text.trim_start_matches(TAG).split('$');
     text.push_str(pieces.next().unwrap_or_default());
     for piece in pieces {
         // All parameters have a cast. The name of a schema may contain the sign as well.

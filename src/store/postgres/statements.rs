@@ -16,17 +16,17 @@ use crate::store::{
     StoreError,
     sql::{
         FORMAT, missing,
-        server::{MARK, judge},
+        server::{MARK, check_format},
     },
 };
 
 /// The start of each statement. It shows administrators in `pg_stat_activity` and in logs which application a statement
 /// belongs to.
-pub(super) const NAMED: &str = "/* tower-idempotency */";
+pub(super) const TAG: &str = "/* tower-idempotency */";
 
 /// Ends statements of this crate that run longer than the store waits for them. Otherwise they would go on for as long
 /// as the table is locked or a synchronous standby is away, and in the end use up all connections of the server.
-const END_LATE: &str = r"
+const TERMINATE_TIMED_OUT: &str = r"
 select count(pg_terminate_backend(pid)) from pg_stat_activity
 where datname = current_database() and usename = session_user and pid <> pg_backend_pid() and state = 'active'
     and query like '/* tower-idempotency */%' and query_start < clock_timestamp() - $1::int8 * interval '1 microsecond'";
@@ -198,7 +198,7 @@ const DURABLE: &str = "case when current_setting('synchronous_commit') = 'off' \
     then set_config('synchronous_commit', 'on', true) end";
 
 /// Limits the wait for a lock, in milliseconds, so a call with a locked row does not delay the others.
-const PATIENCE: &str = "set_config('lock_timeout', ({milliseconds})::text, true)";
+const SET_LOCK_TIMEOUT: &str = "set_config('lock_timeout', ({milliseconds})::text, true)";
 
 /// Marks a handler's transaction. The mark disappears when the transaction ends.
 pub(super) const MARK_RUN: &str = "set local tower_idempotency.run = 'open'";
@@ -215,14 +215,14 @@ const HAS_ROLE: &str = "current_setting('role') not in ('none', session_user)";
 /// If the commit never arrives because the process or the network stopped, the server soon ends the session and releases
 /// the record.
 const IN_TRANSACTION: &str = r"(
-    select was.patience, {durable}, set_config('idle_in_transaction_session_timeout', '10s', true),
+    select was.lock_timeout, {durable}, set_config('idle_in_transaction_session_timeout', '10s', true),
         set_config('lock_timeout', '250ms', true)
-    from (select current_setting('lock_timeout') as patience where {open} offset 0) was offset 0
+    from (select current_setting('lock_timeout') as lock_timeout where {open} offset 0) was offset 0
 ) settings";
 
 /// Returns whether the handler has taken a role, and restores its settings for the commit, which checks deferred
 /// constraints.
-const LEAVE: &str = "({has_role})::int4, set_config('lock_timeout', m.patience, true), \
+const RESTORE_SETTINGS: &str = "({has_role})::int4, set_config('lock_timeout', m.lock_timeout, true), \
     case when $7::text <> '' then set_config('role', $7::text, true) end";
 
 /// Returns whether the session could take another role. Most applications connect as a role that cannot. For them, the
@@ -241,7 +241,7 @@ pub(super) const KEEP_ROLE: &str =
 ///
 /// The session gets back its original role. So if a handler forgot `local`, its role does not leak to the next user of
 /// the connection.
-const ENTER: &str = r"
+const SWITCH_ROLE: &str = r"
 select was.role, (coalesce(was.kept, '') = '' and was.role not in ('none', session_user))::int4,
     case when was.kept <> '' then set_config('role', was.kept, false) end, set_config('role', {role}, true)
 from (select current_setting('role') as role, current_setting('tower_idempotency.role', true) as kept offset 0) was";
@@ -270,7 +270,7 @@ pub(super) struct Statements {
     pub(super) renew: Statement,
     pub(super) complete: Statement,
     pub(super) complete_one: Statement,
-    pub(super) enter: Statement,
+    pub(super) switch_role: Statement,
     pub(super) complete_in_transaction: Statement,
     /// Returns a row while the marked transaction is open. It tells whether the handler has taken a role.
     pub(super) is_open: Statement,
@@ -278,7 +278,7 @@ pub(super) struct Statements {
     pub(super) lookup: Statement,
     pub(super) list: Statement,
     pub(super) purge: Statement,
-    pub(super) end_late: Statement,
+    pub(super) terminate_timed_out: Statement,
 }
 
 impl Statements {
@@ -286,10 +286,10 @@ impl Statements {
     pub(super) fn new(table: &str, role: &str) -> Self {
         let fill = |text: &str| {
             let mut text = text.replace("{record}", RECORD);
-            for patience in ["($4::int8[])[2]", "($7::int8[])[2]", "($8::int8[])[2]", "$7::int8", "$8::int8"] {
-                let limit = PATIENCE.replace("{milliseconds}", patience);
+            for lock_timeout in ["($4::int8[])[2]", "($7::int8[])[2]", "($8::int8[])[2]", "$7::int8", "$8::int8"] {
+                let limit = SET_LOCK_TIMEOUT.replace("{milliseconds}", lock_timeout);
                 let settings = format!("(select {DURABLE}, {limit} offset 0) settings");
-                text = text.replace(&format!("{{settings {patience}}}"), &settings);
+                text = text.replace(&format!("{{settings {lock_timeout}}}"), &settings);
             }
             for span in ["m.term", "m.life", "m.purge", "m.retention", "$5::int8", "$6::int8", "$7::int8"] {
                 let moment = format!(
@@ -305,15 +305,15 @@ impl Statements {
                 text = text.replace(&format!("{{since {moment}}}"), &since);
             }
             // Replaced last, because a name may contain any character.
-            Arc::from(format!("{NAMED}{}", text.replace("{table}", table)))
+            Arc::from(format!("{TAG}{}", text.replace("{table}", table)))
         };
         let one = |text: &str| Statement { text: fill(text), is_for_batches: false };
         let batch = |text: &str| Statement { text: fill(text), is_for_batches: true };
         let settings = IN_TRANSACTION.replace("{durable}", DURABLE).replace("{open}", OPEN);
-        let leave = LEAVE.replace("{has_role}", HAS_ROLE);
+        let restore = RESTORE_SETTINGS.replace("{has_role}", HAS_ROLE);
         let in_transaction = COMPLETE_ONE
             .replace("{settings $7::int8}", &settings)
-            .replace("returning 1::int8", &format!("returning 1::int8, {leave}"));
+            .replace("returning 1::int8", &format!("returning 1::int8, {restore}"));
         let role = format!("'{}'", role.replace('\'', "''"));
         Self {
             claim: batch(CLAIM),
@@ -322,14 +322,14 @@ impl Statements {
             renew: batch(RENEW),
             complete: batch(COMPLETE),
             complete_one: one(COMPLETE_ONE),
-            enter: one(&ENTER.replace("{role}", &role)),
+            switch_role: one(&SWITCH_ROLE.replace("{role}", &role)),
             complete_in_transaction: one(&in_transaction),
             is_open: one(&format!(" select 1::int8, ({HAS_ROLE})::int4 where {OPEN}")),
             release: batch(RELEASE),
             lookup: one(LOOKUP),
             list: one(LIST),
             purge: one(PURGE),
-            end_late: one(END_LATE),
+            terminate_timed_out: one(TERMINATE_TIMED_OUT),
         }
     }
 }
@@ -341,7 +341,7 @@ const LOCK: i64 = 0x746f_7765_7269_6465;
 
 /// The table as the store first saw it. Later changes to a session cannot redirect the statements to another table.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct Resolved {
     name: String,
     pub(super) statements: Statements,
 }
@@ -349,8 +349,8 @@ pub(super) struct Seen {
 impl Table {
     /// Returns the name of the table for use in statements.
     pub(super) fn name(&self) -> String {
-        match (self.seen.get(), &self.schema) {
-            (Some(seen), _) => seen.name.clone(),
+        match (self.resolved.get(), &self.schema) {
+            (Some(resolved), _) => resolved.name.clone(),
             (None, Some(schema)) => format!("\"{schema}\".\"{}\"", self.table),
             (None, None) => format!("\"{}\"", self.table),
         }
@@ -409,7 +409,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
     /// Creates the table, one caller at a time. A table that has a newer format or belongs to another application is
     /// not changed.
-    pub(super) async fn migrate(&self) -> Result<Seen, StoreError> {
+    pub(super) async fn migrate(&self) -> Result<Resolved, StoreError> {
         let failed = |error| self.failed(error);
         let mut connection = self.connections.acquire().await.map_err(failed)?;
         // At this level each statement sees what others created while this one waited for the lock, whatever the
@@ -418,8 +418,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let mut transaction = connection.begin_with(begin).await.map_err(failed)?;
         let lock = format!("select pg_advisory_xact_lock({LOCK})");
         sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *transaction).await.map_err(failed)?;
-        let seen = match self.find(&mut transaction).await? {
-            Some(seen) => seen,
+        let resolved = match self.find(&mut transaction).await? {
+            Some(resolved) => resolved,
             None => {
                 // Checked first, because even the owner of a schema may lack the right to create one, and PostgreSQL
                 // then refuses `if not exists` too.
@@ -436,11 +436,11 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
             }
         };
         transaction.commit().await.map_err(failed)?;
-        Ok(seen)
+        Ok(resolved)
     }
 
     /// Checks that the table exists and has this format.
-    pub(super) async fn check(&self) -> Result<Seen, StoreError> {
+    pub(super) async fn check(&self) -> Result<Resolved, StoreError> {
         let mut connection = self.connections.acquire().await.map_err(|error| self.failed(error))?;
         self.find(&mut connection).await?.ok_or_else(|| self.missing(None))
     }
@@ -451,10 +451,10 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
     /// Looks for the table, and refuses one of another format. A table that was copied or restored without its comment
     /// is recognized by its columns.
-    async fn find(&self, connection: &mut PgConnection) -> Result<Option<Seen>, StoreError> {
+    async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
         let name = self.name();
         let find = format!(
-            "{NAMED} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
+            "{TAG} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
                  (select string_agg(attname, ' ' order by attname) from pg_attribute \
                   where attrelid = c.oid and attnum > 0 and not attisdropped) \
              from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
@@ -463,12 +463,12 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let found = sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await;
         let Some(row) = found.map_err(|error| self.failed(error))? else { return Ok(None) };
         let text = |at: usize| row.try_get::<Option<String>, _>(at).map_err(|error| self.failed(error));
-        judge(&name, text(2)?.as_deref(), text(3)?.as_deref())?;
+        check_format(&name, text(2)?.as_deref(), text(3)?.as_deref())?;
         // Both names may contain any character.
         let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
         // The role that the session has taken, or `none`.
         let role = text(1)?.unwrap_or_default();
-        Ok(Some(Seen { statements: Statements::new(&name, &role), name }))
+        Ok(Some(Resolved { statements: Statements::new(&name, &role), name }))
     }
 }
 

@@ -18,8 +18,8 @@ use crate::{
     StoredResponse,
     store::{
         Claim, Claimed, Fenced, Lease, Record, RecordId, Store, StoreError, Token,
-        batch::{Backend, Call, Travel, Write, WriteResult, Written},
-        error::Remedy,
+        batch::{Backend, Batching, Call, Write, WriteResult, Written},
+        error::Retry,
     },
 };
 
@@ -107,8 +107,8 @@ impl<C: RedisConnection> Backend for Writes<C> {
 
     /// The connection sends together what waits, so batches would only delay calls. A `WAIT` is worth a batch, because
     /// it blocks the connection. In a cluster, a slow node must not delay the calls of others.
-    fn travel(&self) -> Travel {
-        if self.is_cluster || self.wait.is_none() { Travel::Alone } else { Travel::Together }
+    fn batching(&self) -> Batching {
+        if self.is_cluster || self.wait.is_none() { Batching::Off } else { Batching::Mixed }
     }
 
     async fn connect(&self) -> Result<C, StoreError> {
@@ -133,7 +133,7 @@ impl<C: RedisConnection> Backend for Writes<C> {
 impl<C: RedisConnection> Writes<C> {
     /// Returns whether a claim needs only one command, because its record is probably new.
     fn is_plain(&self, call: &Call, claim: &Claim) -> bool {
-        !call.is_repeated && claim.replaces.is_none() && self.wait.is_none() && expires(claim.lease) > 0
+        !call.is_resent && claim.replaces.is_none() && self.wait.is_none() && expires(claim.lease) > 0
     }
 
     fn command(&self, call: &Call) -> Cmd {
@@ -141,7 +141,7 @@ impl<C: RedisConnection> Writes<C> {
         let bytes = 512 + name.len() + call.bytes();
         let by_script = |script: &Script| {
             // A release is not sent again, so its script has to succeed at once.
-            if call.is_repeated || matches!(call.write, Write::Release(_)) {
+            if call.is_resent || matches!(call.write, Write::Release(_)) {
                 return by_text(script, &name, bytes);
             }
             let mut command = Cmd::with_capacity(7, bytes);
@@ -199,7 +199,7 @@ impl<C: RedisConnection> Writes<C> {
             ))),
             _ => Ok(written),
         };
-        let by_script = || StoreError::unavailable("the write needs a script").with(Remedy::Repeat);
+        let by_script = || StoreError::unavailable("the write needs a script").with(Retry::Resend);
         match (&call.write, reply) {
             // A server without memory refuses the command even if the record exists.
             (Write::Claim(claim), Err(error)) if self.is_plain(call, claim) && is_out_of_memory(&error) => {
@@ -207,14 +207,14 @@ impl<C: RedisConnection> Writes<C> {
             }
             // The server did nothing, because it was restarted, flushed or failed over.
             (_, Err(error)) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
-                Err(failed(error).with(Remedy::Repeat))
+                Err(failed(error).with(Retry::Resend))
             }
             // The server or a proxy does not support `IFEQ`, or it is out of memory.
             (Write::Complete(..), Err(error)) => {
                 if error.code() == Some("ERR") {
                     self.claims.compared(false);
                 }
-                Err(failed(error).with(Remedy::Repeat))
+                Err(failed(error).with(Retry::Resend))
             }
             (_, Err(error)) => Err(failed(error)),
             (Write::Claim(claim), Ok(Value::Nil)) => {
@@ -293,8 +293,8 @@ impl<C: RedisConnection> Writes<C> {
 
 /// Converts the error of a connection. A call whose connection broke is sent once more.
 fn disconnected(error: RedisError) -> StoreError {
-    let remedy = if error.is_connection_dropped() { Remedy::Repeat } else { Remedy::None };
-    StoreError::unavailable(error).with(remedy)
+    let retry = if error.is_connection_dropped() { Retry::Resend } else { Retry::Never };
+    StoreError::unavailable(error).with(retry)
 }
 
 /// Starts the command for a script on one key. It includes the text, so the server does not have to know the script.

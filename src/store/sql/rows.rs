@@ -15,20 +15,20 @@ use crate::{
 
 /// The longest scope that is stored as text, in bytes. PostgreSQL limits an index entry to 2,704 bytes, and MySQL to
 /// 3,072.
-const LONGEST_SCOPE: usize = 512;
+const MAX_SCOPE_BYTES: usize = 512;
 
 /// Any longer duration means forever. Up to here, a number of microseconds is exact in a double.
-const LONGEST: Duration = Duration::from_secs(250 * 365 * 24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_secs(250 * 365 * 24 * 60 * 60);
 
 /// Returns the text under which a scope is stored, which is usually the scope itself. NUL is escaped, because
 /// PostgreSQL cannot store it, and so is the backslash. A scope that is too long for an index is replaced by its
 /// digest.
-pub(crate) fn kept_scope(scope: &str) -> Cow<'_, str> {
-    if scope.len() <= LONGEST_SCOPE && !scope.contains(['\0', '\\']) {
+pub(crate) fn stored_scope(scope: &str) -> Cow<'_, str> {
+    if scope.len() <= MAX_SCOPE_BYTES && !scope.contains(['\0', '\\']) {
         return Cow::Borrowed(scope);
     }
     let escaped = scope.replace('\\', "\\\\").replace('\0', "\\0");
-    if escaped.len() <= LONGEST_SCOPE {
+    if escaped.len() <= MAX_SCOPE_BYTES {
         return Cow::Owned(escaped);
     }
     // An escaped text never has a single backslash before an `s`.
@@ -37,7 +37,7 @@ pub(crate) fn kept_scope(scope: &str) -> Cow<'_, str> {
 
 /// Returns the scope and key of a record as they are stored.
 pub(crate) fn identity(id: &RecordId) -> (Cow<'_, str>, &str) {
-    (kept_scope(id.scope().as_str()), id.key().as_str())
+    (stored_scope(id.scope().as_str()), id.key().as_str())
 }
 
 /// Returns the scope for a stored text, or `None` if the text is a digest.
@@ -62,7 +62,7 @@ pub(crate) fn scope_of(kept: &str) -> Option<Scope> {
 
 /// Returns whole microseconds, rounded up, or `None` for a duration that means forever.
 pub(crate) fn micros(duration: Duration) -> Option<i64> {
-    if duration > LONGEST {
+    if duration > MAX_DURATION {
         return None;
     }
     i64::try_from(duration.as_nanos().div_ceil(1000)).ok()
@@ -146,22 +146,22 @@ pub(crate) fn token(row: &impl Columns, at: usize) -> Result<Token, StoreError> 
 }
 
 /// The maximum number of rows in one statement.
-pub(crate) const MOST_ROWS: usize = 5000;
+pub(crate) const MAX_ROWS: usize = 5000;
 
 /// The position where a page begins: the stored scope and key of the record before it. All records are ordered by them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     pub(crate) scope: String,
     pub(crate) key: String,
     /// The last scope to list: the requested one, or a text that sorts after every possible scope.
     pub(crate) last: String,
 }
 
-impl Place {
+impl Position {
     /// Returns the position where a page begins. The first page begins after an empty key, because no key is empty.
     pub(crate) fn after(filter: &Filter, cursor: Option<&Cursor>) -> Result<Self, StoreError> {
-        let wanted = filter.wanted_scope().map(|scope| kept_scope(scope.as_str()).into_owned());
-        let last = wanted.clone().unwrap_or_else(|| "\u{10ffff}".repeat(LONGEST_SCOPE / 4 + 1));
+        let wanted = filter.wanted_scope().map(|scope| stored_scope(scope.as_str()).into_owned());
+        let last = wanted.clone().unwrap_or_else(|| "\u{10ffff}".repeat(MAX_SCOPE_BYTES / 4 + 1));
         let Some(cursor) = cursor else {
             return Ok(Self { scope: wanted.unwrap_or_default(), key: String::new(), last });
         };
@@ -198,7 +198,7 @@ pub(crate) fn page<'r, C: Columns + 'r>(
         (last, count) = (Some(row), count + 1);
     }
     if let Some(last) = last.filter(|_| count >= limit) {
-        page.next = Some(Place::cursor(&last.text(0)?, &last.text(1)?));
+        page.next = Some(Position::cursor(&last.text(0)?, &last.text(1)?));
     }
     Ok(page)
 }
@@ -241,13 +241,13 @@ mod tests {
         let long = "x".repeat(4096);
         let scopes =
             ["", "a", "\0", "\\", "\\0", "\\\\", "\\\0", "a\0b", "a\\0b", &long, &long[1..], &"\0".repeat(300)];
-        let kept: std::collections::HashSet<_> = scopes.iter().map(|scope| kept_scope(scope)).collect();
+        let kept: std::collections::HashSet<_> = scopes.iter().map(|scope| stored_scope(scope)).collect();
         assert_eq!(kept.len(), scopes.len());
-        assert!(kept.iter().all(|text| text.len() <= LONGEST_SCOPE && !text.contains('\0')));
-        let digest = kept_scope(&long);
-        assert_ne!(kept_scope(&digest), digest, "a scope that looks like a digest is escaped");
+        assert!(kept.iter().all(|text| text.len() <= MAX_SCOPE_BYTES && !text.contains('\0')));
+        let digest = stored_scope(&long);
+        assert_ne!(stored_scope(&digest), digest, "a scope that looks like a digest is escaped");
         for scope in scopes {
-            let found = scope_of(&kept_scope(scope));
+            let found = scope_of(&stored_scope(scope));
             assert_eq!(found, (scope.len() <= 256).then(|| Scope::new(scope)), "{scope:?}");
         }
     }
@@ -261,16 +261,16 @@ mod tests {
     #[test]
     fn a_page_begins_after_the_record_that_its_cursor_names() {
         for (scope, key) in [("", "k"), ("a:1", "2:b"), ("é\\\\0", "k k")] {
-            let place = Place::after(&Filter::new(), Some(&Place::cursor(scope, key))).unwrap();
+            let place = Position::after(&Filter::new(), Some(&Position::cursor(scope, key))).unwrap();
             assert_eq!((&*place.scope, &*place.key), (scope, key));
-            assert!(place.last > kept_scope(&"\u{10ffff}".repeat(128)).into_owned());
+            assert!(place.last > stored_scope(&"\u{10ffff}".repeat(128)).into_owned());
         }
     }
 
     #[test]
     fn a_cursor_of_another_list_is_refused() {
         let refused = |filter: &Filter, text: &str| {
-            Place::after(filter, Some(&Cursor::new(text))).is_err_and(|error| error.is_rejected())
+            Position::after(filter, Some(&Cursor::new(text))).is_err_and(|error| error.is_rejected())
         };
         for text in ["", "7", "x:abc", "9:abc", "1:é"] {
             assert!(refused(&Filter::new(), text), "{text}");

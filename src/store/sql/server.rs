@@ -55,13 +55,13 @@ impl Isolation {
 }
 
 /// How often a statement is tried if it meets serialization failures, deadlocks, or rows that appear and disappear.
-pub(crate) const TRIES: u32 = 5;
+pub(crate) const MAX_TRIES: u32 = 5;
 
 /// The pause before the second try. Each further pause is longer by this amount.
-pub(crate) const PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The error message for statements that took too long.
-pub(crate) const NOT_IN_TIME: &str = "the database did not respond in time";
+pub(crate) const TIMED_OUT: &str = "the database did not respond in time";
 
 /// The maximum number of connections of a store. It usually uses two or three.
 const OWN: u32 = 5;
@@ -70,7 +70,7 @@ const OWN: u32 = 5;
 const LONGEST: Duration = Duration::from_secs(5);
 
 /// How long a store waits for a connection of its own. After that, it also waits for one of the application.
-const AWHILE: Duration = Duration::from_millis(100);
+const FALLBACK_DELAY: Duration = Duration::from_millis(100);
 
 /// The connections of a store.
 ///
@@ -130,7 +130,7 @@ impl<DB: Database> Connections<DB> {
         // If the other one comes first, this continues, so there is a connection for the next call.
         let mut own = Some(to_end(async move { own.acquire().await }));
         let mut other = pin!(async {
-            sleep(AWHILE).await;
+            sleep(FALLBACK_DELAY).await;
             self.application.acquire().await
         });
         poll_fn(|context| {
@@ -161,8 +161,8 @@ impl<DB: Database> Connections<DB> {
     }
 
     /// Closes the idle connections after one of them has failed.
-    pub(crate) fn leave(&self) {
-        leave(&self.pool());
+    pub(crate) fn close_idle(&self) {
+        close_idle(&self.pool());
     }
 }
 
@@ -205,7 +205,7 @@ impl<DB: Database> Drop for Session<DB> {
 
 /// Closes the idle connections after one of them has failed. After a restart or a failover of the server, all of them
 /// may be broken.
-pub(crate) fn leave<DB: Database>(pool: &Pool<DB>) {
+pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
     for _ in 0..pool.size() {
         let Some(mut idle) = pool.try_acquire() else { break };
         idle.close_on_drop();
@@ -258,7 +258,7 @@ pub(crate) const MARK: &str = "tower-idempotency table format ";
 
 /// Refuses a table of another format. A table that was copied or restored without its comment is recognized by its
 /// columns.
-pub(crate) fn judge(table: &str, comment: Option<&str>, columns: Option<&str>) -> Result<(), StoreError> {
+pub(crate) fn check_format(table: &str, comment: Option<&str>, columns: Option<&str>) -> Result<(), StoreError> {
     let format = comment.and_then(|comment| comment.strip_prefix(MARK)?.parse().ok());
     if format == Some(FORMAT) || format.is_none() && columns == Some(COLUMNS) {
         return Ok(());

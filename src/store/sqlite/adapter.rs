@@ -26,16 +26,16 @@ use crate::{
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError,
         StoreTransaction, Token, TransactionalStore,
-        batch::{Backend, Call, Kind, Travel, Write, WriteResult, Written},
+        batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
         sql::{
-            rows::{self, Columns, MOST_ROWS, Place, identity, page, record},
+            rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
             transaction::{Transact, prepare},
         },
     },
 };
 
 /// The maximum number of rows that one transaction of a purge removes. All other writes wait for it.
-const PURGED: usize = 256;
+const PURGE_BATCH: usize = 256;
 
 /// The minimum number of free pages that are kept for new records.
 const KEPT_PAGES: i64 = 64;
@@ -87,7 +87,7 @@ impl Store for SqliteStore {
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let mut removed = 0;
         while removed < limit {
-            let rows = self.table.purge(PURGED.min(limit - removed)).await?;
+            let rows = self.table.purge(PURGE_BATCH.min(limit - removed)).await?;
             if rows == 0 {
                 break;
             }
@@ -103,8 +103,8 @@ impl Store for SqliteStore {
 #[async_trait]
 impl Inspect for SqliteStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        let limit = limit.clamp(1, MOST_ROWS);
-        let place = Place::after(filter, after)?;
+        let limit = limit.clamp(1, MAX_ROWS);
+        let place = Position::after(filter, after)?;
         let place = [&*place.scope, &place.key, &place.last];
         let rows = self.table.read(&self.table.statements.list, &place, i64::try_from(limit).ok()).await?;
         page(filter, limit, &rows)
@@ -116,8 +116,8 @@ impl Backend for Table {
 
     /// SQLite is limited by its number of commits, because it has one writer at a time and each commit waits for the
     /// disk.
-    fn travel(&self) -> Travel {
-        Travel::Together
+    fn batching(&self) -> Batching {
+        Batching::Mixed
     }
 
     async fn connect(&self) -> Result<PoolConnection<Sqlite>, StoreError> {
@@ -133,7 +133,7 @@ impl Backend for Table {
         is_fallback: bool,
     ) -> Result<Vec<WriteResult>, StoreError> {
         if !is_fallback {
-            self.tend_log(writer).await;
+            self.truncate_long_wal(writer).await;
         }
         let statements = self.statements.batch(calls.iter().map(|call| call.write.kind()));
         let arguments = arguments(calls).map_err(|error| self.failed(error))?;
@@ -152,7 +152,7 @@ impl Table {
         let mut arguments = SqliteArguments::default();
         let removed = async {
             arguments.add(i64::try_from(rows).unwrap_or(i64::MAX)).map_err(Error::Encode)?;
-            self.transact(&mut self.turn().await?, &self.statements.purge, arguments).await
+            self.transact(&mut self.writer_between_batches().await?, &self.statements.purge, arguments).await
         };
         removed.await.map(|removed| removed.len()).map_err(|error| self.failed(error))
     }
@@ -162,7 +162,7 @@ impl Table {
     /// A file that was created without `auto_vacuum = incremental` keeps its size, and SQLite reuses its free pages.
     async fn shrink(&self) -> Result<bool, StoreError> {
         let shrunk = async {
-            let mut connection = self.turn().await?;
+            let mut connection = self.writer_between_batches().await?;
             let row = sqlx::raw_sql(AssertSqlSafe(PAGES)).fetch_one(&mut *connection).await?;
             let (mode, pages, free): (i64, i64, i64) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
             if mode != 2 || free <= KEPT_PAGES.max(pages / KEPT_PART) {
@@ -176,20 +176,20 @@ impl Table {
 
 /// Reads the result of each call from the rows of a batch: those that existed before, and those that were written.
 fn outcomes(calls: &[Call], rows: &[SqliteRow]) -> Vec<WriteResult> {
-    let (met, written): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.len() == COLUMNS);
-    let met: HashMap<_, _> = met.into_iter().filter_map(|row| Some((row.number(0).ok()??, row))).collect();
+    let (existing, written): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.len() == COLUMNS);
+    let existing: HashMap<_, _> = existing.into_iter().filter_map(|row| Some((row.number(0).ok()??, row))).collect();
     let written: HashMap<_, _> = written.into_iter().filter_map(|row| Some((row.number(0).ok()?, row))).collect();
     let outcome = |(number, call): (i64, &Call)| {
-        let met = met.get(&number).copied();
-        let written = met.map_or(Ok(None), |row| Ok(written.get(&row.number(1)?).copied()))?;
-        outcome_of(&call.write, met, written)
+        let existing = existing.get(&number).copied();
+        let written = existing.map_or(Ok(None), |row| Ok(written.get(&row.number(1)?).copied()))?;
+        outcome_of(&call.write, existing, written)
     };
     (0..).zip(calls).map(outcome).collect()
 }
 
 /// Returns the result of a write, from the existing row and from the id and attempt of the row that it wrote.
-fn outcome_of(write: &Write, met: Option<&SqliteRow>, written: Option<&SqliteRow>) -> WriteResult {
-    Ok(match (write, met) {
+fn outcome_of(write: &Write, existing: Option<&SqliteRow>, written: Option<&SqliteRow>) -> WriteResult {
+    Ok(match (write, existing) {
         (Write::Claim(_), None) => Written::Claimed(Claimed::Acquired { attempt: 1 }),
         (Write::Claim(_), Some(row)) => Written::Claimed(match written {
             Some(row) => Claimed::Acquired { attempt: rows::attempt(row.number(1)?)? },
@@ -272,7 +272,7 @@ impl Transact<Sqlite> for Table {
     /// every commit on this connection. This covers a `commit` of the handler. It also covers a statement that would
     /// commit by itself because the handler ignored an error after which SQLite had rolled the transaction back.
     async fn begin(&self, ended: &Arc<AtomicBool>) -> Result<Transaction<'static, Sqlite>, Error> {
-        let mut transaction = self.begin_own().await?;
+        let mut transaction = self.begin_for_handler().await?;
         sqlx::raw_sql("savepoint tower_idempotency").execute(&mut *transaction).await?;
         let ended = Arc::clone(ended);
         // This is the last step, and nothing is awaited after it. So the hook is set only for a run that has its
@@ -288,7 +288,7 @@ impl Transact<Sqlite> for Table {
             // The other rows are those of existing records.
             Ok(rows) if rows.iter().any(|row| row.len() != COLUMNS) => Ok(Committed::Applied),
             Ok(_) => Ok(Committed::Lost),
-            Err(error) if is_over(&error) => Err(StoreError::unavailable(
+            Err(error) if is_savepoint_missing(&error) => Err(StoreError::unavailable(
                 "the handler's transaction is gone; SQLite rolled it back after an error, or the handler ended it",
             )),
             Err(error) => Err(self.failed(error)),
@@ -306,6 +306,6 @@ impl Transact<Sqlite> for Table {
     }
 }
 
-fn is_over(error: &Error) -> bool {
+fn is_savepoint_missing(error: &Error) -> bool {
     error.as_database_error().is_some_and(|error| error.message().starts_with("no such savepoint"))
 }

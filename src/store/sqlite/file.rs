@@ -23,7 +23,7 @@ use tokio::{
 use super::statements::Statements;
 use crate::store::{
     StoreError,
-    error::Remedy,
+    error::Retry,
     sql::{Explained, missing, sqlite_code},
 };
 
@@ -32,10 +32,10 @@ const READERS: u32 = 2;
 
 /// How long SQLite itself waits for the lock of another process before the store asks again. SQLite's own pauses grow
 /// to 100 ms, so a process that writes all the time could keep others out for long.
-const ROUND: Duration = Duration::from_millis(10);
+const BUSY_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The pause before the store asks again.
-const PAUSE: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The page cache of the connection that writes, in KiB. SQLite expects a negative number for that unit. The cache is
 /// large because keys are random, so each one is on a different page.
@@ -47,16 +47,16 @@ const CHECKPOINT: &str = "4000";
 
 /// The maximum length of the log in bytes. SQLite restarts the log only when nothing is reading. If reads overlap all
 /// the time, that never happens. So a longer log is emptied, and new writes wait until the current reads have ended.
-const LONGEST_LOG: u64 = 128 << 20;
+const MAX_WAL_BYTES: u64 = 128 << 20;
 
 /// How long to wait for those reads, in milliseconds. After that the log may grow by the same length again.
-const READERS_TIME: u32 = 2000;
+const CHECKPOINT_TIMEOUT_MS: u32 = 2000;
 
 pub(super) const BEGIN: &str = "begin immediate";
 
 /// How the store opens its connections.
 #[derive(Debug, Clone)]
-pub(super) struct Opening {
+pub(super) struct Settings {
     pub(super) options: SqliteConnectOptions,
     pub(super) pool: SqlitePoolOptions,
     pub(super) lock_time: Duration,
@@ -73,7 +73,7 @@ pub(super) fn options(path: &Path) -> SqliteConnectOptions {
 /// A table in a file, and the connections to the file.
 #[derive(Debug)]
 pub(super) struct Table {
-    pub(super) opening: Opening,
+    pub(super) settings: Settings,
     pub(super) table: String,
     pub(super) statements: Statements,
     checked: OnceCell<()>,
@@ -83,13 +83,13 @@ pub(super) struct Table {
     /// Cloned by each caller that waits for the writer outside of the batches.
     pub(super) waiting: Arc<()>,
     /// The length at which the log is emptied.
-    longest_log: AtomicU64,
+    max_wal_bytes: AtomicU64,
 }
 
 impl Table {
     /// Opens no connection.
-    pub(super) fn new(opening: Opening, table: String) -> Self {
-        let Opening { options, pool, lock_time } = opening.clone();
+    pub(super) fn new(settings: Settings, table: String) -> Self {
+        let Settings { options, pool, lock_time } = settings.clone();
         // In WAL mode, only FULL waits for the disk at each commit. The other two pragmas are needed for that on macOS.
         let options = options
             .statement_cache_capacity(100)
@@ -99,22 +99,25 @@ impl Table {
             .pragma("checkpoint_fullfsync", "on");
         let pool = pool.min_connections(0).idle_timeout(None).max_lifetime(None).acquire_timeout(lock_time);
         let pool = pool.test_before_acquire(false);
-        let writing =
-            options.clone().busy_timeout(ROUND).pragma("cache_size", CACHE).pragma("wal_autocheckpoint", CHECKPOINT);
+        let writing = options
+            .clone()
+            .busy_timeout(BUSY_TIMEOUT)
+            .pragma("cache_size", CACHE)
+            .pragma("wal_autocheckpoint", CHECKPOINT);
         Self {
-            opening,
+            settings,
             statements: Statements::new(&format!("\"{table}\"")),
             table,
             checked: OnceCell::new(),
             writer: pool.clone().max_connections(1).connect_lazy_with(writing),
             readers: pool.max_connections(READERS).connect_lazy_with(options.busy_timeout(lock_time)),
             waiting: Arc::default(),
-            longest_log: AtomicU64::new(LONGEST_LOG),
+            max_wal_bytes: AtomicU64::new(MAX_WAL_BYTES),
         }
     }
 
     pub(super) fn path(&self) -> &Path {
-        self.opening.options.get_filename()
+        self.settings.options.get_filename()
     }
 
     /// Checks the table once for all callers.
@@ -142,11 +145,11 @@ impl Table {
     /// Takes the connection that writes, for the batches. Opening it may also meet the locks of other processes for a
     /// moment.
     pub(super) async fn writer(&self) -> Result<PoolConnection<Sqlite>, Error> {
-        self.patiently(|| self.writer.acquire()).await
+        self.retry_while_busy(|| self.writer.acquire()).await
     }
 
     /// Takes the connection that writes, for a caller that goes between two batches.
-    pub(super) async fn turn(&self) -> Result<PoolConnection<Sqlite>, Error> {
+    pub(super) async fn writer_between_batches(&self) -> Result<PoolConnection<Sqlite>, Error> {
         let _waiting = Arc::clone(&self.waiting);
         self.writer().await
     }
@@ -162,7 +165,7 @@ impl Table {
         statements: &Arc<str>,
         arguments: SqliteArguments,
     ) -> Result<Vec<SqliteRow>, Error> {
-        let until = Instant::now() + self.opening.lock_time;
+        let until = Instant::now() + self.settings.lock_time;
         let rows = async {
             loop {
                 let mut transaction = match connection.begin_with(BEGIN).await {
@@ -183,33 +186,33 @@ impl Table {
     }
 
     /// Empties the log if it is too long.
-    pub(super) async fn tend_log(&self, connection: &mut PoolConnection<Sqlite>) {
+    pub(super) async fn truncate_long_wal(&self, connection: &mut PoolConnection<Sqlite>) {
         let mut log = self.path().as_os_str().to_owned();
         log.push("-wal");
         let length = || fs::metadata(&log).map_or(0, |log| log.len());
-        if length() < self.longest_log.load(Ordering::Relaxed) {
+        if length() < self.max_wal_bytes.load(Ordering::Relaxed) {
             return;
         }
         let empty = format!(
-            "pragma busy_timeout = {READERS_TIME}; pragma wal_checkpoint(truncate); pragma busy_timeout = {}",
-            ROUND.as_millis()
+            "pragma busy_timeout = {CHECKPOINT_TIMEOUT_MS}; pragma wal_checkpoint(truncate); pragma busy_timeout = {}",
+            BUSY_TIMEOUT.as_millis()
         );
         let _ = sqlx::raw_sql(AssertSqlSafe(empty)).execute(&mut **connection).await;
-        self.longest_log.store(length() + LONGEST_LOG, Ordering::Relaxed);
+        self.max_wal_bytes.store(length() + MAX_WAL_BYTES, Ordering::Relaxed);
     }
 
     /// Begins the transaction of a handler.
-    pub(super) async fn begin_own(&self) -> Result<Transaction<'static, Sqlite>, Error> {
+    pub(super) async fn begin_for_handler(&self) -> Result<Transaction<'static, Sqlite>, Error> {
         let _waiting = Arc::clone(&self.waiting);
-        self.patiently(|| self.writer.begin_with(BEGIN)).await
+        self.retry_while_busy(|| self.writer.begin_with(BEGIN)).await
     }
 
     /// Retries while another connection holds a lock, for at most the lock time.
-    pub(super) async fn patiently<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(super) async fn retry_while_busy<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let until = Instant::now() + self.opening.lock_time;
+        let until = Instant::now() + self.settings.lock_time;
         loop {
             match attempt().await {
                 Err(error) => wait(error, until).await?,
@@ -225,15 +228,15 @@ impl Table {
                 StoreError::unavailable(missing("SqliteStore", &self.name(), Some(error)))
             }
             // Any other error of a statement comes from a trigger.
-            Some(ERROR) => StoreError::unavailable(error).with(Remedy::Alone),
-            Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with(Remedy::Alone),
+            Some(ERROR) => StoreError::unavailable(error).with(Retry::SplitBatch),
+            Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with(Retry::SplitBatch),
             _ => match (fault(self.path(), &error), error) {
                 (Some(fault), error) => {
                     let advice = format!("the database {} {fault}", self.path().display());
                     StoreError::unavailable(Explained { advice, source: Some(error) })
                 }
                 // A problem that the store found when it checked the table.
-                (None, Error::Configuration(unfit)) => StoreError::unavailable(unfit),
+                (None, Error::Configuration(misconfigured)) => StoreError::unavailable(misconfigured),
                 (None, error) => StoreError::unavailable(error),
             },
         }
@@ -245,7 +248,7 @@ async fn wait(error: Error, until: Instant) -> Result<(), Error> {
     if !is_busy(&error) || Instant::now() >= until {
         return Err(error);
     }
-    sleep(PAUSE).await;
+    sleep(RETRY_DELAY).await;
     Ok(())
 }
 

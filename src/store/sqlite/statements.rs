@@ -21,13 +21,13 @@ use crate::store::{
 };
 
 /// The start of each text, which shows in logs which application a statement belongs to.
-const NAMED: &str = "/* tower-idempotency */";
+const TAG: &str = "/* tower-idempotency */";
 
 /// SQLite's clock in whole milliseconds, which is the clock of the machine.
 const NOW: &str = "cast(round(unixepoch('subsec') * 1000) as integer)";
 
 /// Stands for forever.
-const FOR_EVER: i64 = i64::MAX;
+const FOREVER: i64 = i64::MAX;
 
 /// Finds the rows for a list of calls. The cross join keeps the calls in the outer loop. So each row is found by the
 /// index, instead of scanning the table for each call.
@@ -209,8 +209,8 @@ fn fill(text: &str, table: &str) -> Arc<str> {
         let moment = format!("coalesce({{now}} + ({}), {{forever}})", &text[start + 4..end]);
         text.replace_range(start..=end, &moment);
     }
-    let text = text.replace("{table}", table).replace("{now}", NOW).replace("{forever}", &FOR_EVER.to_string());
-    format!("{NAMED} {}", text.trim_start()).into()
+    let text = text.replace("{table}", table).replace("{now}", NOW).replace("{forever}", &FOREVER.to_string());
+    format!("{TAG} {}", text.trim_start()).into()
 }
 
 // ---- the table ----
@@ -257,25 +257,25 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
     /// Puts the database in WAL mode and creates the table, one caller at a time. A table that has a newer format or
     /// belongs to another application is not changed.
     pub(super) async fn migrate(&self) -> Result<(), StoreError> {
-        self.patiently(|| self.try_to_migrate()).await.map_err(|error| self.failed(error))
+        self.retry_while_busy(|| self.try_to_migrate()).await.map_err(|error| self.failed(error))
     }
 
     /// Checks that the file can be written and is in WAL mode, and that the table exists and has this format.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
-        self.patiently(|| self.try_to_check()).await.map_err(|error| self.failed(error))
+        self.retry_while_busy(|| self.try_to_check()).await.map_err(|error| self.failed(error))
     }
 
     async fn try_to_migrate(&self) -> Result<(), Error> {
-        let mut connection = self.turn().await?;
+        let mut connection = self.writer_between_batches().await?;
         refuse_memory(&mut connection).await?;
         if number(&mut connection, "pragma page_count").await? == 0 {
             // This works only for an empty file. It is not an option of all connections, because it writes each time.
             sqlx::raw_sql("pragma auto_vacuum = incremental").execute(&mut *connection).await?;
         }
-        judge_mode(&text(&mut connection, "pragma journal_mode = wal").await?)?;
+        check_journal_mode(&text(&mut connection, "pragma journal_mode = wal").await?)?;
         let mut transaction = connection.begin_with(BEGIN).await?;
-        if self.is_there(&mut transaction).await? {
-            self.judge(&mut transaction).await?;
+        if self.table_exists(&mut transaction).await? {
+            self.check_format(&mut transaction).await?;
         } else {
             sqlx::raw_sql(AssertSqlSafe(self.ddl())).execute(&mut *transaction).await?;
         }
@@ -283,18 +283,18 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
     }
 
     async fn try_to_check(&self) -> Result<(), Error> {
-        let mut connection = self.turn().await?;
+        let mut connection = self.writer_between_batches().await?;
         refuse_memory(&mut connection).await?;
-        if !self.is_there(&mut connection).await? {
-            return Err(unfit(missing("SqliteStore", &self.name(), None)));
+        if !self.table_exists(&mut connection).await? {
+            return Err(misconfigured(missing("SqliteStore", &self.name(), None)));
         }
-        self.judge(&mut connection).await?;
-        judge_mode(&text(&mut connection, "pragma journal_mode").await?)?;
+        self.check_format(&mut connection).await?;
+        check_journal_mode(&text(&mut connection, "pragma journal_mode").await?)?;
         if number(&mut connection, "pragma synchronous").await? < 2 {
             // The store sets this on each connection, but the pool's `after_connect` runs later.
             let message =
                 "`after_connect` of the pool lowers `pragma synchronous`, so a power failure could undo commits";
-            return Err(unfit(message));
+            return Err(misconfigured(message));
         }
         // Taking the write lock proves that the file can be written. If another connection has the lock, it can write
         // too.
@@ -309,12 +309,12 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
         transaction.rollback().await
     }
 
-    async fn is_there(&self, connection: &mut SqliteConnection) -> Result<bool, Error> {
+    async fn table_exists(&self, connection: &mut SqliteConnection) -> Result<bool, Error> {
         let count = format!("select count(*) from main.sqlite_schema where name = '{}'", self.table);
         Ok(number(connection, &count).await? > 0)
     }
 
-    async fn judge(&self, connection: &mut SqliteConnection) -> Result<(), Error> {
+    async fn check_format(&self, connection: &mut SqliteConnection) -> Result<(), Error> {
         let (name, view) = (self.name(), format!("{}_format", self.table));
         let count = format!(
             "select count(*) from main.sqlite_schema where name = '{view}' and type = 'view' and sql like '%{MARK}%'"
@@ -333,12 +333,12 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
             return Ok(());
         }
         let why = format!("its columns differ, and there is no view \"{view}\" with its format");
-        Err(unfit(refused(&name, format, &why)))
+        Err(misconfigured(refused(&name, format, &why)))
     }
 }
 
 /// Wraps a problem found by the store in a database error.
-fn unfit(why: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
+fn misconfigured(why: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
     Error::Configuration(why.into())
 }
 
@@ -350,14 +350,14 @@ async fn refuse_memory(connection: &mut SqliteConnection) -> Result<(), Error> {
     }
     let message = "the database is in memory or temporary, so each connection would have its own; \
         use a file, or use `MemoryStore`";
-    Err(unfit(message))
+    Err(misconfigured(message))
 }
 
-fn judge_mode(mode: &str) -> Result<(), Error> {
+fn check_journal_mode(mode: &str) -> Result<(), Error> {
     if mode.eq_ignore_ascii_case("wal") {
         return Ok(());
     }
-    Err(unfit(format!(
+    Err(misconfigured(format!(
         "the database is in journal mode {mode:?}, but the store needs WAL; run `SqliteStore::migrate` or \
          `pragma journal_mode = wal`, and set no other mode in the options of the pool"
     )))
@@ -396,7 +396,7 @@ mod tests {
         let statements = all.into_iter().chain([&statements.lookup, &statements.list, &statements.purge]);
         let mut searches = 0;
         for statement in statements.flat_map(|text| text.split(';')) {
-            let statement = statement.trim_start_matches(NAMED).trim();
+            let statement = statement.trim_start_matches(TAG).trim();
             if statement.is_empty() || ["commit", "release"].iter().any(|start| statement.starts_with(start)) {
                 continue;
             }

@@ -46,7 +46,7 @@ struct Echo {
     running: AtomicU32,
     fails_to_connect: AtomicBool,
     /// Whether the record `k-0` is locked.
-    is_held: AtomicBool,
+    is_locked: AtomicBool,
 }
 
 /// A statement that is being sent, until it is done or dropped.
@@ -61,8 +61,8 @@ impl Drop for UnderWay<'_> {
 impl Backend for Echo {
     type Session = ();
 
-    fn travel(&self) -> Travel {
-        Travel::ByKind
+    fn batching(&self) -> Batching {
+        Batching::ByKind
     }
 
     async fn connect(&self) -> Result<(), StoreError> {
@@ -71,9 +71,9 @@ impl Backend for Echo {
     }
 
     async fn send(&self, (): &mut (), calls: &[Call], is_fallback: bool) -> Result<Vec<WriteResult>, StoreError> {
-        if self.is_held.load(SeqCst) && calls.iter().any(|call| call.id.key().as_str() == "k-0") {
+        if self.is_locked.load(SeqCst) && calls.iter().any(|call| call.id.key().as_str() == "k-0") {
             yield_now().await;
-            return Err(StoreError::unavailable("the row is locked").with(Remedy::Aside));
+            return Err(StoreError::unavailable("the row is locked").with(Retry::RowLocked));
         }
         let _under_way = (!is_fallback).then(|| {
             // A call that travels alone may be under way beside a batch.
@@ -156,15 +156,15 @@ fn callers_that_go_away_at_any_moment_hold_up_nobody_and_no_call_is_carried_out_
 #[test]
 fn calls_whose_record_somebody_holds_are_told_so_and_no_others_until_it_is_free() {
     check(|lane| {
-        lane.backend.is_held.store(true, SeqCst);
+        lane.backend.is_locked.store(true, SeqCst);
         block_on(async {
-            let (held, free) = (spawned(lane, 0, 0), spawned(lane, 1, 1));
-            assert!(held.await.unwrap().is_err());
+            let (locked, free) = (spawned(lane, 0, 0), spawned(lane, 1, 1));
+            assert!(locked.await.unwrap().is_err());
             free.await.unwrap().unwrap();
-            assert!(lane.queue().held.len() == 1, "it is remembered");
-            lane.backend.is_held.store(false, SeqCst);
+            assert!(lane.queue().locked.len() == 1, "it is remembered");
+            lane.backend.is_locked.store(false, SeqCst);
             call(lane, 9, 0).await.unwrap();
-            assert!(lane.queue().held.is_empty(), "it is free again");
+            assert!(lane.queue().locked.is_empty(), "it is free again");
         });
     });
 }
@@ -188,9 +188,9 @@ fn a_runner_that_is_dropped_tells_those_who_wait_and_the_next_call_starts_anew()
     check(|lane| {
         block_on(async {
             let (caller, outcome) = oneshot::channel();
-            assert_eq!(lane.enqueue((claim(0, 0), caller)), Some(Way::Batches));
+            assert_eq!(lane.enqueue((claim(0, 0), caller)), Some(Route::Batched));
             let caller = spawned(lane, 1, 1);
-            begin(Runner { lane: Arc::clone(lane), way: Way::Batches, over: false }.run(), 2).await;
+            begin(Runner { lane: Arc::clone(lane), route: Route::Batched, is_finished: false }.run(), 2).await;
             // Whether it was executed or not, no caller waits forever.
             let _ = outcome.await;
             let _ = caller.await.unwrap();
