@@ -21,11 +21,14 @@ use crate::store::{
 };
 
 mod adapter;
+mod protocol;
+mod schema;
 mod session;
 mod statements;
+mod transaction;
 
-use adapter::START;
 use session::Table;
+use statements::START;
 
 /// The transaction of a guarded run under [`MySqlStore`].
 ///

@@ -20,10 +20,14 @@ use crate::store::{
 };
 
 mod adapter;
+mod protocol;
+mod schema;
 mod session;
 mod statements;
+mod transaction;
 
-use session::{Protocol, Table};
+use protocol::Protocol;
+use session::Table;
 
 /// The transaction of a guarded run under [`PostgresStore`].
 ///

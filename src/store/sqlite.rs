@@ -26,6 +26,7 @@ use crate::store::{
 
 mod adapter;
 mod file;
+mod schema;
 mod statements;
 
 use file::{Settings, Table};

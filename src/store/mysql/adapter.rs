@@ -1,38 +1,26 @@
 //! Translates the store's methods into statements, and the server's replies into results.
 
-use std::{
-    borrow::Cow,
-    collections::HashMap,
-    iter,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{borrow::Cow, collections::HashMap, iter, sync::atomic::Ordering, time::Duration};
 
 use async_trait::async_trait;
-use http::Extensions;
-use sqlx::{Error, MySql, MySqlConnection, Transaction, mysql::MySqlRow};
+use sqlx::mysql::MySqlRow;
 use tokio::time::{Instant, sleep};
 
 use super::{
     MySqlStore,
-    session::{Session, Table, Value, execute, fill, where_ids},
-    statements::{BEGIN, COMMIT, LIMITS, RESTORE, ROLLBACK, SETTINGS},
+    protocol::{Value, fill, where_ids},
+    session::{Session, Table},
+    statements::{BEGIN, COMMIT, RESTORE, SETTINGS},
 };
 use crate::{
     StoredResponse,
     store::{
-        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError,
-        StoreTransaction, Token, TransactionalStore,
-        batch::{Backend, Batching, Call, Write, WriteResult, Written, check_length},
+        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token,
+        batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
         sql::{
-            mysql_number,
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, page, token},
-            server::{MAX_TRIES, RETRY_DELAY, begin, close_idle, is_read_only, read},
-            transaction::{Transact, prepare},
+            server::{MAX_TRIES, RETRY_DELAY, read},
         },
     },
 };
@@ -42,32 +30,6 @@ const PURGE_BATCH: usize = 500;
 
 /// The duration that stands for forever. MySQL supports dates up to the year 9999.
 const FOREVER: i64 = 7500 * 365 * 24 * 60 * 60 * 1_000_000;
-
-/// Begins a handler's transaction. With `read write`, a read-only server refuses this statement, and not only the
-/// handler's first write.
-pub(super) const START: &str = "start transaction read write";
-
-/// Exists for as long as the transaction does.
-const SAVEPOINT: &str = "savepoint tower_idempotency";
-
-/// Fails if this is not the transaction that was begun.
-const RELEASE: &str = "release savepoint tower_idempotency";
-
-/// The size of the longest statement without its response, in bytes.
-const STATEMENT_OVERHEAD: usize = 8192;
-
-/// Ends the completion. The layer may give up on a commit that takes too long, and mark the run as interrupted. Nothing of
-/// the run may be committed after that.
-const UNLESS_ABANDONED: &str = " and lease_until > updated_at";
-
-/// Follows the completion. Fails unless it completed its record, so the server does not go on to the commit. If the
-/// connection has broken in the meantime, `row_count()` is -1.
-const UNLESS_LOST: &str = "set @tower_idempotency_lost = exp(1000 * (row_count() <> 1))";
-
-/// The error of `UNLESS_LOST`.
-const OUT_OF_RANGE: u16 = 1690;
-
-const NO_SUCH_SAVEPOINT: u16 = 1305;
 
 #[async_trait]
 impl Store for MySqlStore {
@@ -321,7 +283,7 @@ impl Table {
     }
 
     /// Returns the statement of a call, or the row that a claim inserts.
-    fn statement(&self, call: &Call) -> String {
+    pub(super) fn statement(&self, call: &Call) -> String {
         let (scope, key) = identity(&call.id);
         let token = call.write.token();
         let owned =
@@ -348,84 +310,6 @@ impl Table {
     fn select<'a>(&self, ids: impl Iterator<Item = &'a RecordId>) -> String {
         let ids: Vec<_> = ids.map(identity).collect();
         where_ids(&self.statements().select, ids.iter().map(as_bytes))
-    }
-}
-
-impl TransactionalStore for MySqlStore {
-    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        prepare(Arc::new(self.table.clone()), id, token, extensions)
-    }
-}
-
-#[async_trait]
-impl Transact<MySql> for Table {
-    async fn begin(&self, _: &Arc<AtomicBool>) -> Result<Transaction<'static, MySql>, Error> {
-        let statements = format!("{}; {SAVEPOINT}", self.begin);
-        for tries in 1..MAX_TRIES {
-            match begin(&self.transaction_pool, statements.clone()).await {
-                Err(error) if is_read_only(&error) => {
-                    // The failed connection is returning to the pool, and is closed together with the others.
-                    sleep(RETRY_DELAY * tries).await;
-                    close_idle(&self.transaction_pool);
-                }
-                begun => return begun,
-            }
-        }
-        begin(&self.transaction_pool, statements).await
-    }
-
-    fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
-        check_length(response)?;
-        // A response takes twice its size in a statement.
-        let bytes = response.as_encoded().len();
-        let most = self
-            .resolved
-            .get()
-            .map_or(usize::MAX, |resolved| resolved.max_packet.saturating_sub(STATEMENT_OVERHEAD) / 2);
-        if bytes > most {
-            return Err(StoreError::rejected(format!(
-                "the response takes {bytes} bytes, and max_allowed_packet has room for {most} only"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Completes and commits in one round trip.
-    async fn write(&self, connection: &mut MySqlConnection, completion: &Call) -> Result<Committed, StoreError> {
-        let is_mariadb = self.resolve().await?.is_mariadb;
-        let completion = format!("{}{UNLESS_ABANDONED}", self.statement(completion));
-        let time_limit = self.time_limit(completion.len());
-        let text = if is_mariadb {
-            let limits = self.with_limits(LIMITS, time_limit);
-            format!("{RELEASE}; {limits}{completion}; {UNLESS_LOST}; {limits}{COMMIT}")
-        } else {
-            let settings = self.with_limits(SETTINGS, time_limit);
-            format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {RESTORE}")
-        };
-        let Err(error) = execute(connection, text).await else { return Ok(Committed::Applied) };
-        match mysql_number(&error) {
-            Some(OUT_OF_RANGE) => Ok(Committed::Lost),
-            // The server rolled it back after a deadlock, or the handler ended it, perhaps with a statement that
-            // commits implicitly.
-            Some(NO_SUCH_SAVEPOINT) => Ok(Committed::Ended),
-            _ => Err(self.failed(error)),
-        }
-    }
-
-    /// Does nothing, because [`write`](Self::write) has committed.
-    async fn commit(&self, _: Transaction<'static, MySql>) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn roll_back(&self, mut transaction: Transaction<'static, MySql>) {
-        // If this fails, the connection is broken, and the pool closes it.
-        let is_mariadb = self.resolved.get().is_some_and(|resolved| resolved.is_mariadb);
-        let undo = if is_mariadb { ROLLBACK.to_owned() } else { format!("{ROLLBACK}; {RESTORE}") };
-        let _ = execute(&mut transaction, undo).await;
-    }
-
-    fn failed(&self, error: Error) -> StoreError {
-        Self::failed(self, error)
     }
 }
 

@@ -1,35 +1,27 @@
 //! Connections to the database: how statements are sent, and what errors mean.
-//!
-//! Statements are sent as text, several in one round trip. Their values are hexadecimal or decimal literals, which mean
-//! the same in every server mode and character set. So nothing has to be prepared, and proxies do not have to keep
-//! prepared statements.
 
 use std::{
     borrow::Borrow,
-    fmt::Write,
-    future::poll_fn,
-    pin::Pin,
     sync::{Arc, atomic::AtomicI64},
     time::Duration,
 };
 
-use futures_core::Stream;
-use sqlx::{AssertSqlSafe, Either, Error, MySql, MySqlConnection, MySqlPool, mysql::MySqlRow};
+use sqlx::{Error, MySql, MySqlPool};
 use tokio::{
     sync::OnceCell,
     time::{sleep, timeout},
 };
 
-use super::statements::{BEGIN, BEGUN, COMMIT, LIMITS, RESTORE, ROLLBACK, Resolved, SAVED, SETTINGS, Statements};
-use crate::{
-    fingerprint::hex,
-    store::{
-        StoreError,
-        error::Retry,
-        sql::{
-            missing, mysql_number,
-            server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
-        },
+use super::{
+    protocol::{Reply, Value, execute, fill},
+    statements::{BEGIN, BEGUN, COMMIT, LIMITS, RESTORE, ROLLBACK, SAVED, SETTINGS, Statements},
+};
+use crate::store::{
+    StoreError,
+    error::Retry,
+    sql::{
+        missing, mysql_number,
+        server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
     },
 };
 
@@ -53,7 +45,27 @@ pub(super) struct Table {
     pub(super) begin: String,
 }
 
+/// The table as the store first saw it. Later changes to a session cannot redirect the statements to another table.
+#[derive(Debug)]
+pub(super) struct Resolved {
+    pub(super) schema: String,
+    pub(super) name: String,
+    pub(super) statements: Statements,
+    pub(super) is_mariadb: bool,
+    /// The maximum size of one message in bytes.
+    pub(super) max_packet: usize,
+}
+
 impl Table {
+    /// Returns the name of the table for use in statements.
+    pub(super) fn name(&self) -> String {
+        match (self.resolved.get(), &self.schema) {
+            (Some(resolved), _) => resolved.name.clone(),
+            (None, Some(schema)) => format!("`{schema}`.`{}`", self.table),
+            (None, None) => format!("`{}`", self.table),
+        }
+    }
+
     /// Returns what is known about the table. The first call looks it up.
     pub(super) async fn resolve(&self) -> Result<&Resolved, StoreError> {
         self.resolved.get_or_try_init(|| self.check()).await
@@ -191,86 +203,3 @@ const ROW_REFERENCED: u16 = 1451;
 const CONSTRAINT_FAILED: u16 = 4025;
 
 pub(super) type Session = server::Session<MySql>;
-
-/// The reply to one statement.
-#[derive(Debug, Default)]
-pub(super) struct Reply {
-    pub(super) affected: u64,
-    pub(super) rows: Vec<MySqlRow>,
-}
-
-/// Sends statements, and returns one reply for each.
-pub(super) async fn execute(connection: &mut MySqlConnection, statements: String) -> Result<Vec<Reply>, Error> {
-    let mut stream = sqlx::raw_sql(AssertSqlSafe(statements)).fetch_many(connection);
-    let mut replies = vec![Reply::default()];
-    while let Some(item) = poll_fn(|context| Pin::new(&mut stream).poll_next(context)).await {
-        match item? {
-            Either::Left(done) => {
-                if let Some(reply) = replies.last_mut() {
-                    reply.affected = done.rows_affected();
-                }
-                replies.push(Reply::default());
-            }
-            Either::Right(row) => {
-                if let Some(reply) = replies.last_mut() {
-                    reply.rows.push(row);
-                }
-            }
-        }
-    }
-    replies.pop();
-    Ok(replies)
-}
-
-/// Replaces the placeholders of a statement by values, in order.
-pub(super) fn fill<'a>(statement: &str, values: impl IntoIterator<Item = Value<'a>>) -> String {
-    let mut text = String::with_capacity(statement.len() + 256);
-    let mut parts = statement.split('?');
-    text.push_str(parts.next().unwrap_or_default());
-    let mut values = values.into_iter();
-    for part in parts {
-        if let Some(value) = values.next() {
-            value.write(&mut text);
-        }
-        text.push_str(part);
-    }
-    text
-}
-
-/// A value in a statement.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Value<'a> {
-    Bytes(&'a [u8]),
-    Number(i64),
-}
-
-impl Value<'_> {
-    pub(super) fn write(self, text: &mut String) {
-        match self {
-            Self::Bytes(bytes) => {
-                let _ = write!(text, "x'{}'", hex(bytes));
-            }
-            Self::Number(number) => {
-                let _ = write!(text, "{number}");
-            }
-        }
-    }
-}
-
-/// Appends a condition for some records to a statement.
-///
-/// A single record is not written as a list, because MariaDB would then scan the whole table to delete it.
-pub(super) fn where_ids<'a>(statement: &str, mut ids: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])>) -> String {
-    let values = |(scope, key): (&'a [u8], &'a [u8])| [Value::Bytes(scope), Value::Bytes(key)];
-    if ids.len() == 1 {
-        let id = ids.next().into_iter().flat_map(values);
-        return format!("{statement}{}", fill("scope = ? and idempotency_key = ?", id));
-    }
-    let mut text = format!("{statement}(scope, idempotency_key) in (");
-    for (number, id) in ids.enumerate() {
-        text.push_str(if number == 0 { "" } else { ", " });
-        text.push_str(&fill("(?, ?)", values(id)));
-    }
-    text.push(')');
-    text
-}

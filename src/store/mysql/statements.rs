@@ -2,20 +2,8 @@
 //!
 //! `?` is a placeholder. Durations are in microseconds. Times are in UTC, whatever the time zone of the session. A time
 //! from the year 9000 on means forever.
-//!
-//! At the end is how the table is created, and how an existing one is checked.
 
-use std::{sync::Arc, time::Duration};
-
-use super::session::{Session, Table, Value, fill};
-use crate::store::{
-    StoreError,
-    sql::{
-        FORMAT, missing,
-        rows::Columns,
-        server::{MARK, check_format},
-    },
-};
+use std::sync::Arc;
 
 /// The identity of a record, and its columns in the order that `rows::live_record` expects.
 const RECORD: &str = "scope, idempotency_key, expires_at <= utc_timestamp(6), token, request_hash, attempt, status, \
@@ -30,12 +18,16 @@ const LISTED: &str = "scope, idempotency_key, attempt, status, response_status, 
     case when expires_at < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), expires_at) end";
 
 /// Shows in the server's process list and logs which application a statement belongs to.
-const TAG: &str = "/* tower-idempotency */ ";
+pub(super) const TAG: &str = "/* tower-idempotency */ ";
 
 /// The number of statements before those of a batch: `SETTINGS` and this one. It is not `begin`, because that opens a
 /// block in Oracle mode.
 pub(super) const BEGUN: usize = 2;
 pub(super) const BEGIN: &str = "start transaction";
+
+/// Begins a handler's transaction. With `read write`, a read-only server refuses this statement, and not only the
+/// handler's first write.
+pub(super) const START: &str = "start transaction read write";
 
 /// `completion_type` changes what a plain `commit` or `rollback` does, so these are explicit. `RESTORE` follows them.
 pub(super) const COMMIT: &str = "commit and no chain no release";
@@ -176,156 +168,6 @@ impl Statements {
                  and expires_at <= utc_timestamp(6) order by purge_at limit ? for update skip locked",
             ),
             delete: named("delete from {table} where "),
-        }
-    }
-}
-
-// ---- the table ----
-
-/// The time limit for a check. The caller may have a shorter one.
-const SCHEMA_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The name in the version of a server that is not MySQL.
-const MARIADB: &str = "MariaDB";
-
-/// The oldest versions that support `skip locked`.
-const OLDEST_MARIADB: (u32, u32) = (10, 6);
-const OLDEST_MYSQL: (u32, u32) = (8, 0);
-
-/// The table as the store first saw it. Later changes to a session cannot redirect the statements to another table.
-#[derive(Debug)]
-pub(super) struct Resolved {
-    schema: String,
-    name: String,
-    pub(super) statements: Statements,
-    pub(super) is_mariadb: bool,
-    /// The maximum size of one message in bytes.
-    pub(super) max_packet: usize,
-}
-
-impl Table {
-    /// Returns the name of the table for use in statements.
-    pub(super) fn name(&self) -> String {
-        match (self.resolved.get(), &self.schema) {
-            (Some(resolved), _) => resolved.name.clone(),
-            (None, Some(schema)) => format!("`{schema}`.`{}`", self.table),
-            (None, None) => format!("`{}`", self.table),
-        }
-    }
-
-    /// Returns the statement that creates the table. It can be repeated.
-    ///
-    /// Scope and key are bytes, because every collation that MySQL and MariaDB share treats some different texts as
-    /// equal, for example texts that differ only in trailing spaces.
-    pub(super) fn ddl(&self) -> String {
-        let name = self.name();
-        format!(
-            "create table if not exists {name} (
-    scope varbinary(512) not null comment 'the tenant, account or user of the key; empty without a scope',
-    idempotency_key varbinary(1024) not null,
-    status varchar(9) character set ascii not null comment 'STARTED until the response is stored, then COMPLETED',
-    attempt int unsigned not null comment '1, and one more for each run after an interrupted one',
-    token binary(16) not null comment 'the run that owns the record',
-    request_hash binary(32) not null comment 'tells whether a retry is the same request',
-    response_status smallint unsigned null,
-    response_body longblob null comment 'the whole response, encoded by tower-idempotency',
-    created_at datetime(6) not null comment 'UTC, as all times here',
-    updated_at datetime(6) not null,
-    lease_until datetime(6) not null comment 'if this is past and the status is STARTED, the run was interrupted',
-    expires_at datetime(6) not null comment 'from this time on, the key counts as new',
-    purge_at datetime(6) not null comment 'never later than expires_at; the purge finds expired records by this column',
-    primary key (scope, idempotency_key),
-    key purge_at (purge_at)
-) engine = InnoDB row_format = dynamic comment = '{MARK}{FORMAT}';
-"
-        )
-    }
-
-    /// Creates the table. A table that has a newer format or belongs to another application is not changed.
-    pub(super) async fn migrate(&self) -> Result<Resolved, StoreError> {
-        let mut session = Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?);
-        self.send(&mut session, SCHEMA_TIMEOUT, format!("{TAG}{}", self.ddl())).await?;
-        self.find(&mut session).await
-    }
-
-    /// Checks that the server is new enough, and that the table exists and has this format.
-    pub(super) async fn check(&self) -> Result<Resolved, StoreError> {
-        self.find(&mut Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?)).await
-    }
-
-    /// Looks for the table. A table that was copied or restored without its comment is recognized by its columns.
-    async fn find(&self, session: &mut Session) -> Result<Resolved, StoreError> {
-        let schema = self.resolved.get().map(|resolved| &resolved.schema).or(self.schema.as_ref());
-        // A literal has no collation of its own that could conflict.
-        let schema =
-            schema.map_or("database()".to_owned(), |schema| fill("_utf8mb4 ?", [Value::Bytes(schema.as_bytes())]));
-        let place = format!("where table_schema = {schema} and table_name = '{}'", self.table);
-        // Sent in its own transaction, which also ends in a session without `autocommit`.
-        let ask = format!(
-            "{BEGIN}; {TAG}select version(), @@max_allowed_packet, {schema}, \
-             (select engine from information_schema.tables {place}), \
-             (select table_comment from information_schema.tables {place}), \
-             (select group_concat(column_name order by column_name separator ' ') from information_schema.columns {place}); \
-             {COMMIT}"
-        );
-        let replies = self.send(session, SCHEMA_TIMEOUT, ask).await?;
-        session.is_busy = false;
-        let row = replies.get(1).and_then(|reply| reply.rows.first());
-        let row = row.ok_or_else(|| StoreError::unavailable("the server did not report its version"))?;
-        let text =
-            |at: usize| row.bytes(at).map(|bytes| bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()));
-        let version = text(0)?.unwrap_or_default();
-        check_version(&version).map_err(StoreError::unavailable)?;
-        let max_packet = row.number(1)?.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-        let (Some(schema), Some(engine)) = (text(2)?, text(3)?) else {
-            return Err(StoreError::unavailable(missing("MySqlStore", &self.name(), None)));
-        };
-        check_format(&self.name(), text(4)?.as_deref(), text(5)?.as_deref())?;
-        if engine != "InnoDB" {
-            return Err(StoreError::unavailable(format!(
-                "the table {} uses the engine {engine}, which has no transactions; change it to InnoDB",
-                self.name()
-            )));
-        }
-        let name = format!("`{}`.`{}`", schema.replace('`', "``"), self.table);
-        Ok(Resolved {
-            statements: Statements::new(&name),
-            is_mariadb: version.contains(MARIADB),
-            schema,
-            name,
-            max_packet,
-        })
-    }
-}
-
-fn check_version(version: &str) -> Result<(), String> {
-    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
-    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
-        return Err(format!("the server reports an unreadable version: {version:?}"));
-    };
-    let (kind, oldest) = if version.contains(MARIADB) { (MARIADB, OLDEST_MARIADB) } else { ("MySQL", OLDEST_MYSQL) };
-    if (major, minor) < oldest {
-        return Err(format!("{kind} {major}.{minor} is too old; {}.{} is needed", oldest.0, oldest.1));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn versions_that_lack_what_is_needed_are_refused() {
-        for good in ["10.11.14-MariaDB-0+deb12u2", "10.6.0-MariaDB", "11.4.2-MariaDB-log", "8.0.36", "8.4.0-commercial"]
-        {
-            assert_eq!(check_version(good), Ok(()), "{good}");
-        }
-        for (bad, says) in [
-            ("10.5.28-MariaDB", "MariaDB 10.5 is too old; 10.6 is needed"),
-            ("5.7.44-log", "MySQL 5.7 is too old; 8.0 is needed"),
-            ("", "unreadable version"),
-        ] {
-            assert!(check_version(bad).unwrap_err().contains(says), "{bad}");
         }
     }
 }

@@ -1,35 +1,24 @@
 //! Translates the store's methods into statements, and their rows into results.
 
-use std::{
-    collections::HashMap,
-    iter, slice,
-    sync::{
-        Arc, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, iter, slice, sync::atomic::Ordering, time::Duration};
 
 use async_trait::async_trait;
-use http::Extensions;
-use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Postgres, Row, Transaction, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Connection, postgres::PgRow};
 use uuid::Uuid;
 
 use super::{
     PostgresStore,
-    session::{LOCK_TIMEOUT_MS, Protocol, SPLIT_LOCK_TIMEOUT_MS, Session, Table, Value, execute, is_forbidden},
-    statements::{KEEP_ROLE, MARK_RUN, ROLL_BACK, TAKES_ROLES},
+    protocol::{Protocol, Value, execute},
+    session::{LOCK_TIMEOUT_MS, SPLIT_LOCK_TIMEOUT_MS, Session, Table},
 };
 use crate::{
     StoredResponse,
     store::{
-        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError,
-        StoreTransaction, Token, TransactionalStore,
+        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         sql::{
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, micros, page},
-            server::{MAX_TRIES, begin, read},
-            transaction::{Transact, prepare},
+            server::{MAX_TRIES, read},
         },
     },
 };
@@ -242,7 +231,7 @@ fn identities<'a>(ids: impl Iterator<Item = &'a RecordId>) -> [Value<'a>; 2] {
 }
 
 /// Returns the parameters for calls of one kind: scope, key, token, then bytes, then numbers.
-fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
+pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
     let (mut bytes, mut numbers) = (Vec::new(), [const { Vec::new() }; 3]);
     let [first, second, third] = &mut numbers;
     for call in calls {
@@ -286,84 +275,5 @@ fn claimed(row: &PgRow) -> Result<Option<Claimed>, StoreError> {
     match row.number(1)? {
         Some(attempt) => Ok(Some(Claimed::Acquired { attempt: rows::attempt(Some(attempt))? })),
         None => Ok(live_record(row, 2)?.map(Claimed::Existing)),
-    }
-}
-
-impl Table {
-    fn takes_roles(&self) -> Option<bool> {
-        *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The right to take a role may have been granted since the first transaction.
-    fn remember_that_roles_are_taken(&self) {
-        *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner) = Some(true);
-    }
-}
-
-impl TransactionalStore for PostgresStore {
-    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        prepare(Arc::new(self.table.clone()), id, token, extensions)
-    }
-}
-
-#[async_trait]
-impl Transact<Postgres> for Table {
-    async fn begin(&self, _: &Arc<AtomicBool>) -> Result<Transaction<'static, Postgres>, Error> {
-        let takes_roles = match self.takes_roles() {
-            Some(known) => known,
-            None => {
-                let row = sqlx::raw_sql(TAKES_ROLES).fetch_one(&self.transaction_pool).await?;
-                *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?)
-            }
-        };
-        let keep_role = if takes_roles { format!("{KEEP_ROLE}; ") } else { String::new() };
-        begin(&self.transaction_pool, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
-    }
-
-    async fn write(&self, connection: &mut PgConnection, completion: &Call) -> Result<Committed, StoreError> {
-        let statements = &self.resolve().await?.statements;
-        let mut values = parameters(slice::from_ref(completion));
-        let is_new = || StoreError::unavailable("the handler has taken a role that was granted only recently");
-        let mut role = None;
-        if self.takes_roles() != Some(false) {
-            let entered = execute(connection, self.protocol, &statements.switch_role, &[]).await;
-            let entered = entered.map_err(|error| self.failed(error))?;
-            let Some(row) = entered.first() else {
-                return Err(StoreError::unavailable("the database returned no row"));
-            };
-            if row.number(1)? == Some(1) {
-                return Err(is_new());
-            }
-            role = Some(row.text(0)?);
-        }
-        let is_prepared = role.is_some();
-        values.push(Value::Texts(vec![role.unwrap_or_default().into()]));
-        let completed = execute(connection, self.protocol, &statements.complete_in_transaction, &values).await;
-        if completed.as_ref().is_err_and(is_forbidden) {
-            self.remember_that_roles_are_taken();
-        }
-        let mut rows = completed.map_err(|error| self.failed(error))?;
-        let is_applied = !rows.is_empty();
-        if !is_applied {
-            let open = execute(connection, self.protocol, &statements.is_open, &[]).await;
-            rows = open.map_err(|error| self.failed(error))?;
-        }
-        let Some(row) = rows.first() else { return Ok(Committed::Ended) };
-        if !is_prepared && row.number(1)? == Some(1) {
-            // Rolled back, because the session would keep the role, and the role may not see the record.
-            self.remember_that_roles_are_taken();
-            return Err(is_new());
-        }
-        Ok(if is_applied { Committed::Applied } else { Committed::Lost })
-    }
-
-    /// If the session has become read-only, this ends it, because the pool would otherwise hand it to the next handler.
-    /// The session is dropped with an open transaction, which the pool ends.
-    async fn undo(&self, mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
-        sqlx::raw_sql(ROLL_BACK).execute(&mut *transaction).await.map(drop)
-    }
-
-    fn failed(&self, error: Error) -> StoreError {
-        Self::failed(self, error)
     }
 }

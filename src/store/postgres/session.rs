@@ -1,34 +1,27 @@
 //! Connections to the database: how statements are sent, and what errors mean.
 
 use std::{
-    borrow::Cow,
     mem,
     sync::{Arc, Mutex, PoisonError, atomic::AtomicI64},
     time::Duration,
 };
 
-use sqlx::{
-    Arguments, AssertSqlSafe, Encode, Error, PgConnection, PgPool, Postgres, Type,
-    error::BoxDynError,
-    pool::PoolConnection,
-    postgres::{PgArguments, PgRow},
-};
+use sqlx::{Error, PgPool, Postgres, pool::PoolConnection, postgres::PgRow};
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep, timeout},
 };
-use uuid::Uuid;
 
-use super::statements::{Resolved, Statement, Statements, TAG};
-use crate::{
-    fingerprint::hex,
-    store::{
-        StoreError,
-        error::Retry,
-        sql::{
-            code,
-            server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
-        },
+use super::{
+    protocol::{Protocol, Value, execute},
+    statements::{Statement, Statements},
+};
+use crate::store::{
+    StoreError,
+    error::Retry,
+    sql::{
+        code, missing,
+        server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
     },
 };
 
@@ -60,7 +53,27 @@ pub(super) struct Table {
     pub(super) takes_roles: Arc<Mutex<Option<bool>>>,
 }
 
+/// The table as the store first saw it. Later changes to a session cannot redirect the statements to another table.
+#[derive(Debug)]
+pub(super) struct Resolved {
+    pub(super) name: String,
+    pub(super) statements: Statements,
+}
+
 impl Table {
+    /// Returns the name of the table for use in statements.
+    pub(super) fn name(&self) -> String {
+        match (self.resolved.get(), &self.schema) {
+            (Some(resolved), _) => resolved.name.clone(),
+            (None, Some(schema)) => format!("\"{schema}\".\"{}\"", self.table),
+            (None, None) => format!("\"{}\"", self.table),
+        }
+    }
+
+    pub(super) fn missing(&self, source: Option<Error>) -> StoreError {
+        StoreError::unavailable(missing("PostgresStore", &self.name(), source))
+    }
+
     /// Returns what is known about the table. The first call looks it up.
     pub(super) async fn resolve(&self) -> Result<&Resolved, StoreError> {
         self.resolved.get_or_try_init(|| self.check()).await
@@ -188,104 +201,4 @@ impl Drop for InProgress<'_> {
         let until = Instant::now() + 2 * self.0.statement_time;
         *self.0.timed_out.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
     }
-}
-
-/// How statements are sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
-    /// Prepared once per connection, under a name.
-    Prepared,
-    /// As text that includes all values, in one message. This leaves nothing on the connection.
-    Text,
-}
-
-/// A parameter, with a value for each call of a batch. A statement that is not for batches takes the first value.
-#[derive(Debug)]
-pub(super) enum Value<'a> {
-    Texts(Vec<Cow<'a, str>>),
-    Uuids(Vec<Uuid>),
-    Blobs(Vec<&'a [u8]>),
-    /// `None` is null.
-    Integers(Vec<Option<i64>>),
-}
-
-/// Sends a statement and returns all its rows.
-pub(super) async fn execute(
-    connection: &mut PgConnection,
-    protocol: Protocol,
-    statement: &Statement,
-    values: &[Value<'_>],
-) -> Result<Vec<PgRow>, Error> {
-    match protocol {
-        Protocol::Prepared => {
-            let mut arguments = PgArguments::default();
-            for value in values {
-                let added = match value {
-                    Value::Texts(texts) => add(&mut arguments, statement, texts),
-                    Value::Uuids(uuids) => add(&mut arguments, statement, uuids),
-                    Value::Blobs(blobs) => add(&mut arguments, statement, blobs),
-                    Value::Integers(integers) => add(&mut arguments, statement, integers),
-                };
-                added.map_err(Error::Encode)?;
-            }
-            sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments).fetch_all(connection).await
-        }
-        Protocol::Text => {
-            let text = format!("{TAG} {HEX_OUTPUT}; {}", inlined(statement, values));
-            sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
-        }
-    }
-}
-
-fn add<'q, T>(arguments: &mut PgArguments, statement: &Statement, values: &'q Vec<T>) -> Result<(), BoxDynError>
-where
-    T: Encode<'q, Postgres> + Type<Postgres>,
-    Vec<T>: Encode<'q, Postgres> + Type<Postgres>,
-{
-    match &values[..] {
-        [value] if !statement.is_for_batches => arguments.add(value),
-        _ => arguments.add(values),
-    }
-}
-
-/// The driver can read bytes in text form only in this format.
-const HEX_OUTPUT: &str = "set local bytea_output = hex";
-
-/// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
-/// The only backslash is in an `E''` string, which does not depend on `standard_conforming_strings`.
-fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
-    let mut text = String::with_capacity(statement.text.len());
-    let mut pieces = statement.text.trim_start_matches(TAG).split('$');
-    text.push_str(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        // All parameters have a cast. The name of a schema may contain the sign as well.
-        let Some((number, rest)) = piece.split_once("::").and_then(|(number, rest)| Some((number.parse().ok()?, rest)))
-        else {
-            text.push('$');
-            text.push_str(piece);
-            continue;
-        };
-        let value = usize::checked_sub(number, 1).and_then(|at| values.get(at));
-        text.push_str(&literal(
-            value.expect("a statement names only parameters that it is given"),
-            statement.is_for_batches,
-        ));
-        text.push_str("::");
-        text.push_str(rest);
-    }
-    text
-}
-
-fn literal(value: &Value<'_>, is_array: bool) -> String {
-    let mut values: Vec<_> = match value {
-        Value::Texts(texts) => {
-            texts.iter().map(|text| format!(r"convert_from(E'\\x{}'::bytea,'UTF8')", hex(text.as_bytes()))).collect()
-        }
-        Value::Uuids(uuids) => uuids.iter().map(|uuid| format!("'{uuid}'::uuid")).collect(),
-        Value::Blobs(blobs) => blobs.iter().map(|blob| format!(r"E'\\x{}'::bytea", hex(blob))).collect(),
-        Value::Integers(integers) => {
-            integers.iter().map(|integer| integer.map_or("null".to_owned(), |integer| integer.to_string())).collect()
-        }
-    };
-    if is_array { format!("array[{}]", values.join(",")) } else { values.remove(0) }
 }

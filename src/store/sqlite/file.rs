@@ -116,6 +116,11 @@ impl Table {
         }
     }
 
+    /// Returns the name of the table for use in statements.
+    pub(super) fn name(&self) -> String {
+        format!("\"{}\"", self.table)
+    }
+
     pub(super) fn path(&self) -> &Path {
         self.settings.options.get_filename()
     }

@@ -1,0 +1,178 @@
+//! The size of batches, and that no call is forgotten.
+
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+
+use uuid::Uuid;
+
+use super::*;
+use crate::{
+    IdempotencyKey, Scope, StoredResponse,
+    store::{Token, batch::Written},
+};
+
+/// A store to which nothing is sent.
+struct Silent(Batching);
+
+impl Backend for Silent {
+    type Session = ();
+
+    fn batching(&self) -> Batching {
+        self.0
+    }
+
+    /// The size of a call is its token.
+    fn bytes(call: &Call) -> usize {
+        call.write.token().as_uuid().as_u128() as usize
+    }
+
+    async fn connect(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn send(&self, (): &mut (), _: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+        unreachable!("no runner is started")
+    }
+}
+
+/// Adds a call with its own record to the queue. It stays there while its result is awaited.
+fn enqueue(lane: &Lane<Silent>, number: usize, bytes: usize) -> oneshot::Receiver<WriteResult> {
+    let (caller, outcome) = oneshot::channel();
+    let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new(&number.to_string()).unwrap());
+    lane.enqueue((Call::new(&id, Write::Release(Token::from_uuid(Uuid::from_u128(bytes as u128)))), caller));
+    outcome
+}
+
+fn lane(batching: Batching) -> Lane<Silent> {
+    Lane::new(&Arc::new(Silent(batching)))
+}
+
+/// Returns the number of calls in each batch for waiting calls of these sizes.
+fn batches(calls: &[usize]) -> Vec<usize> {
+    let lane = lane(Batching::Mixed);
+    let _waiting: Vec<_> = calls.iter().enumerate().map(|(number, bytes)| enqueue(&lane, number, *bytes)).collect();
+    std::iter::repeat_with(|| lane.next(Route::Batched).len()).take_while(|calls| *calls > 0).collect()
+}
+
+#[test]
+fn a_batch_holds_256_calls_and_a_mebibyte_or_one_call() {
+    const MEBIBYTE: usize = 1 << 20;
+    assert_eq!(batches(&[1; 600]), [256, 256, 88]);
+    assert_eq!(batches(&[MEBIBYTE / 2, MEBIBYTE / 2, 1]), [2, 1]);
+    assert_eq!(batches(&[MEBIBYTE / 2, MEBIBYTE / 2 + 1, 1]), [1, 2]);
+    assert_eq!(batches(&[5 * MEBIBYTE, 1, 5 * MEBIBYTE]), [1, 1, 1]);
+}
+
+#[test]
+fn a_long_call_holds_up_no_others_where_it_can_go_aside() {
+    let lane = lane(Batching::ByKind);
+    let calls = (0..).zip([2 * MAX_BATCH_BYTES, 1, 2 * MAX_BATCH_BYTES, MAX_BATCH_BYTES - 1]);
+    let _waiting: Vec<_> = calls.map(|(number, bytes)| enqueue(&lane, number, bytes)).collect();
+    assert_eq!([Route::Batched, Route::Single, Route::Single].map(|route| lane.next(route).len()), [2, 1, 1]);
+}
+
+#[test]
+fn calls_that_nobody_waits_for_do_not_fill_the_queue() {
+    let lane = lane(Batching::Mixed);
+    let mut waiting: Vec<_> = (0..MAX_QUEUED).map(|number| enqueue(&lane, number, 1)).collect();
+    let _first = waiting.swap_remove(0);
+    drop(waiting);
+    let _last = enqueue(&lane, MAX_QUEUED, 1);
+    assert_eq!(lane.queue().lines[0].waiting.len(), 2);
+    assert_eq!(lane.next(Route::Batched).len(), 2);
+}
+
+/// A store that is down and counts connection attempts.
+struct Down(AtomicUsize);
+
+impl Backend for Down {
+    type Session = ();
+
+    fn batching(&self) -> Batching {
+        Batching::Mixed
+    }
+
+    async fn connect(&self) -> Result<(), StoreError> {
+        self.0.fetch_add(1, Relaxed);
+        Err(StoreError::unavailable("down"))
+    }
+
+    async fn send(&self, (): &mut (), _: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+        unreachable!("there is no connection")
+    }
+}
+
+#[tokio::test]
+async fn a_call_never_gets_the_error_of_a_connection_that_was_opened_before_it() {
+    let store = Arc::new(Down(AtomicUsize::new(0)));
+    let lane = Arc::new(Lane::new(&store));
+    let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new("abc").unwrap());
+    for call in 1..=3 {
+        lane.call(Call::new(&id, Write::Release(Token::random()))).await.unwrap_err();
+        while lane.queue().lines[0].running {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(store.0.load(Relaxed), call);
+    }
+}
+
+/// A store whose first connection takes until there is a permit.
+struct Hanging {
+    connections: AtomicUsize,
+    permit: Semaphore,
+    sent: Mutex<Vec<String>>,
+}
+
+impl Backend for Hanging {
+    type Session = ();
+
+    fn batching(&self) -> Batching {
+        Batching::ByKind
+    }
+
+    async fn connect(&self) -> Result<(), StoreError> {
+        if self.connections.fetch_add(1, Relaxed) == 0 {
+            self.permit.acquire().await.map_err(StoreError::unavailable)?.forget();
+        }
+        Ok(())
+    }
+
+    async fn send(&self, (): &mut (), calls: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+        self.sent.lock().unwrap().extend(calls.iter().map(|call| call.id.key().as_str().to_owned()));
+        Ok(calls.iter().map(|_| Ok(Written::fenced(true))).collect())
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_travels_alone_holds_up_no_others_and_is_left_out_if_its_caller_is_gone() {
+    let (connections, permit, sent) = (AtomicUsize::new(0), Semaphore::new(0), Mutex::default());
+    let lane = Arc::new(Lane::new(&Arc::new(Hanging { connections, permit, sent })));
+    let call = |key: &str| {
+        let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new(key).unwrap());
+        lane.call(Call::new(&id, Write::Release(Token::random())))
+    };
+    let mut hanging = Box::pin(call("first"));
+    assert!(tokio::time::timeout(Duration::ZERO, &mut hanging).await.is_err());
+    call("second").await.unwrap();
+    assert!(lane.queue().has_inline_call);
+    drop(hanging);
+    call("third").await.unwrap();
+    assert!(lane.queue().has_inline_call, "its connection is not given up");
+    lane.backend.permit.add_permits(1);
+    while lane.queue().has_inline_call {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(*lane.backend.sent.lock().unwrap(), ["second", "third"]);
+}
+
+#[test]
+fn a_call_adds_its_identity_and_its_response_to_a_batch() {
+    let id = RecordId::new(Scope::new("shop"), IdempotencyKey::new("abc").unwrap());
+    let response = StoredResponse::of(&http::Response::new(vec![0; 1000].into()));
+    let length = response.as_encoded().len();
+    let complete = Write::Complete(Token::random(), response, Duration::ZERO);
+    assert_eq!(Call::new(&id, complete).bytes(), length + 7);
+    assert_eq!(Call::new(&id, Write::Release(Token::random())).bytes(), 7);
+}

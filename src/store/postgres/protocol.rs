@@ -1,0 +1,113 @@
+//! Sends a statement with its values: prepared, or as text.
+
+use std::{borrow::Cow, sync::Arc};
+
+use sqlx::{
+    Arguments, AssertSqlSafe, Encode, Error, PgConnection, Postgres, Type,
+    error::BoxDynError,
+    postgres::{PgArguments, PgRow},
+};
+use uuid::Uuid;
+
+use super::statements::{Statement, TAG};
+use crate::fingerprint::hex;
+
+/// How statements are sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// Prepared once per connection, under a name.
+    Prepared,
+    /// As text that includes all values, in one message. This leaves nothing on the connection.
+    Text,
+}
+
+/// A parameter, with a value for each call of a batch. A statement that is not for batches takes the first value.
+#[derive(Debug)]
+pub(super) enum Value<'a> {
+    Texts(Vec<Cow<'a, str>>),
+    Uuids(Vec<Uuid>),
+    Blobs(Vec<&'a [u8]>),
+    /// `None` is null.
+    Integers(Vec<Option<i64>>),
+}
+
+/// Sends a statement and returns all its rows.
+pub(super) async fn execute(
+    connection: &mut PgConnection,
+    protocol: Protocol,
+    statement: &Statement,
+    values: &[Value<'_>],
+) -> Result<Vec<PgRow>, Error> {
+    match protocol {
+        Protocol::Prepared => {
+            let mut arguments = PgArguments::default();
+            for value in values {
+                let added = match value {
+                    Value::Texts(texts) => add(&mut arguments, statement, texts),
+                    Value::Uuids(uuids) => add(&mut arguments, statement, uuids),
+                    Value::Blobs(blobs) => add(&mut arguments, statement, blobs),
+                    Value::Integers(integers) => add(&mut arguments, statement, integers),
+                };
+                added.map_err(Error::Encode)?;
+            }
+            sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments).fetch_all(connection).await
+        }
+        Protocol::Text => {
+            let text = format!("{TAG} {HEX_OUTPUT}; {}", inlined(statement, values));
+            sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
+        }
+    }
+}
+
+fn add<'q, T>(arguments: &mut PgArguments, statement: &Statement, values: &'q Vec<T>) -> Result<(), BoxDynError>
+where
+    T: Encode<'q, Postgres> + Type<Postgres>,
+    Vec<T>: Encode<'q, Postgres> + Type<Postgres>,
+{
+    match &values[..] {
+        [value] if !statement.is_for_batches => arguments.add(value),
+        _ => arguments.add(values),
+    }
+}
+
+/// The driver can read bytes in text form only in this format.
+const HEX_OUTPUT: &str = "set local bytea_output = hex";
+
+/// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
+/// The only backslash is in an `E''` string, which does not depend on `standard_conforming_strings`.
+fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
+    let mut text = String::with_capacity(statement.text.len());
+    let mut pieces = statement.text.trim_start_matches(TAG).split('$');
+    text.push_str(pieces.next().unwrap_or_default());
+    for piece in pieces {
+        // All parameters have a cast. The name of a schema may contain the sign as well.
+        let Some((number, rest)) = piece.split_once("::").and_then(|(number, rest)| Some((number.parse().ok()?, rest)))
+        else {
+            text.push('$');
+            text.push_str(piece);
+            continue;
+        };
+        let value = usize::checked_sub(number, 1).and_then(|at| values.get(at));
+        text.push_str(&literal(
+            value.expect("a statement names only parameters that it is given"),
+            statement.is_for_batches,
+        ));
+        text.push_str("::");
+        text.push_str(rest);
+    }
+    text
+}
+
+fn literal(value: &Value<'_>, is_array: bool) -> String {
+    let mut values: Vec<_> = match value {
+        Value::Texts(texts) => {
+            texts.iter().map(|text| format!(r"convert_from(E'\\x{}'::bytea,'UTF8')", hex(text.as_bytes()))).collect()
+        }
+        Value::Uuids(uuids) => uuids.iter().map(|uuid| format!("'{uuid}'::uuid")).collect(),
+        Value::Blobs(blobs) => blobs.iter().map(|blob| format!(r"E'\\x{}'::bytea", hex(blob))).collect(),
+        Value::Integers(integers) => {
+            integers.iter().map(|integer| integer.map_or("null".to_owned(), |integer| integer.to_string())).collect()
+        }
+    };
+    if is_array { format!("array[{}]", values.join(",")) } else { values.remove(0) }
+}

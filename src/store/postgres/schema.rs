@@ -1,0 +1,134 @@
+//! Creates the table, and checks an existing one.
+
+use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
+
+use super::{
+    session::{Resolved, Table},
+    statements::{Statements, TAG},
+};
+use crate::store::{
+    StoreError,
+    sql::{
+        FORMAT,
+        server::{MARK, check_format},
+    },
+};
+
+/// An advisory lock, so that only one instance migrates at a time.
+const LOCK: i64 = 0x746f_7765_7269_6465;
+
+impl Table {
+    /// Returns the statements that create the table. They can be repeated.
+    ///
+    /// The primary key compares bytes (collation "C"), whatever the collation of the database. The fill factor makes
+    /// inserts leave room for responses in each page. A completion that finds room there needs no new index entries. With
+    /// more room, that would be true for more of them under load, but the table would be larger, and not faster.
+    ///
+    /// There are no check constraints, because PostgreSQL prepares those anew for each statement. One alone takes as long
+    /// as a tenth of a claim, and a fifth of a completion.
+    pub(super) fn ddl(&self) -> String {
+        let schema = self.create_schema().unwrap_or_default();
+        format!("{schema}{}", self.create_table())
+    }
+
+    fn create_schema(&self) -> Option<String> {
+        self.schema.as_ref().map(|schema| format!("create schema if not exists \"{schema}\";\n"))
+    }
+
+    fn create_table(&self) -> String {
+        let (name, table) = (self.name(), &self.table);
+        format!(
+            r#"create table if not exists {name} (
+    scope text collate "C" not null,
+    idempotency_key text collate "C" not null,
+    status text not null,
+    attempt int4 not null,
+    token uuid not null,
+    request_hash bytea not null,
+    response_status int2,
+    response_body bytea,
+    created_at timestamptz not null default clock_timestamp(),
+    updated_at timestamptz not null default clock_timestamp(),
+    lease_until timestamptz not null,
+    expires_at timestamptz not null,
+    purge_at timestamptz not null,
+    primary key (scope, idempotency_key)
+) with (fillfactor = {FILL_FACTOR});
+create index if not exists "{table}_purge_at" on {name} (purge_at);
+comment on table {name} is '{MARK}{FORMAT}';
+comment on column {name}.scope is 'the tenant, account or user of the key; empty without a scope';
+comment on column {name}.status is 'STARTED until the response is stored, then COMPLETED';
+comment on column {name}.attempt is '1, and one more for each run after an interrupted one';
+comment on column {name}.token is 'the run that owns the record';
+comment on column {name}.request_hash is 'tells whether a retry is the same request';
+comment on column {name}.response_body is 'the whole response, encoded by tower-idempotency; before that, the steps done so far';
+comment on column {name}.lease_until is 'if this is past and the status is STARTED, the run was interrupted';
+comment on column {name}.expires_at is 'from this time on, the key counts as new';
+comment on column {name}.purge_at is 'never later than expires_at; the purge finds expired records by this column';
+"#
+        )
+    }
+
+    /// Creates the table, one caller at a time. A table that has a newer format or belongs to another application is
+    /// not changed.
+    pub(super) async fn migrate(&self) -> Result<Resolved, StoreError> {
+        let failed = |error| self.failed(error);
+        let mut connection = self.connections.acquire().await.map_err(failed)?;
+        // At this level each statement sees what others created while this one waited for the lock, whatever the
+        // default of the database.
+        let begin = "begin isolation level read committed";
+        let mut transaction = connection.begin_with(begin).await.map_err(failed)?;
+        let lock = format!("select pg_advisory_xact_lock({LOCK})");
+        sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *transaction).await.map_err(failed)?;
+        let resolved = match self.find(&mut transaction).await? {
+            Some(resolved) => resolved,
+            None => {
+                // Checked first, because even the owner of a schema may lack the right to create one, and PostgreSQL
+                // then refuses `if not exists` too.
+                if let Some(create) = self.create_schema() {
+                    let missing = "select 1 where not exists (select from pg_namespace where nspname = $1)";
+                    let missing = sqlx::query(missing).bind(&self.schema).persistent(false);
+                    if missing.fetch_optional(&mut *transaction).await.map_err(failed)?.is_some() {
+                        sqlx::raw_sql(AssertSqlSafe(create)).execute(&mut *transaction).await.map_err(failed)?;
+                    }
+                }
+                let create = AssertSqlSafe(self.create_table());
+                sqlx::raw_sql(create).execute(&mut *transaction).await.map_err(failed)?;
+                self.find(&mut transaction).await?.ok_or_else(|| self.missing(None))?
+            }
+        };
+        transaction.commit().await.map_err(failed)?;
+        Ok(resolved)
+    }
+
+    /// Checks that the table exists and has this format.
+    pub(super) async fn check(&self) -> Result<Resolved, StoreError> {
+        let mut connection = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        self.find(&mut connection).await?.ok_or_else(|| self.missing(None))
+    }
+
+    /// Looks for the table, and refuses one of another format. A table that was copied or restored without its comment
+    /// is recognized by its columns.
+    async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
+        let name = self.name();
+        let find = format!(
+            "{TAG} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
+                 (select string_agg(attname, ' ' order by attname) from pg_attribute \
+                  where attrelid = c.oid and attnum > 0 and not attisdropped) \
+             from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
+            name.replace('\'', "''")
+        );
+        let found = sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await;
+        let Some(row) = found.map_err(|error| self.failed(error))? else { return Ok(None) };
+        let text = |at: usize| row.try_get::<Option<String>, _>(at).map_err(|error| self.failed(error));
+        check_format(&name, text(2)?.as_deref(), text(3)?.as_deref())?;
+        // Both names may contain any character.
+        let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
+        // The role that the session has taken, or `none`.
+        let role = text(1)?.unwrap_or_default();
+        Ok(Some(Resolved { statements: Statements::new(&name, &role), name }))
+    }
+}
+
+/// The percentage of a page that inserts fill.
+const FILL_FACTOR: u32 = 70;
