@@ -141,14 +141,27 @@ impl Purge {
     /// Purges like [`run`](Self::run), and reports after each batch how many records have been removed so far.
     ///
     /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tower_idempotency::store::StoreError> {
-    /// use tower_idempotency::{MemoryStore, Purge};
+    /// # #[cfg(feature = "memory")]
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::{sync::Arc, time::Duration};
+    /// # use tower_idempotency::{MemoryStore, Once};
+    /// use tower_idempotency::Purge;
     ///
-    /// Purge::new(MemoryStore::new()).run_with(|removed| eprintln!("{removed} so far")).await?;
+    /// # tokio::time::pause();
+    /// # let store = Arc::new(MemoryStore::new());
+    /// # for key in ["a", "b", "c"] {
+    /// #     let _ = Once::new(store.clone()).key("jobs", key).run(async |_| std::io::Result::Ok(())).await?;
+    /// # }
+    /// # tokio::time::advance(Duration::from_secs(2 * 86_400)).await;
+    /// // The store holds three expired records.
+    /// let mut progress = Vec::new();
+    /// Purge::new(store).batch(2).run_with(|removed| progress.push(removed)).await?;
+    /// assert_eq!(progress, [2, 3]);
     /// # Ok(())
     /// # }
-    /// # }
+    /// # #[cfg(not(feature = "memory"))]
+    /// # fn main() {}
     /// ```
     ///
     /// # Errors

@@ -338,15 +338,25 @@ impl Claim {
 /// The outcome of a claim.
 ///
 /// ```
-/// use tower_idempotency::store::Claimed;
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use std::time::Duration;
+/// # use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, store::{Lease, RecordId}};
+/// use tower_idempotency::store::{Claim, Claimed, Token};
 ///
-/// fn may_run(claim: &Claimed) -> bool {
-///     match claim {
-///         Claimed::Acquired { attempt } => *attempt >= 1,
-///         Claimed::Existing(_record) => false,
-///     }
-/// }
-/// assert!(may_run(&Claimed::Acquired { attempt: 1 }));
+/// # let (store, id) = (MemoryStore::new(), RecordId::new(Scope::new("org-7"), IdempotencyKey::new("order-1")?));
+/// # let fingerprint = Fingerprint::from_bytes([7; 32]);
+/// # let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
+/// let owner = Claim::new(Token::random(), fingerprint, lease);
+/// assert!(matches!(store.claim(&id, &owner).await?, Claimed::Acquired { attempt: 1 }));
+///
+/// let retry = Claim::new(Token::random(), fingerprint, lease);
+/// assert!(matches!(store.claim(&id, &retry).await?, Claimed::Existing(record) if record.token == owner.token));
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
 /// ```
 #[must_use = "a claim that was not acquired must not run the handler"]
 #[derive(Debug, Clone)]
@@ -363,15 +373,26 @@ pub enum Claimed {
 /// The outcome of a write that carries the token of its claim.
 ///
 /// ```
-/// use tower_idempotency::store::Fenced;
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use std::time::Duration;
+/// # use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, store::{Lease, RecordId}};
+/// use tower_idempotency::store::{Claim, Fenced, Token};
 ///
-/// fn explain(renewed: Fenced) -> &'static str {
-///     match renewed {
-///         Fenced::Applied => "the lease was renewed",
-///         Fenced::Lost => "another run has taken over the key, and this run must not store its response",
-///     }
-/// }
-/// # assert_ne!(explain(Fenced::Applied), explain(Fenced::Lost));
+/// # let (store, id) = (MemoryStore::new(), RecordId::new(Scope::new("org-7"), IdempotencyKey::new("order-1")?));
+/// # let fingerprint = Fingerprint::from_bytes([7; 32]);
+/// # let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
+/// let owner = Claim::new(Token::random(), fingerprint, lease);
+/// let _ = store.claim(&id, &owner).await?;
+///
+/// // Only the token of the claim can change the record.
+/// assert_eq!(store.release(&id, Token::random()).await?, Fenced::Lost);
+/// assert_eq!(store.release(&id, owner.token).await?, Fenced::Applied);
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
 /// ```
 #[must_use = "`Lost` means that the caller no longer owns the record"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
