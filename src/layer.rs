@@ -15,6 +15,7 @@ pub(crate) mod outcome;
 pub(crate) mod run_to_end;
 pub(crate) mod service;
 mod stream;
+mod upload;
 
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use http::{HeaderName, Method, Response, header, request, response};
 use tower_layer::Layer;
 
 use crate::{
-    key::{Profile, Scope},
+    key::{KeySyntax, Profile, Scope},
     layer::{
         config::{Config, Shared},
         fingerprinter::Fingerprinter,
@@ -90,7 +91,10 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Creates a layer with this store and the default configuration.
     #[must_use]
     pub fn new(store: S) -> Self {
-        Self { shared: Arc::new(Shared::new(Engine::new(Arc::new(store), None))), store: PhantomData }
+        let store = Arc::new(store);
+        let mut shared = Shared::new(Engine::new(Arc::clone(&store) as _, None));
+        shared.config.deprecated.store = Some(store);
+        Self { shared: Arc::new(shared), store: PhantomData }
     }
 
     /// Creates a layer like [`new`](Self::new) that also commits a handler's writes to the store's database. The writes
@@ -131,12 +135,12 @@ impl<S: Store> IdempotencyLayer<S> {
 }
 
 impl<S> IdempotencyLayer<S> {
-    fn set(mut self, change: impl FnOnce(&mut Config)) -> Self {
+    pub(crate) fn set(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(&mut Arc::make_mut(&mut self.shared).config);
         self
     }
 
-    fn engine_mut(&mut self) -> &mut Engine {
+    pub(crate) fn engine_mut(&mut self) -> &mut Engine {
         Arc::make_mut(&mut Arc::make_mut(&mut self.shared).engine)
     }
 }
@@ -185,7 +189,7 @@ impl<S> IdempotencyLayer<S> {
     /// Sets the request headers that can carry the key. Default: `Idempotency-Key` and `X-Idempotency-Key`, because
     /// Go's `net/http` repeats a POST by itself if it has either of them.
     ///
-    /// A key counts as the same in each of these headers. A request with more than one of them is refused with 400.
+    /// A key counts as the same in each of these headers. A request with different keys in them is refused with 400.
     ///
     /// # Panics
     ///
@@ -197,13 +201,16 @@ impl<S> IdempotencyLayer<S> {
         let mut headers = Vec::new();
         for name in names {
             assert!(!TAKEN.contains(&name), "{name} cannot carry an idempotency key");
-            // If a name were in the list twice, each key would count as sent twice.
-            if !headers.contains(&name) {
-                headers.push(name);
-            }
+            headers.push(name);
         }
         assert!(!headers.is_empty(), "an idempotency layer needs at least one header for the key");
         self.set(|config| config.key_headers = headers)
+    }
+
+    /// Sets which keys are accepted. Default: quoted or bare, at most 255 characters.
+    #[must_use]
+    pub fn key_syntax(self, syntax: KeySyntax) -> Self {
+        self.set(|config| config.key_syntax = syntax)
     }
 
     /// Refuses guarded methods without a key with 400. Default: a request without a key passes through. In axum, a
@@ -251,6 +258,9 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets the maximum size of a request body in bytes. A larger request with a key is refused with 413. Default:
     /// 1 MiB (1,048,576).
+    ///
+    /// Over HTTP/1, the layer first discards up to 8 MiB beyond the limit, for at most 10 s. Otherwise a client that is
+    /// still sending would see a reset instead of the response.
     #[must_use]
     pub fn request_limit(self, bytes: usize) -> Self {
         self.set(|config| config.request_limit = bytes)
@@ -296,8 +306,7 @@ impl<S> IdempotencyLayer<S> {
     /// While the handler runs, its lease is renewed each time a third of it has passed. So a slow handler keeps its
     /// key. With a short lease, a process that is paused or starved for longer than the lease risks a second run.
     ///
-    /// If a response takes longer than the lease, or than 30 s if the lease is longer, it is
-    /// [streamed](Self::response_limit) to the client while it is produced.
+    /// A lease below 30 s also shortens the default [`response_time`](Self::response_time).
     ///
     /// Set the lease before you clone the layer. Earlier clones keep their own lease and have to be drained separately.
     ///
@@ -388,13 +397,6 @@ impl<S> IdempotencyLayer<S> {
     /// Sets the maximum size of a stored response body in bytes. A larger response is streamed to the client in full,
     /// and retries get 409 ([`NotReplayable`](Rejection::NotReplayable)). Default: 1 MiB (1,048,576).
     ///
-    /// The layer holds a response back until it is complete. If that takes longer than the [lease](Self::lease), or
-    /// than 30 s if the lease is longer, the layer streams the response while it is produced. The time counts from the
-    /// first pause of the body. Responses of these kinds are streamed at once: `text/event-stream`,
-    /// `application/x-ndjson`, `application/json-seq`, `multipart/x-mixed-replace`, and those with
-    /// `X-Accel-Buffering: no`. If the client of a streamed response disconnects, its work continues for the same time
-    /// at most. After that, the run counts as interrupted.
-    ///
     /// # Panics
     ///
     /// Panics if the limit is above 1 GiB.
@@ -403,6 +405,35 @@ impl<S> IdempotencyLayer<S> {
     pub fn response_limit(mut self, bytes: usize) -> Self {
         self.engine_mut().policy.set_response_limit(bytes);
         self
+    }
+
+    /// Sets how long a response is held back until it is complete, counted from the first pause of its body. After
+    /// that it is streamed while it is produced. Default: 30 s, or the [lease](Self::lease) if that is shorter.
+    ///
+    /// Responses of these kinds are streamed at once: `text/event-stream`, `application/x-ndjson`,
+    /// `application/json-seq`, `multipart/x-mixed-replace`, and those with `X-Accel-Buffering: no`. If the handler has
+    /// used its [transaction](Self::transactional), they are held back for 250 ms at most. The commit comes before the
+    /// first byte, so a response that is not complete by then cannot be replayed.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn response_time(self, longest: Duration) -> Self {
+        assert!(!longest.is_zero(), "the response time must be above zero");
+        self.set(|config| config.response_time = Some(longest))
+    }
+
+    /// Sets how long a streamed response continues after its client has disconnected. Default: 10 min.
+    ///
+    /// A stream that ends in time is stored. Any other is cut off with the work that it has left, and does not run
+    /// again: retries get 409 ([`NotReplayable`](Rejection::NotReplayable)). With [`OnAbandoned::Refuse`] or
+    /// [`OnAbandoned::ask`], it counts as interrupted instead. Use a short time for endless streams, or
+    /// [`Duration::MAX`] if every stream ends.
+    #[must_use]
+    pub fn stream_grace_period(self, longest: Duration) -> Self {
+        self.set(|config| config.stream_grace_period = longest)
     }
 
     /// Sets what a response says about its request, which decides what a retry gets. See [`Outcome`]. Default:
@@ -434,11 +465,32 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets the response headers that are neither stored nor replayed. Default: `Set-Cookie`.
     ///
+    /// A single [`HeaderName`] is added to them. A list (any `IntoIterator<Item = HeaderName>`) replaces them, so
+    /// **`Set-Cookie` is replayed unless the list contains it**.
+    ///
     /// `Date` and the connection-specific headers of RFC 9110 section 7.6.1 are never replayed, whatever this list
     /// contains.
     #[must_use]
-    pub fn never_replay(self, names: impl IntoIterator<Item = HeaderName>) -> Self {
-        self.set(|config| config.not_replayed = names.into_iter().collect())
+    pub fn never_replay<const IS_LIST: bool>(self, names: impl HeaderNames<IS_LIST>) -> Self {
+        self.set(|config| names.apply_to(&mut config.not_replayed))
+    }
+}
+
+/// One header name, or a list of them. Without the parameter, the two implementations would overlap.
+#[diagnostic::on_unimplemented(message = "expected a `HeaderName` or a list of them, found `{Self}`")]
+pub trait HeaderNames<const IS_LIST: bool> {
+    fn apply_to(self, names: &mut Vec<HeaderName>);
+}
+
+impl HeaderNames<false> for HeaderName {
+    fn apply_to(self, names: &mut Vec<HeaderName>) {
+        names.push(self);
+    }
+}
+
+impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
+    fn apply_to(self, names: &mut Vec<HeaderName>) {
+        *names = self.into_iter().collect();
     }
 }
 

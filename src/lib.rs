@@ -85,6 +85,7 @@
 
 #[cfg(feature = "client")]
 pub mod client;
+mod deprecated;
 mod fingerprint;
 #[cfg(not(doctest))]
 pub mod guide;
@@ -102,10 +103,12 @@ mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+#[doc(hidden)]
+pub use deprecated::names::*;
 pub use fingerprint::Fingerprint;
-pub use key::{IdempotencyKey, KeyError, Profile, Scope};
+pub use key::{IdempotencyKey, KeyError, KeySyntax, Profile, Scope, UnknownProfile};
 #[cfg(feature = "axum")]
-pub use layer::extract::Checked;
+pub use layer::extract::{Checked, Unguarded};
 pub use layer::{
     IdempotencyLayer,
     body::Body,
@@ -118,14 +121,14 @@ pub use once::{Once, OnceError, OnceFuture, OnceKey, Ran};
 pub use purge::{Purge, PurgeHandle, PurgeStatus};
 pub use reject::Rejection;
 pub use response::{DamagedResponse, StoredResponse};
-pub use run::{Abandoned, Attempt, NoTransaction, OnAbandoned, OnOutage, Settled, StepError, Verdict};
+pub use run::{Abandoned, Ask, Attempt, NoTransaction, OnAbandoned, OnOutage, Settled, StepError, Verdict};
 pub use store::Store;
 #[cfg(feature = "cache")]
 pub use store::cached::CachedStore;
 #[cfg(feature = "encryption")]
 pub use store::encrypted::{EncryptedStore, EncryptionKeys};
 #[cfg(feature = "memory")]
-pub use store::memory::MemoryStore;
+pub use store::memory::{MemoryStore, WhenFull};
 #[cfg(feature = "mysql")]
 pub use store::mysql::{MySqlStore, MySqlTransaction};
 #[cfg(feature = "postgres")]

@@ -37,7 +37,7 @@ const PROBLEM_TYPES: &str = "urn:tower-idempotency:problem:";
 pub enum Rejection {
     /// The request needs an idempotency key and has none. 400.
     KeyMissing,
-    /// The key header is malformed, empty, too long or repeated. 400.
+    /// The key header is malformed, empty, too long or repeated, or two headers carry different keys. 400.
     KeyMalformed(KeyError),
     /// The scope function did not recognize the caller. 401.
     UnknownCaller,
@@ -52,7 +52,8 @@ pub enum Rejection {
     Mismatch,
     /// The first request with this key is still running. 409.
     InFlight,
-    /// The first request with this key was completed, but its response cannot be replayed. 409.
+    /// The first request with this key was completed, but its response cannot be replayed. This includes a stream that
+    /// was [cut off](crate::IdempotencyLayer::stream_grace_period). 409.
     NotReplayable {
         /// The status of the first response.
         status: StatusCode,
@@ -208,6 +209,11 @@ impl std::error::Error for Rejection {}
 impl Rejection {
     /// Creates the response in the given profile.
     pub(crate) fn response(&self, profile: Profile) -> Response<Bytes> {
+        self.response_with(profile, &self.detail())
+    }
+
+    /// The same with another detail.
+    pub(crate) fn response_with(&self, profile: Profile, detail: &str) -> Response<Bytes> {
         let status = match (self, profile) {
             (Self::Mismatch, Profile::Ietf) => StatusCode::UNPROCESSABLE_ENTITY,
             _ => self.status(),
@@ -216,7 +222,7 @@ impl Rejection {
             "type": format!("{PROBLEM_TYPES}{}", self.name()),
             "title": self.title(),
             "status": status.as_u16(),
-            "detail": self.detail(),
+            "detail": detail,
         });
         if let Self::NotReplayable { status } = self {
             problem["first_status"] = json!(status.as_u16());
@@ -236,19 +242,19 @@ impl Rejection {
         if profile == Profile::Stripe {
             let heals = if self.retry_after().is_some() { "true" } else { "false" };
             headers.insert(STRIPE_SHOULD_RETRY, HeaderValue::from_static(heals));
-            problem["error"] = self.stripe_error(status);
+            problem["error"] = self.stripe_error(status, detail);
         }
         *response.body_mut() = problem.to_string().into();
         response
     }
 
-    fn stripe_error(&self, status: StatusCode) -> Value {
+    fn stripe_error(&self, status: StatusCode, detail: &str) -> Value {
         let kind = match self {
             Self::Mismatch | Self::InFlight | Self::NotReplayable { .. } | Self::OutcomeUnknown => "idempotency_error",
             _ if status.is_server_error() => "api_error",
             _ => "invalid_request_error",
         };
-        let mut error = json!({ "type": kind, "message": format!("{}. {}", self.title(), self.detail()) });
+        let mut error = json!({ "type": kind, "message": format!("{}. {detail}", self.title()) });
         if *self == Self::InFlight {
             error["code"] = json!("idempotency_key_in_use");
         }

@@ -27,7 +27,7 @@ use self::policy::Policy;
 pub use self::{
     abandoned::Settled,
     attempt::{Attempt, NoTransaction},
-    policy::{Abandoned, OnAbandoned, OnOutage, Verdict},
+    policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
     steps::StepError,
 };
 pub(crate) use self::{
@@ -59,6 +59,8 @@ pub(crate) struct Run {
     pub(crate) claim: Claim,
     /// 1 for the first run of a key, and one more after each interrupted run.
     pub(crate) attempt: u32,
+    /// The whole seconds that were left of the lease of another run, when a claim last met one.
+    pub(crate) owner_lease_secs: u32,
     /// Exists from just before a claim is sent until the last write. A drain waits for it.
     execution: Option<Execution>,
     /// The writes of the work in the database, until they are committed or rolled back.
@@ -105,7 +107,7 @@ impl Run {
     pub(crate) fn new(engine: &Arc<Engine>, id: RecordId, fingerprint: Fingerprint, must_finish: MustFinish) -> Self {
         let claim = Claim::new(Token::random(), fingerprint, engine.policy.lease());
         let engine = Arc::clone(engine);
-        Self { engine, id, claim, attempt: 0, execution: None, transaction: None, must_finish }
+        Self { engine, id, claim, attempt: 0, owner_lease_secs: 0, execution: None, transaction: None, must_finish }
     }
 
     // ---- the start ----
@@ -159,6 +161,9 @@ impl Run {
             Ok(claimed) => self.with_local_owner(claimed),
             Err(error) => return Ok(self.outage(&error)),
         };
+        if let Claimed::Existing(Record { state: State::InFlight { lease_left }, .. }) = &claimed {
+            self.owner_lease_secs = lease_left.as_secs().try_into().unwrap_or(u32::MAX);
+        }
         match decide(claimed, &self.claim, &self.engine.policy)? {
             Start::Run { attempt } => {
                 self.attempt = attempt;
@@ -360,6 +365,7 @@ impl Run {
             id: self.id.clone(),
             claim: self.claim.clone(),
             attempt: self.attempt,
+            owner_lease_secs: 0,
             execution: self.execution.take(),
             transaction: None,
             must_finish: self.must_finish.clone(),

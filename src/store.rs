@@ -313,6 +313,10 @@ pub struct Claim {
     pub replaces: Option<Token>,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use `Claim`")]
+pub type NewClaim = Claim;
+
 impl Claim {
     /// Creates a claim that takes over no record.
     #[must_use]

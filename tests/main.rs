@@ -54,8 +54,10 @@ mod http {
     mod bad_input;
     mod client;
     mod completion;
+    mod deprecated;
     mod detach;
     mod framing;
+    mod key_syntax;
     mod late_claim;
     mod late_runs;
     mod layering;
@@ -70,6 +72,7 @@ mod http {
     mod replay;
     mod shutdown;
     mod steps;
+    mod stream_ends;
     mod streams;
     mod tenants;
     mod trailers;

@@ -2,14 +2,14 @@
 
 use std::{
     fmt,
-    pin::{Pin, pin},
+    panic::{RefUnwindSafe, UnwindSafe},
+    pin::Pin,
     task::{Context, Poll, ready},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::BodyExt;
 use pin_project_lite::pin_project;
 use tokio::sync::{
     OwnedSemaphorePermit,
@@ -17,7 +17,7 @@ use tokio::sync::{
 };
 use tower::BoxError;
 
-use crate::{layer::framing::unmark, reject::Rejection};
+use crate::layer::framing::unmark;
 
 pin_project! {
     /// The body of the requests that a guarded service receives and of the responses that it returns.
@@ -150,6 +150,10 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> HttpBody for Body<B> {
     }
 }
 
+// Only the boxed error lacks these traits, and it is moved out whole.
+impl<B: HttpBody + UnwindSafe> UnwindSafe for Body<B> {}
+impl<B: HttpBody + RefUnwindSafe> RefUnwindSafe for Body<B> {}
+
 /// An empty body. Layers of tower-http with their own responses need it, such as `CorsLayer` and `TimeoutLayer`.
 impl<B: HttpBody<Data = Bytes>> Default for Body<B> {
     fn default() -> Self {
@@ -182,40 +186,4 @@ impl<B: HttpBody> fmt::Debug for Body<B> {
             Kind::Broken { .. } => "Body::Broken",
         })
     }
-}
-
-/// Reads a request body of at most `limit` bytes, and returns its data and trailers. Passes each piece to `see`. Never
-/// holds more than `limit` bytes plus one frame.
-pub(crate) async fn collect<B: HttpBody<Data = Bytes>>(
-    body: B,
-    limit: usize,
-    mut see: impl FnMut(&[u8]),
-) -> Result<(Bytes, Option<Box<HeaderMap>>), Rejection> {
-    if body.size_hint().lower() > limit as u64 {
-        return Err(Rejection::BodyTooLarge { limit });
-    }
-    let mut body = pin!(body);
-    let (mut data, mut trailers) = (Bytes::new(), None);
-    while !body.is_end_stream() {
-        let Some(frame) = body.frame().await else { break };
-        match frame.map_err(|_| Rejection::BodyIncomplete)?.into_data() {
-            Ok(piece) if piece.len() > limit - data.len() => return Err(Rejection::BodyTooLarge { limit }),
-            Ok(piece) => {
-                see(&piece);
-                data = join(data, piece);
-            }
-            Err(frame) => trailers = frame.into_trailers().ok().map(Box::new).or(trailers),
-        }
-    }
-    Ok((data, trailers))
-}
-
-/// Appends a piece. The first piece is not copied, and most bodies have only one.
-fn join(data: Bytes, piece: Bytes) -> Bytes {
-    if data.is_empty() {
-        return piece;
-    }
-    let mut data = BytesMut::from(data);
-    data.extend_from_slice(&piece);
-    data.freeze()
 }

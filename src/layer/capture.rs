@@ -25,6 +25,10 @@ use crate::{
 /// Why a body that ends too early is broken.
 pub(crate) const SHORT: &str = "the response is shorter than its Content-Length";
 
+/// How long a stream with an open transaction is held back. The commit stores the response, so only a stream that has
+/// ended by then can be replayed. It is short, because the transaction keeps its locks meanwhile.
+const SHORT_STREAM: Duration = Duration::from_millis(250);
+
 /// The result of reading a response body.
 pub(crate) enum Captured<B: HttpBody> {
     /// The body is complete: the record to store, and data and trailers for the client.
@@ -55,6 +59,7 @@ pub(crate) fn capture<B>(
     head: &response::Parts,
     body: B,
     is_head: bool,
+    in_transaction: bool,
 ) -> impl Future<Output = Captured<B>>
 where
     B: HttpBody<Data = Bytes, Error: Into<BoxError>>,
@@ -69,13 +74,20 @@ where
         // The client gets only the head, which waits for the record however long the work takes.
         let is_empty =
             !is_switched && (has_no_body(head.status) || missing == Some(0) || body.size_hint().exact() == Some(0));
+        let is_stream = !is_empty && is_stream(head);
         let (start, record) = 'flow: {
-            if is_large || !is_empty && is_stream(head) {
+            if is_large || is_switched || is_stream && !in_transaction {
                 let is_kept = !is_large && !is_switched;
                 break 'flow (Bytes::new(), is_kept.then(|| Encoder::new(head.status, &head.headers, &keep, 0)));
             }
             let mut encoder = Encoder::new(head.status, &head.headers, &keep, body.size_hint().lower() as usize);
-            let longest = if is_empty { Duration::MAX } else { shared.response_time() };
+            let longest = if is_empty {
+                Duration::MAX
+            } else if is_stream {
+                shared.response_time().min(SHORT_STREAM)
+            } else {
+                shared.response_time()
+            };
             // A body in one piece is sent as it is, because a slice of the record would need another allocation.
             let (mut only, mut time_limit) = (None, None);
             while !body.is_end_stream() {
@@ -90,8 +102,9 @@ where
                 let frame = match next.await {
                     Some(Some(Ok(frame))) => without_marker(frame),
                     Some(Some(Err(error))) => {
-                        // If all bytes stated by `Content-Length` were sent, the body would look complete.
-                        let start = if missing == Some(0) { Bytes::new() } else { encoder.into_body() };
+                        // If all bytes stated by `Content-Length` were sent, the body would look complete. And
+                        // clients act on each piece of a stream, although its transaction is rolled back.
+                        let start = if is_stream || missing == Some(0) { Bytes::new() } else { encoder.into_body() };
                         return Captured::Broken(Body::broken(start, error.into()));
                     }
                     Some(None) => break,
@@ -112,7 +125,8 @@ where
             }
             if missing.is_some_and(|missing| missing > 0) {
                 // The body is incomplete, and the client sees that bytes are missing.
-                return Captured::Broken(Body::broken(encoder.into_body(), SHORT.into()));
+                let start = if is_stream { Bytes::new() } else { encoder.into_body() };
+                return Captured::Broken(Body::broken(start, SHORT.into()));
             }
             let stored = encoder.finish(trailers.as_deref(), &keep);
             let data = only.unwrap_or_else(|| stored.body());

@@ -1,6 +1,7 @@
 //! What the services of one layer share: the engine, and every HTTP option with its default.
 
 use std::{
+    any::Any,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -12,7 +13,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Response, header, request, response};
 
 use crate::{
-    key::{self, IdempotencyKey, Profile, Scope},
+    deprecated::names::marked_outcome,
+    key::{self, IdempotencyKey, KeyError, KeySyntax, Profile, Scope},
     layer::{
         fingerprinter::{Credentials, Fingerprinter, Hashing},
         framing::is_never_replayed,
@@ -24,7 +26,7 @@ use crate::{
     store::RecordId,
 };
 
-/// The maximum time for which a response is held back until it is complete.
+/// The maximum time for which a response is held back by default, until it is complete.
 const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
 
 /// What the services of one layer share.
@@ -41,9 +43,13 @@ impl Shared {
         Self { engine: Arc::new(engine), config: Config::default(), has_warned_unscoped: Arc::default() }
     }
 
-    /// Returns how long a response is held back until it is complete, and how long its work continues after its client
-    /// has disconnected.
+    /// Returns how long a response is held back until it is complete.
     pub(crate) fn response_time(&self) -> Duration {
+        self.config.response_time.unwrap_or_else(|| self.default_response_time())
+    }
+
+    /// Returns its default, which is also how long a stream waits for a client that has stopped reading.
+    pub(crate) fn default_response_time(&self) -> Duration {
         self.engine.policy.lease.min(LONGEST_RESPONSE_TIME)
     }
 
@@ -62,20 +68,36 @@ impl Shared {
 
 type ScopeOf = dyn Fn(&request::Parts) -> Option<Scope> + Send + Sync;
 type OutcomeOf = dyn Fn(&response::Parts) -> Outcome + Send + Sync;
+type Commits = dyn Fn(&response::Parts) -> bool + Send + Sync;
 type Customize = dyn Fn(&Rejection, &mut Response<Bytes>) + Send + Sync;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) methods: Vec<Method>,
     pub(crate) key_headers: Vec<HeaderName>,
+    pub(crate) key_syntax: KeySyntax,
     pub(crate) require_key: bool,
     pub(crate) scope: Option<Function<ScopeOf>>,
     pub(crate) fingerprint: Fingerprinter,
     pub(crate) request_limit: usize,
+    pub(crate) response_time: Option<Duration>,
+    pub(crate) stream_grace_period: Duration,
     pub(crate) outcome: Option<Function<OutcomeOf>>,
     pub(crate) not_replayed: Vec<HeaderName>,
     pub(crate) profile: Profile,
     pub(crate) rejection_response: Function<Customize>,
+    pub(crate) deprecated: DeprecatedOptions,
+}
+
+/// What only the deprecated setters need.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeprecatedOptions {
+    /// The store with its own type, for the method `transactional`.
+    pub(crate) store: Option<Arc<dyn Any + Send + Sync>>,
+    pub(crate) commit_when: Option<Function<Commits>>,
+    pub(crate) retry_after: Option<u64>,
+    /// Applied in this order, before `rejection_response`.
+    pub(crate) rejection_edits: Vec<Function<Customize>>,
 }
 
 impl Default for Config {
@@ -83,14 +105,18 @@ impl Default for Config {
         Self {
             methods: vec![Method::POST, Method::PATCH],
             key_headers: key::HEADERS.to_vec(),
+            key_syntax: KeySyntax::new(),
             require_key: false,
             scope: None,
             fingerprint: Fingerprinter::new(),
             request_limit: 1024 * 1024,
+            response_time: None,
+            stream_grace_period: Duration::from_secs(10 * 60),
             outcome: None,
             not_replayed: vec![header::SET_COOKIE],
             profile: Profile::Default,
             rejection_response: Function(Arc::new(|_, _| {})),
+            deprecated: DeprecatedOptions::default(),
         }
     }
 }
@@ -98,11 +124,7 @@ impl Default for Config {
 impl Config {
     /// Returns the identity of the record for a request with a key.
     pub(crate) fn identify(&self, head: &request::Parts) -> Result<RecordId, Rejection> {
-        let mut lines = self.key_headers.iter().flat_map(|name| head.headers.get_all(name)).peekable();
-        if lines.peek().is_none() {
-            return Err(Rejection::KeyMissing);
-        }
-        let key = IdempotencyKey::parse(lines, self.profile).map_err(Rejection::KeyMalformed)?;
+        let key = self.key(&head.headers).map_err(Rejection::KeyMalformed)?.ok_or(Rejection::KeyMissing)?;
         let scope = match &self.scope {
             None => Scope::NONE,
             // An empty scope identifies no caller.
@@ -111,15 +133,31 @@ impl Config {
         Ok(RecordId::new(scope, key))
     }
 
+    /// Returns the key of a request, on which all its key headers must agree.
+    fn key(&self, headers: &HeaderMap) -> Result<Option<IdempotencyKey>, KeyError> {
+        let mut found = None;
+        for name in self.key_headers.iter().filter(|name| headers.contains_key(*name)) {
+            let key = self.key_syntax.parse_in(self.profile, headers.get_all(name))?;
+            if found.is_some_and(|found| found != key) {
+                return Err(KeyError::Conflicting);
+            }
+            found = Some(key);
+        }
+        Ok(found)
+    }
+
     /// Returns what a response says about its request.
     pub(crate) fn outcome_of(&self, head: &response::Parts) -> Outcome {
         let by_layer = || self.outcome.as_ref().map_or_else(|| Outcome::of(head), |function| (function.0)(head));
-        head.extensions.get().copied().unwrap_or_else(by_layer)
+        marked_outcome(&head.extensions).or_else(|| head.extensions.get().copied()).unwrap_or_else(by_layer)
     }
 
     /// Returns whether a response commits the handler's transaction. An error response does so only if the handler
     /// itself has added `Outcome::Done`. The outcome function of the layer is not enough.
     pub(crate) fn is_committed(&self, head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
+        if let Some(commits) = &self.deprecated.commit_when {
+            return (commits.0)(head);
+        }
         let is_good = head.status.is_success() || head.status.is_redirection();
         head.extensions.get::<Outcome>() == Some(&Outcome::Done)
             || (is_good && !is_grpc_error(&head.headers) && !trailers.is_some_and(is_grpc_error))
@@ -131,9 +169,19 @@ impl Config {
         move |name| !self.not_replayed.contains(name) && !is_never_replayed(name)
     }
 
-    /// Creates the response for a rejection.
-    pub(crate) fn refuse(&self, rejection: &Rejection) -> Response<Bytes> {
-        let mut response = rejection.response(self.profile);
+    /// Creates the response for a rejection. `lease_secs` is the rest of the lease of the run that has the key.
+    pub(crate) fn refuse(&self, rejection: &Rejection, lease_secs: Option<u64>) -> Response<Bytes> {
+        let mut response = if *rejection == Rejection::KeyMalformed(KeyError::TooLong) {
+            let max = self.key_syntax.max_length;
+            let detail = format!("The request was not executed because the key is longer than {max} characters.");
+            rejection.response_with(self.profile, &detail)
+        } else {
+            rejection.response(self.profile)
+        };
+        if let Some(seconds) = rejection.retry_after().and(self.deprecated.retry_after) {
+            response.headers_mut().insert(header::RETRY_AFTER, seconds.min(lease_secs.unwrap_or(seconds)).into());
+        }
+        self.deprecated.rejection_edits.iter().for_each(|edit| (edit.0)(rejection, &mut response));
         (self.rejection_response.0)(rejection, &mut response);
         response
     }

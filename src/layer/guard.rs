@@ -1,7 +1,11 @@
 //! Handles one guarded HTTP request: reads it, claims its record with a [`Run`], calls the handler, and ends the run
 //! with the response.
 
-use std::{panic::resume_unwind, sync::Arc};
+use std::{
+    panic::resume_unwind,
+    pin::{Pin, pin},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header, request, response};
@@ -10,12 +14,13 @@ use tower::{BoxError, Service};
 
 use crate::{
     layer::{
-        body::{Body, collect},
+        body::Body,
         capture::{Captured, Flow, capture, whole},
         config::Shared,
         framing::{frame, unmark},
         outcome::Outcome,
         stream,
+        upload::{collect, discard},
     },
     observe,
     reject::Rejection,
@@ -44,13 +49,23 @@ where
     R::Error: Into<BoxError>,
 {
     let is_head = head.method == Method::HEAD;
-    let (mut run, data, trailers) = match read(&shared, &head, body, must_finish).await {
-        Ok(read) => read,
-        Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
+    let (mut run, data, trailers) = 'read: {
+        let mut body = pin!(body);
+        let rejection = match read(&shared, &head, body.as_mut(), must_finish).await {
+            Ok(read) => break 'read read,
+            Err(rejection) => rejection,
+        };
+        if rejection != Rejection::BodyIncomplete {
+            Box::pin(discard(&head, body, shared.config.request_limit)).await;
+        }
+        return Ok(refuse(&shared, &rejection, is_head));
     };
 
     match run.start(head.extensions.get::<Attempt>().and_then(|outer| outer.token)).await {
         Start::Run { .. } => {}
+        Start::Reply(Reply::Refused(rejection @ Rejection::InFlight)) => {
+            return Ok(refuse_for(&shared, &rejection, is_head, Some(run.owner_lease_secs.into())));
+        }
         Start::Reply(reply) => return Ok(respond(&shared, &reply, is_head)),
         unguarded @ (Start::Unprotected | Start::Nested) => {
             // A layer around this one has already added the attempt.
@@ -80,7 +95,10 @@ where
     }
 
     match run.attempt().await {
-        Ok(attempt) => head.extensions.insert(attempt),
+        Ok(attempt) => {
+            head.extensions.extend(attempt.transaction.clone());
+            head.extensions.insert(attempt)
+        }
         Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
     };
     let interrupted = 'work: {
@@ -108,7 +126,7 @@ where
 async fn read<B>(
     shared: &Shared,
     head: &request::Parts,
-    body: B,
+    body: Pin<&mut B>,
     must_finish: MustFinish,
 ) -> Result<(Run, Bytes, Option<Box<HeaderMap>>), Rejection>
 where
@@ -147,7 +165,7 @@ where
             return Ok(Body::unmarked(body));
         }
     }
-    let (stored, body) = match capture(shared, head, body, is_head).await {
+    let (stored, body) = match capture(shared, head, body, is_head, run.has_open_transaction()).await {
         Captured::Whole(stored, data, trailers) => (stored, Body::buffered(frame(head, data, is_head), trailers)),
         // Boxed, because it is rare.
         Captured::Flowing(flow) => return Box::pin(stream_response(shared, run, head, *flow)).await,
@@ -203,7 +221,17 @@ fn respond<R: HttpBody<Data = Bytes>>(shared: &Shared, reply: &Reply, is_head: b
 
 /// Creates the response for a rejection. Another idempotency layer around this one must not store it.
 fn refuse<R: HttpBody<Data = Bytes>>(shared: &Shared, rejection: &Rejection, is_head: bool) -> GuardedResponse<R> {
-    let mut response = shared.config.refuse(rejection);
+    refuse_for(shared, rejection, is_head, None)
+}
+
+/// The same, if it is known for how many seconds another run has the key.
+fn refuse_for<R: HttpBody<Data = Bytes>>(
+    shared: &Shared,
+    rejection: &Rejection,
+    is_head: bool,
+    lease_secs: Option<u64>,
+) -> GuardedResponse<R> {
+    let mut response = shared.config.refuse(rejection, lease_secs);
     response.extensions_mut().insert(Outcome::NothingDone);
     observe::set_outcome(observe::Outcome::Refused(rejection.name()));
     if is_head {

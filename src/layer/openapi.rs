@@ -16,7 +16,6 @@ use utoipa::{
 };
 
 use crate::{
-    key::IdempotencyKey,
     layer::{
         IdempotencyLayer,
         config::{Config, Shared},
@@ -130,7 +129,15 @@ fn parameter(shared: &Shared) -> Parameter {
         "Makes the request safe to retry. Send a unique key, such as a UUID, with each new request, and the same key \
          with every retry. The request is executed once, and retries get the first response{kept}."
     );
-    let key = ObjectBuilder::new().schema_type(Type::String).max_length(Some(IdempotencyKey::MAX_LENGTH));
+    let syntax = config.key_syntax;
+    let text = if syntax.uuid_only { "[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}" } else { ".+" };
+    let (pattern, quotes) = if syntax.quoted_only {
+        (Some(format!("^\"{text}\"$")), 2)
+    } else {
+        (syntax.uuid_only.then(|| format!("^({text}|\"{text}\")$")), 0)
+    };
+    let key =
+        ObjectBuilder::new().schema_type(Type::String).max_length(Some(syntax.max_length + quotes)).pattern(pattern);
     ParameterBuilder::new()
         .name(title_case(&config.key_headers[0]))
         .parameter_in(ParameterIn::Header)
@@ -177,7 +184,7 @@ fn refusals(shared: &Shared) -> BTreeMap<String, Response> {
     let mut refusals = BTreeMap::<_, Response>::new();
     for rejection in Rejection::examples(config.request_limit) {
         if may_happen(&rejection, shared) {
-            let response = config.refuse(&rejection);
+            let response = config.refuse(&rejection, None);
             let documented = refusals.entry(response.status().as_str().to_owned()).or_default();
             describe(documented, &response, &rejection);
         }

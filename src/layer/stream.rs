@@ -1,6 +1,8 @@
 //! Sends a response while it is produced, and ends its run when it is complete.
 
 use std::{
+    error::Error,
+    fmt,
     future::{Future, poll_fn},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -15,6 +17,7 @@ use http::response;
 use http_body::{Body as HttpBody, Frame};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc::UnboundedSender},
+    task::coop::consume_budget,
     time::{Sleep, sleep, timeout},
 };
 use tower::BoxError;
@@ -26,7 +29,7 @@ use crate::{
         config::Shared,
     },
     response::StoredResponse,
-    run::{Ending, Run},
+    run::{Ending, OnAbandoned, Run},
     store::Fenced,
 };
 
@@ -59,11 +62,12 @@ where
             if !is_all && let Some(data) = last.take() {
                 client.give(data, &mut run, patience(&flow, &shared)).await;
             }
-            let frame = match next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.response_time()).await {
-                Ok(Some(frame)) => without_marker(frame),
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error),
-            };
+            let frame =
+                match next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.config.stream_grace_period).await {
+                    Ok(Some(frame)) => without_marker(frame),
+                    Ok(None) => break Ok(()),
+                    Err(error) => break Err(error),
+                };
             match frame.into_data() {
                 Ok(data) if data.is_empty() => {}
                 Ok(data) => {
@@ -96,6 +100,11 @@ where
                     end = Err("another run has the key of this response".into());
                 }
             }
+            // Only the client's leaving has ended this run, and that must not make the handler run twice. The other
+            // policies rerun nothing unasked.
+            Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
+                let _ = run.end(Ending::Complete(StoredResponse::not_replayable(status))).await;
+            }
             Err(_) => run.abandon().await,
         }
         drop(run);
@@ -116,8 +125,20 @@ where
 /// Returns how long the work waits for a client that has stopped reading. What is not recorded may fill no memory, so it
 /// waits without a limit.
 fn patience<B>(flow: &Flow<B>, shared: &Shared) -> Duration {
-    if flow.record.is_some() { shared.response_time() } else { Duration::MAX }
+    if flow.record.is_some() { shared.default_response_time() } else { Duration::MAX }
 }
+
+/// The end of a stream that has outlived its client by the grace period.
+#[derive(Debug)]
+struct CutOff;
+
+impl fmt::Display for CutOff {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the response did not end after its client had disconnected")
+    }
+}
+
+impl Error for CutOff {}
 
 /// The client of a streamed response.
 struct Client {
@@ -154,13 +175,15 @@ async fn next<B: HttpBody<Data = Bytes, Error: Into<BoxError>>>(
     limit: &mut Option<Pin<Box<Sleep>>>,
     longest: Duration,
 ) -> Result<Option<Frame<Bytes>>, BoxError> {
+    // Without a client to wait for, a body that is always ready would never yield its thread.
+    consume_budget().await;
     let mut gone = pin!(client.closed());
     poll_fn(|cx| {
         if limit.is_none() && gone.as_mut().poll(cx).is_ready() {
             *limit = Some(Box::pin(sleep(longest)));
         }
         if limit.as_mut().is_some_and(|limit| limit.as_mut().poll(cx).is_ready()) {
-            return Poll::Ready(Err("the response did not end after its client had disconnected".into()));
+            return Poll::Ready(Err(CutOff.into()));
         }
         match catch_unwind(AssertUnwindSafe(|| body.as_mut().poll_frame(cx))) {
             Ok(poll) => poll.map(|frame| frame.transpose().map_err(Into::into)),

@@ -71,7 +71,8 @@ impl Run {
                 self.abandon().await;
                 Err(Reply::Refused(Rejection::OutcomeUnknown))
             }
-            Ok(Verdict::Respond(mut response)) => {
+            #[expect(deprecated, reason = "an older name of the same verdict")]
+            Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
                 self.complete(encode(&mut response)).await?;
                 Ok(Some(response))
             }

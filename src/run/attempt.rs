@@ -111,6 +111,10 @@ impl Attempt {
     }
 }
 
+// The engine is built to survive a panic of the work or of the store.
+impl std::panic::UnwindSafe for Attempt {}
+impl std::panic::RefUnwindSafe for Attempt {}
+
 /// Omits the token.
 impl fmt::Debug for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -263,6 +263,9 @@ pub enum Verdict {
     Refuse,
     /// Store this response for the key, and send it. Choose this if the request took effect.
     Respond(Response<Bytes>),
+    #[doc(hidden)]
+    #[deprecated(note = "use `Verdict::Respond`")]
+    Answer(Response<Bytes>),
 }
 
 /// A function set by the user.

@@ -134,6 +134,11 @@ impl Run {
         Err(superseding.unwrap_or(Reply::Refused(Rejection::NotCommitted)))
     }
 
+    /// Returns whether the work may have writes that wait for a commit.
+    pub(crate) fn has_open_transaction(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|transaction| !transaction.is_untouched())
+    }
+
     /// Rolls back the transaction of the work, if there is an open one.
     pub(super) async fn roll_back(&mut self) {
         if let Some(mut transaction) = self.transaction.take() {

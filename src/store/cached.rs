@@ -196,6 +196,10 @@ impl StoreTransaction for RememberingTransaction {
     async fn rollback(&mut self) {
         self.transaction.rollback().await;
     }
+
+    fn is_untouched(&self) -> bool {
+        self.transaction.is_untouched()
+    }
 }
 
 /// The approximate size of an entry without its texts and its response, in bytes.

@@ -260,6 +260,10 @@ impl StoreTransaction for SealingTransaction {
     async fn rollback(&mut self) {
         self.0.rollback().await;
     }
+
+    fn is_untouched(&self) -> bool {
+        self.0.is_untouched()
+    }
 }
 
 /// The layout, with all numbers in big-endian order: version (1 byte), number of the key (4), nonce (24), ciphertext

@@ -1,7 +1,9 @@
 //! A store in the memory of this process: sharded, bounded, and without a background task.
 
+mod content;
 #[cfg(all(test, shuttle))]
 mod interleavings;
+mod room;
 mod shard;
 
 use std::{collections::hash_map::RandomState, fmt, hash::BuildHasher, sync::PoisonError, time::Duration};
@@ -9,7 +11,12 @@ use std::{collections::hash_map::RandomState, fmt, hash::BuildHasher, sync::Pois
 use async_trait::async_trait;
 use tokio::{task::yield_now, time::Instant};
 
-use self::shard::{Content, Hashed, Moment, Shard};
+pub use self::room::WhenFull;
+use self::{
+    content::Content,
+    room::{NoRoom, Room, Shares},
+    shard::{Hashed, Moment, Shard},
+};
 use crate::{
     StoredResponse,
     store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token},
@@ -39,7 +46,7 @@ const PER_LOCK: usize = 128;
 /// first removes expired records. If there is still no room, it fails with [`StoreError::full`]. So no request runs
 /// unprotected, and no response is forgotten early. Retries and takeovers need no room. The response to an accepted
 /// claim is always stored, so the total can exceed `max_bytes` by the responses of the claims that were in flight
-/// together.
+/// together. [`scope_share`](Self::scope_share) limits each tenant, and [`when_full`](Self::when_full) allows eviction.
 ///
 /// # Memory and time
 ///
@@ -69,11 +76,12 @@ pub struct MemoryStore {
     turn: AtomicUsize,
     start: Instant,
     room: Room,
+    when_full: WhenFull,
 }
 
 impl MemoryStore {
     /// What [`bytes`](Self::bytes) counts for a record in addition to its scope, key and response: 256 bytes.
-    pub const RECORD_OVERHEAD: usize = 256;
+    pub const RECORD_OVERHEAD: usize = room::OVERHEAD;
 
     /// Creates an empty store for at most 1,000,000 records and 1 GiB.
     #[must_use]
@@ -83,12 +91,8 @@ impl MemoryStore {
             hasher: RandomState::new(),
             turn: AtomicUsize::new(0),
             start: Instant::now(),
-            room: Room {
-                max_records: 1_000_000,
-                max_bytes: 1 << 30,
-                records: AtomicUsize::new(0),
-                bytes: AtomicUsize::new(0),
-            },
+            room: Room::new(1_000_000, 1 << 30),
+            when_full: WhenFull::default(),
         }
     }
 
@@ -126,6 +130,33 @@ impl MemoryStore {
             Self::RECORD_OVERHEAD
         );
         self.room.max_bytes = bytes;
+        self
+    }
+
+    /// Limits each [scope](crate::Scope) to a fraction of [`max_records`](Self::max_records) and of
+    /// [`max_bytes`](Self::max_bytes), such as `0.05`, so one tenant cannot fill the store. Default: no limit.
+    ///
+    /// A scope that has used its share gets [`StoreError::full`] for new keys, and evicts nothing. A share is at least
+    /// one record. Like `max_bytes`, it can be exceeded by the responses of claims that were in flight together. With
+    /// this option, all writes briefly share one lock, and each scope has a counter in addition to its records.
+    ///
+    /// # Panics
+    ///
+    /// Panics unless the fraction is above 0 and at most 1.
+    #[must_use]
+    #[track_caller]
+    pub fn scope_share(mut self, fraction: f64) -> Self {
+        assert!(0.0 < fraction && fraction <= 1.0, "a share must be above 0 and at most 1, not {fraction}");
+        let shares = Shares::new(fraction);
+        (0..SHARDS).for_each(|shard| self.shard(shard).count_in(&shares));
+        self.room.shares = Some(shares);
+        self
+    }
+
+    /// Sets what happens to a new key if the store is full. Default: [`WhenFull::Refuse`].
+    #[must_use]
+    pub fn when_full(mut self, policy: WhenFull) -> Self {
+        self.when_full = policy;
         self
     }
 
@@ -171,6 +202,18 @@ impl MemoryStore {
         let removed = self.shard(shard).remove_expired(now, limit, &self.room);
         removed.len()
     }
+
+    /// Removes expired records, or else evicts one if that is allowed. Returns whether a claim should try again.
+    fn make_room(&self, reason: NoRoom, now: Moment) -> bool {
+        if (0..SHARDS).any(|shard| self.remove_expired(shard, now, PER_CLAIM) > 0) {
+            return true;
+        }
+        if self.when_full == WhenFull::Refuse || reason != NoRoom::StoreFull {
+            return false;
+        }
+        let oldest = (0..SHARDS).filter_map(|shard| Some((self.shard(shard).first_completed()?, shard))).min();
+        oldest.map(|(expiry, shard)| self.shard(shard).evict(expiry, &self.room)).is_some()
+    }
 }
 
 impl Default for MemoryStore {
@@ -197,12 +240,15 @@ impl Store for MemoryStore {
             let outcome = shard.claim(id, claim, now, &self.room);
             drop(shard);
             drop(removed);
-            if let Some(outcome) = outcome {
-                // This shard may not be in use otherwise.
-                self.remove_expired(self.turn.fetch_add(1, Relaxed), now, PER_CLAIM);
-                return Ok(outcome);
-            }
-            if (0..SHARDS).all(|shard| self.remove_expired(shard, now, PER_CLAIM) == 0) {
+            let reason = match outcome {
+                Ok(claimed) => {
+                    // This shard may not be in use otherwise.
+                    self.remove_expired(self.turn.fetch_add(1, Relaxed), now, PER_CLAIM);
+                    return Ok(claimed);
+                }
+                Err(reason) => reason,
+            };
+            if !self.make_room(reason, now) {
                 return Err(StoreError::full());
             }
         }
@@ -296,47 +342,5 @@ impl Inspect for MemoryStore {
             yield_now().await;
         }
         Ok(page)
-    }
-}
-
-/// Counts records and bytes, and accepts new records up to the limits.
-#[derive(Debug)]
-struct Room {
-    max_records: usize,
-    max_bytes: usize,
-    records: AtomicUsize,
-    bytes: AtomicUsize,
-}
-
-impl Room {
-    /// Reserves room for a new record whose scope and key have `length` bytes. Returns whether there was room.
-    fn admit(&self, length: usize) -> bool {
-        let add = |counter: &AtomicUsize, amount: usize, max: usize| {
-            counter.fetch_update(Relaxed, Relaxed, |now| now.checked_add(amount).filter(|sum| *sum <= max)).is_ok()
-        };
-        if !add(&self.records, 1, self.max_records) {
-            return false;
-        }
-        let fits = add(&self.bytes, MemoryStore::RECORD_OVERHEAD + length, self.max_bytes);
-        if !fits {
-            self.records.fetch_sub(1, Relaxed);
-        }
-        fits
-    }
-
-    /// Changes the room of a record. This always succeeds, because the response of a handler that has run must not be
-    /// lost.
-    fn resize(&self, from: usize, to: usize) {
-        if from < to {
-            self.bytes.fetch_add(to - from, Relaxed);
-        } else {
-            self.bytes.fetch_sub(from - to, Relaxed);
-        }
-    }
-
-    /// Releases the room of a record whose scope, key and response have `length` bytes.
-    fn give_back(&self, length: usize) {
-        self.records.fetch_sub(1, Relaxed);
-        self.bytes.fetch_sub(MemoryStore::RECORD_OVERHEAD + length, Relaxed);
     }
 }

@@ -90,6 +90,12 @@ pub trait StoreTransaction: Send + Sync + fmt::Debug + 'static {
     /// If a run does not end in a commit, the layer calls this before it writes to the record. It cannot fail: if the
     /// rollback fails, the connection is closed, and the database rolls back by itself.
     async fn rollback(&mut self);
+
+    /// Returns `true` if the handler has certainly not used the transaction. Its streamed response then starts at once,
+    /// instead of waiting briefly for its end. The default returns `false`.
+    fn is_untouched(&self) -> bool {
+        false
+    }
 }
 
 /// The outcome of a commit.

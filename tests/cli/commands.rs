@@ -74,8 +74,23 @@ async fn check(program: &Program, store: impl Store + Clone, is_sql: bool) {
     shows(program);
     refuses(program);
     purges(program, is_sql);
+    handles_long_keys(program, &store).await;
     settles(program, store.clone()).await;
     releases(program, store).await;
+}
+
+async fn handles_long_keys(program: &Program, store: &impl Store) {
+    use tower_idempotency::{IdempotencyKey, Scope, store::RecordId};
+    let (paid, unpaid) = ("k".repeat(256), "k".repeat(1024));
+    for key in [&paid, &unpaid] {
+        let id = RecordId::new(Scope::new("long"), IdempotencyKey::from_stored(key).unwrap());
+        claimed(store, &id, Duration::ZERO).await;
+        assert!(program.json(&["list", "--scope", "long"]).iter().any(|record| record["key"] == **key));
+    }
+    program.says(&["settle", &paid, "--scope", "long", "--status", "201", "--yes"]);
+    program.says(&["release", &format!("\"{unpaid}\""), "--scope", "long", "--yes"]);
+    let left = program.json(&["list", "--scope", "long"]);
+    assert_eq!((left.len(), &left[0]["key"], &left[0]["status"]), (1, &json!(paid), &json!("completed")));
 }
 
 async fn complete(store: &impl Store, key: &str, retention: Duration) {

@@ -256,3 +256,15 @@ fn responses_that_an_application_replaced_are_documented_as_they_are_given() {
     let refused = &api["paths"]["/pay"]["post"]["responses"]["409"]["content"]["application/json"];
     assert_eq!(refused["examples"]["in-flight"]["value"]["reason"], "in-flight");
 }
+
+#[test]
+fn the_schema_of_the_key_follows_the_key_syntax() {
+    let schema = |syntax| {
+        let document = documented(&IdempotencyLayer::new(MemoryStore::new()).key_syntax(syntax));
+        document["paths"]["/pay"]["post"]["parameters"][0]["schema"].clone()
+    };
+    let any = tower_idempotency::KeySyntax::new();
+    assert_eq!(schema(any.max_length(1024)), serde_json::json!({ "type": "string", "maxLength": 1024 }));
+    assert_eq!(schema(any.quoted_only())["pattern"], "^\".+\"$");
+    assert!(schema(any.uuid_only())["pattern"].as_str().unwrap().starts_with("^([0-9A-Fa-f]{8}"));
+}

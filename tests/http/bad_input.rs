@@ -46,19 +46,36 @@ async fn a_malformed_key_is_refused_and_leaves_nothing_behind() {
 async fn a_key_in_two_lines_is_refused_be_they_equal_or_not() {
     for http in Http::each() {
         let server = counting(fresh_store(), |layer| layer).await;
-        for name in ["idempotency-key", "x-idempotency-key"] {
-            for second in ["a", "b", "\"a\"", ""] {
-                let request = keyed(&server, "/", "a").header(name, second);
-                let answer = http.send(request.body(Full::default()).unwrap()).await.unwrap();
-                assert_eq!(answer.problem(), "key-malformed");
-                let body = answer.text();
-                assert!(
-                    body.contains("The request was not executed") && body.contains("more than one header"),
-                    "{body}"
-                );
-            }
+        for second in ["a", "b", "\"a\"", ""] {
+            let request = keyed(&server, "/", "a").header("idempotency-key", second);
+            let answer = http.send(request.body(Full::default()).unwrap()).await.unwrap();
+            assert_eq!(answer.problem(), "key-malformed");
+            let body = answer.text();
+            assert!(body.contains("The request was not executed") && body.contains("more than one header"), "{body}");
         }
         assert_eq!(server.runs_and_records().await, (0, 0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_key_under_both_header_names_is_one_key_and_two_keys_are_refused() {
+    for http in Http::each() {
+        let server = counting(fresh_store(), |layer| layer).await;
+        let send = async |second| {
+            let request = keyed(&server, "/", "a").header("x-idempotency-key", second);
+            http.send(request.body(Full::default()).unwrap()).await.unwrap()
+        };
+        for (second, reason) in [("b", "different keys"), ("A", "different keys"), ("", "empty")] {
+            let refused = send(second).await;
+            assert_eq!(refused.problem(), "key-malformed");
+            assert!(refused.text().contains(reason), "{refused:?}");
+        }
+        assert_eq!(server.runs_and_records().await, (0, 0));
+
+        assert_eq!(send("a").await.status, 201);
+        assert!(send("\"a\"").await.is_replay());
+        assert!(http.post(&server, "/", "a", "").await.is_replay());
+        assert_eq!(server.runs_and_records().await, (1, 1));
     }
 }
 

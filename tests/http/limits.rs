@@ -137,6 +137,47 @@ async fn an_endless_upload_is_cut_off_at_the_limit() {
     assert_eq!(server.runs_and_records().await, (0, 0));
 }
 
+/// Python's urllib is such a client.
+#[tokio::test]
+async fn a_client_that_sends_its_whole_body_before_it_reads_gets_its_refusal() {
+    let server = counting(fresh_store(), |layer| layer).await;
+    // More than the buffers of a socket hold.
+    let body = "a".repeat(7 << 20);
+    let known = format!("content-length: {}\r\n\r\n{body}", body.len());
+    let chunked = format!("transfer-encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+    for (key, rest, problem) in
+        [("k", &known, "body-too-large"), ("k", &chunked, "body-too-large"), ("k k", &known, "key-malformed")]
+    {
+        let mut wire = Wire::connect(&server).await;
+        wire.send(format!("POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\nidempotency-key: {key}\r\n{rest}")).await;
+        assert_eq!(wire.answer().await.problem(), problem);
+    }
+    assert_eq!(server.runs_and_records().await, (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_body_is_read_only_within_bounds() {
+    let request = || Request::post("/").header("idempotency-key", "k k");
+    // The request, the size of its endless pieces and the pause before each; how many are read, and for how long.
+    for (request, size, pause, expected) in [
+        (request(), 1 << 20, 0, (9, 0)),
+        (request(), 1, 1500, (6, 10)),
+        (request(), 1, 60_000, (0, 2)),
+        (request().header("expect", "100-continue"), 1, 0, (0, 0)),
+        (request().version(http::Version::HTTP_2), 1, 0, (0, 0)),
+    ] {
+        let (pieces, start) = (Runs::default(), Instant::now());
+        let body = StreamBody::new(stream::repeat(pieces.clone()).then(move |pieces| async move {
+            sleep(Duration::from_millis(pause)).await;
+            pieces.count();
+            Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; size])))
+        }));
+        let service = IdempotencyLayer::new(MemoryStore::new()).layer(Router::new());
+        assert_eq!(service.oneshot(request.body(body).unwrap()).await.unwrap().status(), 400);
+        assert_eq!((pieces.total(), start.elapsed().as_secs()), expected);
+    }
+}
+
 #[test]
 fn nonsense_in_the_configuration_is_refused_when_it_is_built() {
     type Options = fn(IdempotencyLayer<MemoryStore>) -> IdempotencyLayer<MemoryStore>;
@@ -145,7 +186,8 @@ fn nonsense_in_the_configuration_is_refused_when_it_is_built() {
     const RETENTION: Duration = Duration::from_secs(1);
     let layer = || IdempotencyLayer::new(MemoryStore::new());
     let _ = layer().lease(LEASE).retention(RETENTION);
-    let nonsense: [(Options, &str); 11] = [
+    let nonsense: [(Options, &str); 12] = [
+        (|layer| layer.response_time(Duration::ZERO), "response time"),
         (|layer| layer.lease(LEASE - JUST), "100 ms"),
         (|layer| layer.retention(RETENTION - JUST), "1 s"),
         (|layer| layer.lease(Duration::MAX), "lease"),

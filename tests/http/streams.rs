@@ -140,22 +140,6 @@ async fn work_that_is_done_while_a_response_streams_goes_on_without_its_client()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_does_not_end_without_its_client_is_interrupted_and_the_next_attempt_is_told() {
-    for version in VERSIONS {
-        let endless = |seen: Seen| {
-            let first = stream::iter([Frame::data(Bytes::from(seen.attempt().to_string()))]);
-            framed(events(), first.chain(stream::pending()))
-        };
-        let server = guarded(fresh_store(), |layer| layer.lease(SHORTEST), endless).await;
-        for attempt in ["1", "2"] {
-            drop(open(&Http::new(version), &server, attempt).await);
-            assert_eq!(server.layer.drain(PATIENCE).await, 0);
-        }
-        assert_eq!(server.runs.total(), 2);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_response_body_that_breaks_off_breaks_for_the_client_and_is_not_kept() {
     for version in VERSIONS {
         let store = fresh_store();

@@ -109,6 +109,17 @@ async fn a_transaction_that_the_handler_does_not_use_changes_nothing() {
 }
 
 #[tokio::test]
+async fn the_transaction_is_in_the_extensions_of_the_request() {
+    let ledger = Ledger::new();
+    let handler = async |request: Request<Body<_>>| -> Handled {
+        request.extensions().get::<Pen>().ok_or("no transaction")?.write("charge");
+        Ok(Response::default())
+    };
+    call(&transactional(&ledger), "k", handler).await.unwrap();
+    assert_eq!(ledger.entries(), ["charge"]);
+}
+
+#[tokio::test]
 async fn without_the_option_or_without_a_record_the_handler_finds_no_transaction() {
     let find = async |request: Request<Body<_>>| -> Handled {
         let (attempt, pen) = (request.extensions().get::<Attempt>().unwrap(), Pen::of(request.extensions()));

@@ -13,11 +13,7 @@ pub(crate) fn holds(data: &[u8]) {
     let data = data.trim_ascii();
     let parsed = IdempotencyKey::parse([&line], Profile::Default);
     let (text, expected) = (parsed.as_ref().ok().map(IdempotencyKey::as_str), expected(data));
-    // What parameters behind a key look like is not checked.
-    let may_differ = data.contains(&b';');
-    if !may_differ || (text.is_some() && expected.is_some()) {
-        assert_eq!(text, expected.as_deref(), "{line:?}");
-    }
+    assert_eq!(text, expected.as_deref(), "{line:?}");
     assert_eq!(IdempotencyKey::parse([&line, &line], Profile::Default), Err(KeyError::Repeated));
 
     let strict = IdempotencyKey::parse([&line], Profile::Ietf);

@@ -66,6 +66,21 @@ proptest! {
     }
 }
 
+/// Random bytes seldom get as far as a parameter, so this tries every three pieces of one.
+#[test]
+fn parameters_after_a_key_are_read_as_rfc_9651_says() {
+    let pieces =
+        r#"; ;b = , " "a,b" \ \" a A * _ / - . 1 .123 123 123456789012 ? ?1 @ : :aG :aGk == %" %c3 %c3%bc %C3%BC ( é"#;
+    let pieces: Vec<_> = pieces.split(' ').chain(["", " ", "\t"]).collect();
+    for start in ["\"k\";", "\"k\";a="] {
+        let mut lines = vec![start.to_owned()];
+        for _ in 0..3 {
+            lines = lines.iter().flat_map(|line| pieces.iter().map(move |piece| format!("{line}{piece}"))).collect();
+        }
+        lines.iter().for_each(|line| key_header::holds(line.as_bytes()));
+    }
+}
+
 /// What a fuzzer found once, and where it starts from.
 #[test]
 fn the_seeds_of_the_fuzz_targets_hold() {

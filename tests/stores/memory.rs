@@ -4,7 +4,7 @@ use std::{panic::catch_unwind, sync::Arc, time::Duration};
 
 use tokio::{task::JoinSet, time::advance};
 use tower_idempotency::{
-    Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse,
+    Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse, WhenFull,
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
 };
 
@@ -241,4 +241,59 @@ async fn of_64_tasks_exactly_one_acquires_each_key() {
     let store = Arc::new(MemoryStore::new());
     crowds::of_64_claims_one_is_acquired([Arc::clone(&store), Arc::clone(&store)], 500).await;
     assert_eq!(store.len(), 500);
+}
+
+/// Returns whether another tenant than that of [`id`] gets a new record.
+async fn admits(store: &MemoryStore, scope: &str) -> bool {
+    let id = RecordId::new(Scope::new(scope), IdempotencyKey::new("k").unwrap());
+    store.claim(&id, &new_claim(LEASE)).await.is_ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scope_that_has_used_its_share_is_refused_while_others_are_served() {
+    for policy in [WhenFull::Refuse, WhenFull::EvictOldestCompleted] {
+        // By records, and by bytes, where it is the responses that leave no room for a third key.
+        for store in [MemoryStore::new().max_records(20), MemoryStore::new().max_bytes(9000)] {
+            settle(&store, 0, SECOND).await;
+            let store = store.when_full(policy).scope_share(0.1);
+            settle(&store, 1, 9 * SECOND).await;
+            assert_eq!(claim(&store, 2, LEASE).await, None);
+            assert!(admits(&store, "another").await);
+            assert!(matches!(store.claim(&id(0), &new_claim(LEASE)).await, Ok(Claimed::Existing(_))));
+            assert!(!format!("{store:?}").contains("tenant"));
+
+            // Expiry and release return the room.
+            advance(SECOND).await;
+            for _ in 0..10 {
+                let token = claim(&store, 2, LEASE).await.unwrap();
+                assert_eq!(store.release(&id(2), token).await.unwrap(), Fenced::Applied);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_share_is_a_fraction_and_at_least_one_record_within_the_limits_of_the_store() {
+    for fraction in [0.0, -0.5, 5.0, f64::NAN] {
+        assert!(catch_unwind(|| MemoryStore::new().scope_share(fraction)).is_err(), "{fraction}");
+    }
+    let store = MemoryStore::new().scope_share(0.001).max_records(2);
+    assert!(admits(&store, "a").await && admits(&store, "b").await && !admits(&store, "c").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn eviction_takes_the_completed_record_that_expires_first_and_no_unfinished_one() {
+    let store = MemoryStore::new().max_records(3).max_bytes(5000).when_full(WhenFull::EvictOldestCompleted);
+    claim(&store, 0, Lease { term: Duration::ZERO, unsettled: SECOND }).await.unwrap();
+    settle(&store, 1, Duration::MAX).await;
+    settle(&store, 2, 9 * SECOND).await;
+    assert!(!admits(&store, &"too large for the store".repeat(300)).await);
+    assert_eq!(store.len(), 3);
+
+    for (new, evicted) in [(3, 2), (4, 1)] {
+        claim(&store, new, LEASE).await.unwrap();
+        assert!(state(&store, evicted).await.is_none() && store.len() == 3);
+    }
+    assert_eq!(claim(&store, 5, LEASE).await, None);
+    assert!(matches!(state(&store, 0).await, Some(State::Abandoned { .. })));
 }

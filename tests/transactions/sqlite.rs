@@ -196,6 +196,22 @@ async fn a_stream_that_holds_its_transaction_is_refused_and_keeps_nobody_from_wr
     assert_eq!(app.charges().await, 3);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_stream_that_commits_is_replayed() {
+    let streamed = post(async |State(shop): State<Arc<Shop>>, attempt: Attempt, all: Extensions| {
+        assert!(shop.charge(&all, &attempt).await.is_ok());
+        ([("content-type", "text/event-stream")], "data: charged\n\n")
+    });
+    let folder = Folder::new();
+    let app = start(&folder, Router::new().route("/streamed", streamed)).await;
+    for is_replay in [false, true] {
+        let response = app.send_to("/streamed", "k", "").await;
+        assert_eq!((response.is_replay(), response.text()), (is_replay, "data: charged\n\n"));
+    }
+    assert_eq!(app.charges().await, 1);
+    assert!(prepared(&folder.store().await, "unused").await.1.is_untouched());
+}
+
 /// The two sides of the transaction of a run: the handler's, and the layer's.
 async fn prepared(store: &SqliteStore, key: &str) -> (SqliteTransaction, Box<dyn StoreTransaction>) {
     let (token, mut extensions) = (claimed(store, key).await, Extensions::new());

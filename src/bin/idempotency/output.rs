@@ -10,7 +10,7 @@ use std::{
 use http::HeaderValue;
 use serde_json::{Value, json};
 use tower_idempotency::{
-    IdempotencyKey, Profile, Scope,
+    IdempotencyKey, KeySyntax, Scope,
     store::{Phase, RecordId, Summary},
 };
 
@@ -101,10 +101,10 @@ pub(crate) fn seconds(time: Duration) -> Value {
 /// Parses a key as the client sent it: plain text, or a string in double quotes.
 pub(crate) fn key(text: &str) -> Result<IdempotencyKey, String> {
     if !text.starts_with('"') {
-        return IdempotencyKey::new(text).map_err(|error| error.to_string());
+        return IdempotencyKey::from_stored(text).map_err(|error| error.to_string());
     }
     let line = HeaderValue::from_str(text).map_err(|error| error.to_string())?;
-    IdempotencyKey::parse([&line], Profile::Default).map_err(|error| error.to_string())
+    KeySyntax::new().max_length(1024).parse([&line]).map_err(|error| error.to_string())
 }
 
 /// Formats a key so that [`key`] can parse it. It is in double quotes if it contains a space or starts with a quote.

@@ -7,12 +7,14 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use hashbrown::HashTable;
 
-use super::Room;
+use super::{
+    content::Content,
+    room::{NoRoom, Room, Shares},
+};
 use crate::{
-    Fingerprint, IdempotencyKey, Scope, StoredResponse,
+    Fingerprint, StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, Phase, Record, RecordId, State, StoreError, Summary, Token},
 };
 
@@ -57,30 +59,16 @@ pub(super) struct Entry {
     expires_at: Moment,
 }
 
-/// The identity of a record, and its steps or its response if there are any.
-#[derive(Debug)]
-pub(super) enum Content {
-    // Boxed, because few runs have steps.
-    Claimed(RecordId, Option<Box<StoredResponse>>),
-    /// Scope, key and response in one allocation of their own. So the allocations of the request are freed together
-    /// with it, and can be reused by the next request.
-    Completed {
-        bytes: Bytes,
-        scope: u32,
-        key: u16,
-    },
-}
-
 impl Shard {
-    /// Claims a record like [`Store::claim`](crate::Store::claim). Returns `None` if there is no room for a new record.
-    pub(super) fn claim(&mut self, id: Hashed<'_>, claim: &Claim, now: Moment, room: &Room) -> Option<Claimed> {
+    /// Claims a record like [`Store::claim`](crate::Store::claim).
+    pub(super) fn claim(&mut self, id: Hashed<'_>, claim: &Claim, now: Moment, room: &Room) -> Result<Claimed, NoRoom> {
         let lease_until = after(now, claim.lease.term);
         let expires_at = after(lease_until, claim.lease.unsettled);
         match self.find(id) {
             Some(entry) if now < entry.expires_at => {
                 let abandoned = !entry.content.is_completed() && entry.lease_until <= now;
                 if !abandoned || claim.replaces != Some(entry.token) {
-                    return Some(Claimed::Existing(entry.read(now)));
+                    return Ok(Claimed::Existing(entry.read(now)));
                 }
                 entry.token = claim.token;
                 entry.fingerprint = claim.fingerprint;
@@ -89,16 +77,15 @@ impl Shard {
                 let attempt = entry.attempt;
                 let before = mem::replace(&mut entry.expires_at, expires_at);
                 self.postpone(id.hash, before, expires_at);
-                return Some(Claimed::Acquired { attempt });
+                return Ok(Claimed::Acquired { attempt });
             }
             Some(_expired) => drop(self.remove(id.hash, |entry| entry.content.is_of(id.id), room)),
             None => {}
         }
-        if !room.admit(id.id.scope().as_str().len() + id.id.key().as_str().len()) {
-            return None;
-        }
+        let content = Content::Claimed(id.id.clone(), None);
+        room.admit(content.scope(), content.len())?;
         let entry = Entry {
-            content: Content::Claimed(id.id.clone(), None),
+            content,
             token: claim.token,
             fingerprint: claim.fingerprint,
             attempt: 1,
@@ -108,7 +95,7 @@ impl Shard {
         };
         self.records.insert_unique(id.hash, (id.hash, Box::new(entry)), |(hash, _)| *hash);
         self.expect(id.hash, expires_at);
-        Some(Claimed::Acquired { attempt: 1 })
+        Ok(Claimed::Acquired { attempt: 1 })
     }
 
     pub(super) fn renew(
@@ -125,7 +112,7 @@ impl Shard {
         let Content::Claimed(_, kept) = &mut entry.content else { return Fenced::Lost };
         if let Some(steps) = steps {
             *kept = Some(Box::new(steps.clone()));
-            room.resize(before, entry.content.len());
+            room.resize(entry.content.scope(), before, entry.content.len());
         }
         entry.lease_until = after(now, lease.term);
         let expires_at = after(entry.lease_until, lease.unsettled);
@@ -145,7 +132,7 @@ impl Shard {
     ) -> Fenced {
         let Some(entry) = self.held(id, token, now) else { return Fenced::Lost };
         if !entry.content.is_completed() {
-            room.resize(entry.content.len(), content.len());
+            room.resize(entry.content.scope(), entry.content.len(), content.len());
             entry.content = content;
             let expires_at = after(now, retention);
             let before = mem::replace(&mut entry.expires_at, expires_at);
@@ -199,6 +186,23 @@ impl Shard {
         removed
     }
 
+    /// Returns when the first completed record expires.
+    pub(super) fn first_completed(&self) -> Option<Moment> {
+        self.completed.peek().map(|Reverse((at, _))| *at)
+    }
+
+    /// Removes the first completed record, unless another claim has removed the one with this expiry already.
+    pub(super) fn evict(&mut self, expiry: Moment, room: &Room) -> Option<Box<Entry>> {
+        self.first_completed().filter(|first| *first <= expiry)?;
+        let Reverse((at, hash)) = self.completed.pop()?;
+        self.remove(hash, |entry| entry.expires_at == at && entry.content.is_completed(), room)
+    }
+
+    /// Counts each record in the share of its scope.
+    pub(super) fn count_in(&self, shares: &Shares) {
+        self.records.iter().for_each(|(_, entry)| shares.count(entry.content.scope(), entry.content.len()));
+    }
+
     /// Returns the first `limit` records from the hash `from` on, ordered by hash. The hash of a record never changes.
     pub(super) fn list(&self, from: u64, limit: usize) -> Vec<&(u64, Box<Entry>)> {
         let mut found: Vec<_> = self.records.iter().filter(|(hash, _)| *hash >= from).collect();
@@ -226,7 +230,7 @@ impl Shard {
         if !entry.content.is_completed() {
             self.forget(hash, entry.expires_at);
         }
-        room.give_back(entry.content.len());
+        room.release(entry.content.scope(), entry.content.len());
         // This does nothing while more than a quarter of the table is in use.
         self.records.shrink_to((2 * self.records.len()).max(MIN_CAPACITY), |(hash, _)| *hash);
         Some(entry)
@@ -268,60 +272,6 @@ impl Entry {
         let (scope, key) = self.content.name().ok_or_else(|| StoreError::damaged("the key is not valid"))?;
         let summary = Summary::new(Some(scope), key, self.attempt, phase, between(now, self.expires_at));
         Ok((now < self.expires_at).then(|| summary.with_age(between(self.made_at, now))))
-    }
-}
-
-impl Content {
-    pub(super) fn completed(id: &RecordId, response: &StoredResponse) -> Self {
-        let (scope, key) = (id.scope().as_str().as_bytes(), id.key().as_str().as_bytes());
-        Self::Completed {
-            bytes: Bytes::from([scope, key, response.as_encoded()].concat()),
-            scope: u32::try_from(scope.len()).expect("a scope is shorter than 4 GiB"),
-            key: u16::try_from(key.len()).expect("a key has at most 255 characters"),
-        }
-    }
-
-    /// Returns the scope, the key, and the encoded response or steps, which are empty if there are none.
-    fn parts(&self) -> (&[u8], &[u8], &[u8]) {
-        match self {
-            Self::Claimed(id, steps) => {
-                let steps = steps.as_ref().map_or(&[][..], |steps| &steps.as_encoded()[..]);
-                (id.scope().as_str().as_bytes(), id.key().as_str().as_bytes(), steps)
-            }
-            Self::Completed { bytes, scope, key } => {
-                let (scope, rest) = bytes.split_at(*scope as usize);
-                let (key, response) = rest.split_at(usize::from(*key));
-                (scope, key, response)
-            }
-        }
-    }
-
-    fn len(&self) -> usize {
-        let (scope, key, response) = self.parts();
-        scope.len() + key.len() + response.len()
-    }
-
-    fn is_of(&self, id: &RecordId) -> bool {
-        let (scope, key, _) = self.parts();
-        *key == *id.key().as_str().as_bytes() && *scope == *id.scope().as_str().as_bytes()
-    }
-
-    fn is_completed(&self) -> bool {
-        matches!(self, Self::Completed { .. })
-    }
-
-    fn steps(&self) -> Option<&StoredResponse> {
-        if let Self::Claimed(_, steps) = self { steps.as_deref() } else { None }
-    }
-
-    fn response(&self) -> Option<StoredResponse> {
-        let Self::Completed { bytes, .. } = self else { return None };
-        Some(StoredResponse::checked(bytes.slice_ref(self.parts().2)))
-    }
-
-    fn name(&self) -> Option<(Scope, IdempotencyKey)> {
-        let (scope, key, _) = self.parts();
-        Some((Scope::new(str::from_utf8(scope).ok()?), IdempotencyKey::new(str::from_utf8(key).ok()?).ok()?))
     }
 }
 

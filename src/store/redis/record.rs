@@ -109,7 +109,7 @@ pub(super) fn name(prefix: &str, id: &RecordId) -> String {
 /// Parses a name that [`name`] wrote. Returns `None` for any other name.
 pub(super) fn id_of(prefix: &str, text: &str) -> Option<RecordId> {
     let (scope, key) = text.strip_prefix(prefix)?.split_once(':')?;
-    let id = RecordId::new(Scope::new(unescaped(scope)?), IdempotencyKey::new(&unescaped(key)?).ok()?);
+    let id = RecordId::new(Scope::new(unescaped(scope)?), IdempotencyKey::from_stored(&unescaped(key)?).ok()?);
     (name(prefix, &id) == text).then_some(id)
 }
 

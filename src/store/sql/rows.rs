@@ -221,7 +221,7 @@ fn summary(row: &impl Columns) -> Result<Option<Summary>, StoreError> {
         ("STARTED", left) => Phase::InFlight { lease_left: left.map_or(Duration::MAX, duration) },
         (status, _) => return Err(StoreError::damaged(format!("unknown status {status:?}"))),
     };
-    let key = IdempotencyKey::new(&row.text(1)?).map_err(StoreError::damaged)?;
+    let key = IdempotencyKey::from_stored(&row.text(1)?).map_err(StoreError::damaged)?;
     let expires_in = expires_in.map_or(Duration::MAX, duration);
     let summary = Summary::new(scope_of(&row.text(0)?), key, attempt(row.number(2)?)?, phase, expires_in);
     // The age is negative if the server's clock was set back.

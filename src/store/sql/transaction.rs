@@ -329,6 +329,10 @@ impl<DB: Database> StoreTransaction for Run<DB> {
             let _ = timeout(ROLLBACK, self.shared.database.undo(transaction)).await;
         }
     }
+
+    fn is_untouched(&self) -> bool {
+        self.shared.slot.try_lock().is_ok_and(|slot| slot.is_none())
+    }
 }
 
 impl<DB: Database> Drop for Run<DB> {

@@ -203,6 +203,10 @@ impl StoreTransaction for Open {
         }
     }
 
+    fn is_untouched(&self) -> bool {
+        self.pen.page().entries.is_empty()
+    }
+
     async fn rollback(&mut self) {
         match self.ledger.take(&[Trouble::HangInRollback, Trouble::PanicInRollback]) {
             Some(Trouble::HangInRollback) => pending().await,

@@ -1,0 +1,74 @@
+//! Why a key is refused.
+
+use std::{error::Error, fmt};
+
+/// The reason why a key is refused.
+///
+/// The messages are written for the developer of the client. They never contain any part of the key.
+///
+/// ```
+/// use tower_idempotency::{IdempotencyKey, KeyError};
+///
+/// assert_eq!(IdempotencyKey::new(" "), Err(KeyError::Blank));
+/// assert_eq!(KeyError::Blank.to_string(), "the key consists only of spaces");
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// The request has more than one line of the same key header. It does not matter whether the keys are equal.
+    Repeated,
+    /// The header line, or the quoted string in it, is empty.
+    Empty,
+    /// The header line, or the quoted string in it, consists only of spaces.
+    Blank,
+    /// The key is longer than 255 characters after decoding, or than [`max_length`](crate::KeySyntax::max_length).
+    TooLong,
+    /// The key contains a byte above 0x7F.
+    NotAscii,
+    /// The key contains a byte below 0x20, or 0x7F.
+    ControlCharacter,
+    /// There is a comma outside of quotes. Either the line has several keys, or the key needs quotes.
+    List,
+    /// A bare key contains a space, a double quote, a backslash or a semicolon.
+    NeedsQuotes,
+    /// The key is bare, and the [profile](crate::Profile::Ietf) or the [syntax](crate::KeySyntax) requires quotes.
+    NotQuoted,
+    /// A quoted key has no closing quote.
+    Unterminated,
+    /// In a quoted key, a backslash is followed by something other than a double quote or a backslash.
+    BadEscape,
+    /// The closing quote is followed by something that is not a parameter.
+    TrailingText,
+    /// The parameters after a quoted key are malformed (RFC 9651, section 3.1.2).
+    BadParameters,
+    /// The key is not a UUID, and [`uuid_only`](crate::KeySyntax::uuid_only) is set.
+    NotUuid,
+    /// Two key headers, such as `Idempotency-Key` and `X-Idempotency-Key`, carry different keys.
+    Conflicting,
+}
+
+impl fmt::Display for KeyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::TooLong => "the key is longer than 255 characters, or than the configured limit",
+            Self::Repeated => "there is more than one header with an idempotency key; send exactly one",
+            Self::Empty => "the key is empty",
+            Self::Blank => "the key consists only of spaces",
+            Self::NotAscii => "the key contains a character that is not ASCII; use printable ASCII, such as a UUID",
+            Self::ControlCharacter => "the key contains a control character, such as a tab; use printable ASCII",
+            Self::List => "the header contains a list; send one key, in double quotes if it contains a comma",
+            Self::NeedsQuotes => {
+                "a key that contains a space, double quote, backslash or semicolon must be sent in double quotes"
+            }
+            Self::NotQuoted => "the key must be sent in double quotes, as a String of RFC 9651",
+            Self::Unterminated => "the closing double quote of the key is missing",
+            Self::BadEscape => "a backslash in a quoted key must be followed by a double quote or another backslash",
+            Self::TrailingText => "there is text after the closing double quote of the key",
+            Self::BadParameters => "the parameters after the key are malformed; see RFC 9651, section 3.1.2",
+            Self::NotUuid => "the key must be a UUID: 8-4-4-4-12 hexadecimal digits",
+            Self::Conflicting => "two headers carry different keys; send one header, or the same key in both",
+        })
+    }
+}
+
+impl Error for KeyError {}

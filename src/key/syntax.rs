@@ -1,0 +1,238 @@
+//! Reads a key from its header.
+
+use std::borrow::Cow;
+
+use http::HeaderValue;
+
+use super::{IdempotencyKey, error::KeyError, item::Cursor, profile::Profile};
+
+/// The length of the longest key that stores must accept.
+pub(super) const LONGEST: usize = 1024;
+
+/// Which keys a layer accepts, within the rules of [`IdempotencyKey::parse`].
+///
+/// ```
+/// use http::HeaderValue;
+/// use tower_idempotency::{KeyError, KeySyntax};
+///
+/// let uuids = KeySyntax::new().uuid_only();
+/// assert_eq!(uuids.parse([&HeaderValue::from_static("order-7001")]), Err(KeyError::NotUuid));
+/// assert!(uuids.parse([&HeaderValue::from_static("8e03978e-40d5-43e8-bc93-6894a57f9324")]).is_ok());
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeySyntax {
+    pub(crate) max_length: usize,
+    pub(crate) quoted_only: bool,
+    pub(crate) uuid_only: bool,
+}
+
+impl KeySyntax {
+    /// Accepts quoted and bare keys of at most 255 characters.
+    #[must_use]
+    pub fn new() -> Self {
+        Self { max_length: IdempotencyKey::MAX_LENGTH, quoted_only: false, uuid_only: false }
+    }
+
+    /// Sets the maximum number of characters, without quotes and escapes. Default: 255.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is 0 or above 1,024.
+    #[must_use]
+    #[track_caller]
+    pub fn max_length(self, max: usize) -> Self {
+        assert!((1..=LONGEST).contains(&max), "the maximum length of a key must be 1 to {LONGEST}, not {max}");
+        Self { max_length: max, ..self }
+    }
+
+    /// Refuses bare keys. Default: only [`Profile::Ietf`] refuses them.
+    #[must_use]
+    pub fn quoted_only(self) -> Self {
+        Self { quoted_only: true, ..self }
+    }
+
+    /// Refuses keys that are not a UUID of any version: 8-4-4-4-12 hexadecimal digits. Default: any text.
+    ///
+    /// Keys are still compared byte by byte, so the same UUID in another case is another key.
+    #[must_use]
+    pub fn uuid_only(self) -> Self {
+        Self { uuid_only: true, ..self }
+    }
+
+    /// Parses the key from all lines of its header, in the default profile.
+    ///
+    /// # Errors
+    ///
+    /// The same as those of [`IdempotencyKey::parse`].
+    pub fn parse<'a>(&self, lines: impl IntoIterator<Item = &'a HeaderValue>) -> Result<IdempotencyKey, KeyError> {
+        self.parse_in(Profile::Default, lines)
+    }
+
+    pub(crate) fn parse_in<'a>(
+        &self,
+        profile: Profile,
+        lines: impl IntoIterator<Item = &'a HeaderValue>,
+    ) -> Result<IdempotencyKey, KeyError> {
+        let mut lines = lines.into_iter();
+        let line = lines.next().ok_or(KeyError::Empty)?.as_bytes();
+        if lines.next().is_some() {
+            return Err(KeyError::Repeated);
+        }
+        let text = match line.trim_ascii() {
+            [] => return Err(if line.is_empty() { KeyError::Empty } else { KeyError::Blank }),
+            text if profile == Profile::Stripe && !self.quoted_only => lenient(text)?,
+            text if profile == Profile::Ietf || self.quoted_only || text.starts_with(b"\"") => quoted(text)?,
+            text => Cow::Borrowed(bare(text)?),
+        };
+        let key = IdempotencyKey::checked(&text, self.max_length)?;
+        if self.uuid_only && text.parse::<uuid::fmt::Hyphenated>().is_err() {
+            return Err(KeyError::NotUuid);
+        }
+        Ok(key)
+    }
+}
+
+impl Default for KeySyntax {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl IdempotencyKey {
+    /// Parses the key from all lines of its header, as the layer does.
+    ///
+    /// * A quoted key is a String of RFC 9651 (section 3.3.3): `"order \"7\""`. Parameters after it must be
+    ///   well-formed, and are ignored.
+    /// * A bare key is visible ASCII without `"`, `\`, `,` and `;`. [`Profile::Ietf`] refuses bare keys, and
+    ///   [`Profile::Stripe`] accepts any printable text.
+    ///
+    /// `abc` and `"abc"` are the same key. Spaces around a key are ignored.
+    ///
+    /// ```
+    /// use http::{HeaderMap, HeaderValue};
+    /// use tower_idempotency::{IdempotencyKey, KeyError, Profile};
+    ///
+    /// let mut headers = HeaderMap::new();
+    /// headers.append("idempotency-key", HeaderValue::from_static("\"order 7001\""));
+    /// let key = IdempotencyKey::parse(headers.get_all("idempotency-key"), Profile::Default)?;
+    /// assert_eq!(key.as_str(), "order 7001");
+    ///
+    /// headers.append("idempotency-key", HeaderValue::from_static("order-7002"));
+    /// let two = IdempotencyKey::parse(headers.get_all("idempotency-key"), Profile::Default);
+    /// assert_eq!(two, Err(KeyError::Repeated));
+    /// # Ok::<(), KeyError>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::Empty`] if there is no line, [`KeyError::Repeated`] if there is more than one, even with the same
+    /// key, and another [`KeyError`] if the line is not a valid key.
+    pub fn parse<'a>(lines: impl IntoIterator<Item = &'a HeaderValue>, profile: Profile) -> Result<Self, KeyError> {
+        KeySyntax::new().parse_in(profile, lines)
+    }
+}
+
+/// Parses an Item that is a String (RFC 9651, section 4.2.3).
+fn quoted(text: &[u8]) -> Result<Cow<'_, str>, KeyError> {
+    let mut cursor = Cursor::new(text);
+    let key = cursor.string()?;
+    cursor.parameters()?;
+    match cursor.rest() {
+        [] => Ok(key),
+        // For example, two lines that a proxy has joined.
+        rest if rest.contains(&b',') => Err(KeyError::List),
+        _ => Err(KeyError::TrailingText),
+    }
+}
+
+/// Parses a key in the Stripe profile. Every printable line is some key there, so a stricter rule would not refuse a
+/// line but turn it into another key, and its retry would run again.
+fn lenient(text: &[u8]) -> Result<Cow<'_, str>, KeyError> {
+    let mut cursor = Cursor::new(text);
+    match (cursor.string(), cursor.rest()) {
+        (Ok(key), rest @ ([] | [b';', ..])) if !rest.contains(&b',') => Ok(key),
+        _ => ascii(text).map(Cow::Borrowed),
+    }
+}
+
+/// Parses a key without quotes.
+fn bare(text: &[u8]) -> Result<&str, KeyError> {
+    match text.iter().find(|byte| b", \"\\;".contains(byte)) {
+        None => ascii(text),
+        Some(b',') => Err(KeyError::List),
+        Some(_) => Err(KeyError::NeedsQuotes),
+    }
+}
+
+fn ascii(text: &[u8]) -> Result<&str, KeyError> {
+    str::from_utf8(text).map_err(|_| KeyError::NotAscii)
+}
+
+/// The properties in `tests/properties/key_header.rs` check which lines are valid keys, and which are the same key.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(line: &[u8], profile: Profile) -> Result<String, KeyError> {
+        let line = HeaderValue::from_bytes(line).map_err(|_| KeyError::ControlCharacter)?;
+        IdempotencyKey::parse([&line], profile).map(|key| key.as_str().to_owned())
+    }
+
+    #[test]
+    fn each_fault_is_named() {
+        for (error, lines) in [
+            (KeyError::Empty, &["", "\"\""][..]),
+            (KeyError::Blank, &["   ", " \t ", "\"   \""]),
+            (KeyError::TooLong, &["sesame".repeat(43).as_str()]),
+            (KeyError::List, &["sesame, sesame", ",", "\"sesame\", \"sesame\"", "\"sesame\";a , \"b\""]),
+            (KeyError::NeedsQuotes, &["sesame sesame", "sesame\"b", "sesame\\b", "sesame;v=1"]),
+            (KeyError::ControlCharacter, &["sesame\tb", "\"sesame\tb\""]),
+            (KeyError::NotAscii, &["sesameé", "\"sesameé\""]),
+            (KeyError::Unterminated, &["\"sesame", "\"", "\"sesame\\\"", "\"sesame\\"]),
+            (KeyError::BadEscape, &["\"sesame\\bc\""]),
+            (KeyError::BadParameters, &["\"sesame\";", "\"sesame\";A=1", "\"sesame\";a=\"b"]),
+            (KeyError::TrailingText, &["\"sesame\"sesame", "\"sesame\" ;v=1"]),
+        ] {
+            for line in lines {
+                assert_eq!(read(line.as_bytes(), Profile::Default), Err(error), "{line:?}");
+            }
+        }
+        assert_eq!(read(b"sesame", Profile::Ietf), Err(KeyError::NotQuoted));
+    }
+
+    #[test]
+    fn the_stripe_profile_takes_each_printable_line_as_it_stands() {
+        for key in ["a b", "a, a", "a;v=1", "\"a\", \"b\"", "\"a", "a\\", "order 7: 2 x \"tea\", milk"] {
+            assert_eq!(read(format!(" {key} ").as_bytes(), Profile::Stripe).as_deref(), Ok(key));
+        }
+        for (line, error) in [
+            ("\"\"", KeyError::Empty),
+            ("\" \"", KeyError::Blank),
+            ("a\tb", KeyError::ControlCharacter),
+            ("a, é", KeyError::NotAscii),
+        ] {
+            assert_eq!(read(line.as_bytes(), Profile::Stripe), Err(error), "{line:?}");
+        }
+    }
+
+    #[test]
+    fn the_stripe_profile_changes_no_key_that_is_one_without_it() {
+        let mut lines = vec![String::new()];
+        for _ in 0..6 {
+            lines =
+                lines.iter().flat_map(|line| "a\"\\;=, ".chars().map(move |next| format!("{line}{next}"))).collect();
+            for line in &lines {
+                if let Ok(key) = read(line.as_bytes(), Profile::Default) {
+                    assert_eq!(read(line.as_bytes(), Profile::Stripe), Ok(key), "{line:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_stripe_profile_does_not_check_parameters_and_takes_a_line_with_a_comma_in_them_whole() {
+        for (line, key) in [("\"a\";", "a"), ("\"a\";B=1", "a"), ("\"a\";b=\",\"", "\"a\";b=\",\"")] {
+            assert_eq!(read(line.as_bytes(), Profile::Stripe).as_deref(), Ok(key));
+        }
+    }
+}
