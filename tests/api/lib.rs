@@ -1,0 +1,30 @@
+//! Programs for each release. If they stop compiling, so does a user's program: fix the crate, and never these files.
+//!
+//! They call each function with its signature, require each trait of each type, match each enum, and implement each
+//! trait. Nothing here runs. A release adds a file for what is new in it.
+
+#![allow(dead_code, deprecated, unused_imports, clippy::all, reason = "frozen code that is only compiled")]
+
+#[rustfmt::skip]
+mod release_61e1f3f;
+#[rustfmt::skip]
+mod release_d6770f4;
+
+mod prelude {
+    pub(crate) use std::{
+        error::Error,
+        fmt::{Debug, Display},
+        hash::Hash,
+        panic::{RefUnwindSafe, UnwindSafe},
+        sync::Arc,
+        time::Duration,
+    };
+
+    pub(crate) use bytes::Bytes;
+    pub(crate) use http::{Request, Response};
+    pub(crate) use tower_idempotency::*;
+
+    /// A user's type, which implements only the required methods of a trait.
+    #[derive(Debug, Clone)]
+    pub(crate) struct Wrapper<T>(pub(crate) T);
+}
