@@ -4,7 +4,7 @@
 //!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
 //! * Run: [running in production](production), [metrics, spans and events](observability),
-//!   [migrating keys](migrating).
+//!   [migrating keys](migrating), [upgrading this crate](upgrading).
 //! * Evaluate: [what is guaranteed](guarantees), [what is tested](tested), [what it costs](costs),
 //!   [design questions](questions), [alternatives](comparison).
 
@@ -75,6 +75,10 @@ pub mod tested {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/transactions.md")]
 pub mod transactions {}
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/upgrading.md")]
+pub mod upgrading {}
 
 // `checks/recipes` compiles its examples, too.
 #[doc = include_str!("guide/links.md")]

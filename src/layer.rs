@@ -207,7 +207,7 @@ impl<S> IdempotencyLayer<S> {
         self.set(|config| config.key_headers = headers)
     }
 
-    /// Sets which keys are accepted. Default: quoted or bare, at most 255 characters.
+    /// Sets which keys are accepted. Default: [`KeySyntax::new()`]: quoted or bare, at most 255 characters.
     #[must_use]
     pub fn key_syntax(self, syntax: KeySyntax) -> Self {
         self.set(|config| config.key_syntax = syntax)
@@ -443,8 +443,8 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// For example, axum's `Json<T>` refuses an invalid body with 400, 415 or 422. These responses are stored too, so
     /// the corrected request needs a new key. If no handler responds with 422 after it has changed something, you can
-    /// let this status free the key. In [transactional mode](Self::transactional) this is always safe, because the
-    /// handler's writes are rolled back:
+    /// let this status free the key. In [transactional mode](Self::transactional) the handler's writes are rolled
+    /// back then, but a call to a gateway is not:
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {

@@ -63,3 +63,7 @@ mod tested {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/transactions.md")]
 mod transactions {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/upgrading.md")]
+mod upgrading {}

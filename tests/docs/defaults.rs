@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore, OnAbandoned, OnOutage, Profile};
+use tower_idempotency::{Fingerprinter, IdempotencyLayer, KeySyntax, MemoryStore, OnAbandoned, OnOutage, Profile};
 
 use super::readme::read;
 
@@ -48,6 +48,8 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
         ("lease", _) => layer.lease(time()),
         ("retention", _) => layer.retention(time()),
         ("store_timeout", _) => layer.store_timeout(time()),
+        ("stream_grace_period", _) => layer.stream_grace_period(time()),
+        ("key_syntax", "KeySyntax::new()") => layer.key_syntax(KeySyntax::new()),
         ("on_abandoned", "OnAbandoned::Rerun") => layer.on_abandoned(OnAbandoned::Rerun),
         ("on_outage", "OnOutage::Refuse") => layer.on_outage(OnOutage::Refuse),
         ("profile", "Profile::Default") => layer.profile(Profile::Default),
@@ -79,6 +81,8 @@ fn every_documented_default_is_the_real_one() {
         let field = match (option.as_str(), value.as_str()) {
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
+            // `http::stream_ends` measures it.
+            ("response_time", "30 s, or a shorter lease") => "None",
             // `Debug` cannot show a function. The tests of each refusal check this default.
             ("rejection_response", "problem documents") => continue,
             _ => panic!("`set` cannot check that the default of {option} is {value}"),
