@@ -203,7 +203,7 @@ where
     W: FnOnce(Attempt) -> F,
     F: Future<Output = Result<T, E>>,
 {
-    match run.start(None).await {
+    match run.start(None, &|_| false).await {
         Start::Run { .. } => {}
         Start::Reply(reply) => return earlier(reply),
         Start::Unprotected | Start::Nested => {

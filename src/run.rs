@@ -70,6 +70,9 @@ pub(crate) struct Run {
     must_finish: MustFinish,
 }
 
+/// Returns whether an older release stored this fingerprint for the same work. It is called only after a mismatch.
+type IsOlder<'a> = dyn Fn(Fingerprint) -> bool + Sync + 'a;
+
 /// How a run starts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Start {
@@ -114,11 +117,11 @@ impl Run {
 
     /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
     /// this one for the same request, if there is one.
-    pub(crate) async fn start(&mut self, outer: Option<Token>) -> Start {
+    pub(crate) async fn start(&mut self, outer: Option<Token>, is_older: &IsOlder<'_>) -> Start {
         let mut deadline = None;
         let mut takeovers = 0;
         while takeovers < TAKEOVERS {
-            let contender = match self.claim(outer).await {
+            let contender = match self.claim(outer, is_older).await {
                 // The store has reported another run, so do not run unprotected beside it.
                 Ok(Start::Unprotected) if deadline.is_some() => break,
                 Ok(start) => return self.started(start).await,
@@ -147,7 +150,7 @@ impl Run {
     }
 
     /// Sends one claim, the atomic step that makes one run the owner. Nothing is read before it.
-    async fn claim(&mut self, outer: Option<Token>) -> Result<Start, Contender> {
+    async fn claim(&mut self, outer: Option<Token>, is_older: &IsOlder<'_>) -> Result<Start, Contender> {
         self.execution();
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
         self.must_finish.set(true);
@@ -157,6 +160,12 @@ impl Run {
                 self.must_finish.set(false);
                 observe::set_outcome(Outcome::Nested);
                 return Ok(Start::Nested);
+            }
+            // The claim keeps its own fingerprint, so a takeover and the keys of its steps are the same for every record.
+            Ok(Claimed::Existing(record))
+                if record.fingerprint != self.claim.fingerprint && is_older(record.fingerprint) =>
+            {
+                self.with_local_owner(Claimed::Existing(Record { fingerprint: self.claim.fingerprint, ..record }))
             }
             Ok(claimed) => self.with_local_owner(claimed),
             Err(error) => return Ok(self.outage(&error)),

@@ -62,7 +62,8 @@ impl Fingerprinter {
     ///
     /// The function gets the head of the request and the whole body. Its result is combined with the credentials, if
     /// the layer has no scope, and with each additional [`header`](Self::header).
-    /// [`canonical_json`](Self::canonical_json) and [`multipart`](Self::multipart) have no effect on it.
+    /// [`canonical_json`](Self::canonical_json) and [`multipart`](Self::multipart) have no effect on it. After a
+    /// mismatch, the function is called again to recognize a record of an older release.
     ///
     /// ```
     /// use sha2::{Digest, Sha256};

@@ -13,10 +13,12 @@ use http_body::Body as HttpBody;
 use tower::{BoxError, Service};
 
 use crate::{
+    fingerprint::Fingerprint,
     layer::{
         body::Body,
         capture::{Captured, Flow, capture, whole},
         config::Shared,
+        fingerprinter::Hashing,
         framing::{frame, unmark},
         outcome::Outcome,
         stream,
@@ -26,6 +28,7 @@ use crate::{
     reject::Rejection,
     response::{REPLAYED, StoredResponse},
     run::{Attempt, Reply, Run, Start},
+    store::Token,
     task::{Catch, MustFinish},
 };
 
@@ -61,7 +64,7 @@ where
         return Ok(refuse(&shared, &rejection, is_head));
     };
 
-    match run.start(head.extensions.get::<Attempt>().and_then(|outer| outer.token)).await {
+    match run.start(outer_claim(&head), &|stored| stored == older_fingerprint(&shared, &head, &data)).await {
         Start::Run { .. } => {}
         Start::Reply(Reply::Refused(rejection @ Rejection::InFlight)) => {
             return Ok(refuse_for(&shared, &rejection, is_head, Some(run.owner_lease_secs.into())));
@@ -139,6 +142,14 @@ where
     let (data, trailers) = collect(body, config.request_limit, |piece| hashing.update(piece)).await?;
     let fingerprint = hashing.finish(&config.fingerprint, head, &data);
     Ok((Run::new(&shared.engine, id, fingerprint, must_finish), data, trailers))
+}
+
+fn outer_claim(head: &request::Parts) -> Option<Token> {
+    head.extensions.get::<Attempt>()?.token
+}
+
+fn older_fingerprint(shared: &Shared, head: &request::Parts, body: &Bytes) -> Fingerprint {
+    Hashing::older(&shared.config.fingerprint, head, body, shared.config.scope.is_some())
 }
 
 /// Ends a run with the handler's response. Returns the body for the client, or the reply that replaces the response.

@@ -16,6 +16,31 @@ pub(crate) struct Hashing {
 
 impl Hashing {
     pub(super) fn new(policy: &Fingerprinter, head: &Parts, credentials: Option<&Credentials<'_>>) -> Self {
+        Self::with_caller(policy, head, |frames| {
+            frames.flag(credentials.is_some());
+            if let Some(credentials) = credentials {
+                credentials.add_to(frames, &head.headers);
+            }
+        })
+    }
+
+    /// Returns the fingerprint that the release d6770f4 stored for a request. It is compared, but never stored.
+    ///
+    /// It ignores all credentials but `Authorization`, so it must never match a newer record. The flag ensures that,
+    /// because it is the opposite of the one in [`new`](Self::new) and follows only delimited fields. Inputs can be equal
+    /// only if one request has a scope and the other has none, and such requests never share a record.
+    pub(crate) fn older(policy: &Fingerprinter, head: &Parts, body: &Bytes, is_scoped: bool) -> Fingerprint {
+        let mut hashing = Self::with_caller(policy, head, |frames| {
+            frames.flag(is_scoped);
+            if !is_scoped {
+                frames.lines(&head.headers, &header::AUTHORIZATION);
+            }
+        });
+        hashing.update(body);
+        hashing.finish(policy, head, body)
+    }
+
+    fn with_caller(policy: &Fingerprinter, head: &Parts, add_caller: impl FnOnce(&mut Frames)) -> Self {
         let mut frames = Frames::new();
         // The layout that the request asks for. The body may turn out not to support it.
         let layout = if policy.custom.is_some() {
@@ -33,10 +58,7 @@ impl Hashing {
             frames.field(uri.path().as_bytes());
             frames.optional(uri.query().map(str::as_bytes));
         }
-        frames.flag(credentials.is_some());
-        if let Some(credentials) = credentials {
-            credentials.add_to(&mut frames, &head.headers);
-        }
+        add_caller(&mut frames);
         for name in &policy.headers {
             frames.optional(Some(name.as_str().as_bytes()));
             frames.lines(&head.headers, name);
@@ -155,7 +177,7 @@ fn is_credential(name: &HeaderName) -> bool {
     has_word || *name == header::COOKIE
 }
 
-/// Changes whenever the input of the hash changes, so fingerprints of different versions are never equal.
+/// The start of each input. No part of the input may change, because stored records and the keys of steps depend on it.
 const VERSION: &[u8] = b"idk1";
 
 /// The layout of the hash input. It is the last byte of that input.

@@ -187,3 +187,28 @@ fn bytes_that_move_from_one_field_to_another_make_a_difference() {
         }
     }
 }
+
+/// The pieces imitate the delimiters and the credentials of the other fingerprint.
+#[test]
+fn an_older_fingerprint_equals_a_newer_one_only_for_another_record() {
+    let custom = Fingerprinter::custom(|_, _| Fingerprint::from_bytes([0; 32]));
+    let with_header = Fingerprinter::new().header(http::header::AUTHORIZATION);
+    let [mut older, mut newer] = <[[std::collections::HashSet<_>; 2]; 2]>::default();
+    for policy in [Fingerprinter::new(), with_header, custom] {
+        for name in ["authorization", "cookie", "content-type", "date"] {
+            for lines in [&[""][..], &["a"], &["cookie", "a"], &["authorization", "a"]] {
+                let head = lines.iter().fold(http::Request::post("/"), |head, line| head.header(name, *line));
+                let (head, ()) = head.body(()).unwrap().into_parts();
+                for body in ["", "\0", "\0\0", "\x01\x01a\0"] {
+                    for is_scoped in [false, true] {
+                        older[usize::from(is_scoped)].insert(Hashing::older(&policy, &head, &body.into(), is_scoped));
+                        newer[usize::from(is_scoped)].insert(run(&policy, &head, body, is_scoped));
+                    }
+                }
+            }
+        }
+    }
+    assert!(older[0].is_disjoint(&newer[0]) && older[1].is_disjoint(&newer[1]));
+    // This is why the empty scope has to remain reserved for layers without a scope.
+    assert!(!older[0].is_disjoint(&newer[1]) && !older[1].is_disjoint(&newer[0]));
+}
