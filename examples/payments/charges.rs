@@ -1,4 +1,4 @@
-//! The API: `POST /v1/charges` makes a charge, `GET /v1/charges` lists all of them.
+//! The API: `POST /v1/charges` makes a charge, `GET /v1/charges` lists all, and `GET /v1/charges/{id}` returns one.
 
 use std::{
     sync::Arc,
@@ -7,7 +7,10 @@ use std::{
 
 use axum::{
     Json,
-    extract::{State, rejection::JsonRejection},
+    extract::{
+        Path, State,
+        rejection::{JsonRejection, PathRejection},
+    },
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -51,7 +54,7 @@ pub(crate) struct Charge {
     id: String,
     #[serde(flatten)]
     order: Order,
-    /// Milliseconds since 1970.
+    /// Milliseconds since 1970, or seconds in a charge that the release d6770f4 made.
     pub(crate) created_at: u64,
     /// 1 for the first run of a key, 2 if that was interrupted, and `null` for a charge without a key.
     attempt: Option<u32>,
@@ -63,7 +66,7 @@ pub(crate) async fn create(
     attempt: Option<Attempt>,
     headers: HeaderMap,
     order: Result<Json<Order>, JsonRejection>,
-) -> Result<(StatusCode, Json<Charge>), Problem> {
+) -> Result<impl IntoResponse, Problem> {
     let Some(Json(order)) = order.ok().filter(|Json(order)| order.is_valid()) else {
         // The key stays free, so the client can correct its request and send it with the same key.
         return Err(Problem(
@@ -84,7 +87,7 @@ pub(crate) async fn create(
         attempt: attempt.as_ref().map(Attempt::number),
     };
     shop.ledger.insert(&charge, attempt.as_ref()).await?;
-    Ok((StatusCode::CREATED, Json(charge)))
+    Ok((StatusCode::CREATED, [(header::LOCATION, format!("/v1/charges/{}", charge.id))], Json(charge)))
 }
 
 /// The page asks for slow charges with this header, so that there is time to hang up.
@@ -96,6 +99,18 @@ fn requested_delay(headers: &HeaderMap) -> Duration {
 /// Lists all charges, oldest first.
 pub(crate) async fn list(State(shop): State<Shop>) -> Result<Json<Vec<Charge>>, Problem> {
     shop.ledger.list().await.map(Json)
+}
+
+/// Returns one charge. A real ledger would look it up in an index.
+pub(crate) async fn find(
+    State(shop): State<Shop>,
+    id: Result<Path<String>, PathRejection>,
+) -> Result<Json<Charge>, Problem> {
+    let found = match id {
+        Ok(Path(id)) => shop.ledger.list().await?.into_iter().find(|charge| charge.id == id),
+        Err(_) => None,
+    };
+    found.map(Json).ok_or(Problem(StatusCode::NOT_FOUND, Outcome::NothingDone, "There is no charge with this ID."))
 }
 
 /// An error response, as a problem document (RFC 9457). The outcome tells the layer what a retry gets.

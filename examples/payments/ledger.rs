@@ -37,32 +37,73 @@ impl Ledger for Mutex<Vec<Charge>> {
 pub(crate) mod sql {
     use async_trait::async_trait;
     use axum::http::StatusCode;
-    use sqlx::{Database, Decode, Encode, Executor, FromRow, IntoArguments, Pool, QueryBuilder, Type};
+    use serde_json::json;
+    use sqlx::{AssertSqlSafe, Database, Decode, Encode, Executor, FromRow, IntoArguments, Pool, QueryBuilder, Type};
     use tower_idempotency::{Attempt, Outcome, SqlTransaction, TransactionError};
 
     use super::Ledger;
     use crate::charges::{Charge, Problem};
 
-    pub(crate) const TABLE: &str = "create table if not exists charges (charge text not null)";
+    /// Reads the table of the release d6770f4, which has a column for each field.
+    const OLDER: &str = "select id, amount, currency, customer_id, created_at, attempt from charges order by position";
+    type OlderRow = (String, i64, String, String, i64, Option<i64>);
+
+    pub(crate) struct SqlLedger<DB: Database> {
+        pool: Pool<DB>,
+        /// Whether `charges` is the older table. Then it is only read, and new charges go to a table beside it.
+        has_older: bool,
+    }
+
+    impl<DB: Database> SqlLedger<DB>
+    where
+        for<'a> &'a mut DB::Connection: Executor<'a, Database = DB>,
+    {
+        /// Creates the table if it is missing.
+        pub(crate) async fn open(pool: Pool<DB>) -> sqlx::Result<Self> {
+            let mut ledger = Self { pool, has_older: false };
+            ledger.create_table().await?;
+            if ledger.pool.execute("select charge from charges limit 0").await.is_err() {
+                ledger.pool.execute(AssertSqlSafe(format!("{OLDER} limit 0"))).await?;
+                ledger.has_older = true;
+                ledger.create_table().await?;
+            }
+            Ok(ledger)
+        }
+
+        async fn create_table(&self) -> sqlx::Result<()> {
+            let create =
+                || AssertSqlSafe(format!("create table if not exists {} (charge text not null)", self.table()));
+            // On PostgreSQL, this fails once if another instance creates the table at the same moment.
+            if self.pool.execute(create()).await.is_err() {
+                self.pool.execute(create()).await?;
+            }
+            Ok(())
+        }
+
+        fn table(&self) -> &'static str {
+            if self.has_older { "charge_documents" } else { "charges" }
+        }
+    }
 
     #[async_trait]
-    impl<DB: Database> Ledger for Pool<DB>
+    impl<DB: Database> Ledger for SqlLedger<DB>
     where
         String: Type<DB> + for<'a> Encode<'a, DB> + for<'a> Decode<'a, DB>,
         (String,): for<'a> FromRow<'a, DB::Row>,
+        OlderRow: for<'a> FromRow<'a, DB::Row>,
         DB::Arguments: IntoArguments<DB>,
         for<'a> &'a mut DB::Connection: Executor<'a, Database = DB>,
     {
         async fn insert(&self, charge: &Charge, attempt: Option<&Attempt>) -> Result<(), Problem> {
             let document = serde_json::to_string(charge).expect("a charge is JSON");
-            let mut insert = QueryBuilder::<DB>::new("insert into charges (charge) values (");
+            let mut insert = QueryBuilder::<DB>::new(format!("insert into {} (charge) values (", self.table()));
             insert.push_bind(document).push(")");
             if let Some(Ok(transaction)) = attempt.map(Attempt::transaction::<SqlTransaction<DB>>) {
                 // No commit here: the layer commits the charge together with the response.
                 let mut tx = transaction.begin().await?;
                 insert.build().execute(&mut *tx).await.map_err(TransactionError::from)?;
             } else {
-                let mut connection = self.acquire().await.map_err(TransactionError::from)?;
+                let mut connection = self.pool.acquire().await.map_err(TransactionError::from)?;
                 // The database may have made the charge before the connection broke, so a retry runs as attempt 2.
                 let unknown = "It is not known whether the charge was made. Retry with the same key.";
                 let unknown = |_| Problem(StatusCode::INTERNAL_SERVER_ERROR, Outcome::Interrupted, unknown);
@@ -72,13 +113,26 @@ pub(crate) mod sql {
         }
 
         async fn list(&self) -> Result<Vec<Charge>, Problem> {
-            let rows = sqlx::query_as("select charge from charges").fetch_all(self).await;
+            let select = AssertSqlSafe(format!("select charge from {}", self.table()));
+            let rows = sqlx::query_as(select).fetch_all(&self.pool).await;
             let rows: Vec<(String,)> = rows.map_err(TransactionError::from)?;
             let charge = |(document,): &(String,)| serde_json::from_str(document).expect("a charge is JSON");
             let mut charges: Vec<Charge> = rows.iter().map(charge).collect();
+            if self.has_older {
+                let rows = sqlx::query_as(OLDER).fetch_all(&self.pool).await.map_err(TransactionError::from)?;
+                charges.extend(rows.into_iter().map(older_charge));
+            }
             charges.sort_by_key(|charge| charge.created_at);
             Ok(charges)
         }
+    }
+
+    fn older_charge((id, amount, currency, customer_id, created_at, attempt): OlderRow) -> Charge {
+        let document = json!({
+            "id": id, "amount": amount, "currency": currency,
+            "customer_id": customer_id, "created_at": created_at, "attempt": attempt,
+        });
+        serde_json::from_value(document).expect("a row is a charge")
     }
 
     impl From<TransactionError> for Problem {

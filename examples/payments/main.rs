@@ -21,7 +21,10 @@ mod store;
 
 use std::{error::Error, iter, process::ExitCode, sync::Arc, time::Duration};
 
-use axum::{Router, routing::post};
+use axum::{
+    Router,
+    routing::{get, post},
+};
 use tokio::{net::TcpListener, time::sleep};
 use tower_idempotency::{IdempotencyLayer, Store};
 
@@ -52,6 +55,10 @@ async fn serve<S: Store>(
     mut layer: IdempotencyLayer<S>,
     ledger: Arc<dyn Ledger>,
 ) -> Result<usize, Box<dyn Error>> {
+    layer = layer.profile(options.profile);
+    if options.require_key {
+        layer = layer.require_key();
+    }
     if let Some(lease) = options.lease {
         layer = layer.lease(lease);
     }
@@ -65,13 +72,14 @@ async fn serve<S: Store>(
     let address = listener.local_addr()?;
     let app = Router::new()
         .route("/v1/charges", post(charges::create).route_layer(layer.clone()).get(charges::list))
+        .route("/v1/charges/{id}", get(charges::find))
         // The same handler without the layer, for comparison. Here each request makes a charge.
         .route("/v1/unguarded/charges", post(charges::create))
         .merge(page::routes(options, address)?)
         .with_state(Shop { ledger, delay: options.delay });
 
     let (stopping, deadline) = (stop_signal(), stop_signal());
-    println!("{}", page::greeting(address));
+    println!("{}", page::greeting(options, address));
     let in_time = tokio::select! {
         served = axum::serve(listener, app).with_graceful_shutdown(stopping) => served.is_ok(),
         () = async { deadline.await; sleep(GRACE).await } => false,

@@ -8,16 +8,18 @@ use axum::{
     response::IntoResponse,
     routing::{get, post},
 };
+use tower_idempotency::Profile;
 use uuid::Uuid;
 
 use crate::{charges::Shop, options::Options};
 
 /// The text that is printed at the start, with a new key each time.
-pub(crate) fn greeting(address: SocketAddr) -> String {
+pub(crate) fn greeting(options: &Options, address: SocketAddr) -> String {
+    let quote = quote(options);
     let key = &Uuid::new_v4().simple().to_string()[..8];
     let charge = |key: &str| {
         format!(
-            "http://{address}/v1/charges -H 'Idempotency-Key: {key}' -H 'Content-Type: application/json' \
+            "http://{address}/v1/charges -H 'Idempotency-Key: {quote}{key}{quote}' -H 'Content-Type: application/json' \
              -d '{{\"amount\": 1999, \"currency\": \"EUR\", \"customer_id\": \"cus_7\"}}'"
         )
     };
@@ -38,6 +40,11 @@ Send 20 requests at once with one key, and look at the charges:
     )
 }
 
+/// Returns what stands before and after a key in its header.
+fn quote(options: &Options) -> &'static str {
+    if options.profile == Profile::Ietf { "\"" } else { "" }
+}
+
 /// Serves the files of the page, and its way to crash the server if the options allow that.
 pub(crate) fn routes(options: &Options, address: SocketAddr) -> Result<Router<Shop>, Box<dyn Error>> {
     let file = |media_type: &'static str, text: String| {
@@ -47,6 +54,7 @@ pub(crate) fn routes(options: &Options, address: SocketAddr) -> Result<Router<Sh
         get(async move || (headers, text).into_response())
     };
     let html = include_str!("page/index.html").replace("{crash}", if options.allow_crash { "" } else { "disabled" });
+    let html = html.replace("{quote}", quote(options));
     let routes = Router::new()
         .route("/", file("text/html; charset=utf-8", html))
         .route("/style.css", file("text/css; charset=utf-8", include_str!("page/style.css").to_owned()))

@@ -7,11 +7,9 @@ use std::{
 
 use tower_idempotency::{IdempotencyLayer, MemoryStore};
 
-use crate::{ledger::Ledger, options::Options, serve};
-
-/// How long a request waits for a connection to a database.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+use crate::ledger::sql::SqlLedger;
+use crate::{ledger::Ledger, options::Options, serve};
 
 /// Serves with the keys in this store until the process is told to stop. Returns how many requests were interrupted.
 pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn Error>> {
@@ -22,26 +20,24 @@ pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn E
         }
         #[cfg(feature = "sqlite")]
         Some("sqlite") => {
-            let pool = sqlite(url).await?;
+            let pool = sqlite(options, url).await?;
             let store = tower_idempotency::SqliteStore::new(pool.clone());
             store.migrate().await?;
-            serve_in_database(options, store, Arc::new(pool)).await
+            serve_in_database(options, store, Arc::new(SqlLedger::open(pool).await?)).await
         }
         #[cfg(feature = "postgres")]
-        Some("postgres") => {
-            let pool = sqlx::postgres::PgPoolOptions::new().acquire_timeout(PATIENCE).connect(url).await?;
-            sqlx::query(crate::ledger::sql::TABLE).execute(&pool).await?;
+        Some("postgres" | "postgresql") => {
+            let pool = pool_options(options).connect(url).await?;
             let store = tower_idempotency::PostgresStore::new(pool.clone());
             store.migrate().await?;
-            serve_in_database(options, store, Arc::new(pool)).await
+            serve_in_database(options, store, Arc::new(SqlLedger::open(pool).await?)).await
         }
         #[cfg(feature = "mysql")]
-        Some("mysql") => {
-            let pool = sqlx::mysql::MySqlPoolOptions::new().acquire_timeout(PATIENCE).connect(url).await?;
-            sqlx::query(crate::ledger::sql::TABLE).execute(&pool).await?;
+        Some("mysql" | "mariadb") => {
+            let pool = pool_options(options).connect(url).await?;
             let store = tower_idempotency::MySqlStore::new(pool.clone());
             store.migrate().await?;
-            serve_in_database(options, store, Arc::new(pool)).await
+            serve_in_database(options, store, Arc::new(SqlLedger::open(pool).await?)).await
         }
         #[cfg(feature = "redis")]
         Some("redis") => {
@@ -94,16 +90,21 @@ async fn separate_ledger(options: &Options) -> Result<Arc<dyn Ledger>, Box<dyn E
     match options.ledger.split(':').next() {
         Some("memory") => Ok(Arc::new(Mutex::new(Vec::new()))),
         #[cfg(feature = "sqlite")]
-        Some("sqlite") => Ok(Arc::new(sqlite(&options.ledger).await?)),
+        Some("sqlite") => Ok(Arc::new(SqlLedger::open(sqlite(options, &options.ledger).await?).await?)),
         _ => Err("`--ledger` takes memory: or, with the feature `sqlite`, sqlite:FILE".into()),
     }
 }
 
 /// Opens a file, which is created if it is missing.
 #[cfg(feature = "sqlite")]
-async fn sqlite(url: &str) -> sqlx::Result<sqlx::SqlitePool> {
-    let file = tower_idempotency::SqliteStore::options(url.trim_start_matches("sqlite:"));
-    let pool = sqlx::sqlite::SqlitePoolOptions::new().acquire_timeout(PATIENCE).connect_with(file).await?;
-    sqlx::query(crate::ledger::sql::TABLE).execute(&pool).await?;
-    Ok(pool)
+async fn sqlite(options: &Options, url: &str) -> sqlx::Result<sqlx::SqlitePool> {
+    let path = url.trim_start_matches("sqlite:");
+    // `sqlite://FILE` is the same as `sqlite:FILE`, unless `//FILE` is itself the path of a file.
+    let path = path.strip_prefix("//").filter(|_| !std::path::Path::new(path).exists()).unwrap_or(path);
+    pool_options(options).connect_with(tower_idempotency::SqliteStore::options(path)).await
+}
+
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+fn pool_options<DB: sqlx::Database>(options: &Options) -> sqlx::pool::PoolOptions<DB> {
+    sqlx::pool::PoolOptions::new().max_connections(options.pool).acquire_timeout(std::time::Duration::from_secs(5))
 }

@@ -80,7 +80,8 @@ async function sendIn(lane, payment, options) {
 
 /** Sends one request. `delay` asks for a charge that takes so many milliseconds. */
 async function exchange(path, { key, amount, customer }, { delay, signal } = {}) {
-  const headers = { "Content-Type": "application/json", "Idempotency-Key": key };
+  const { quote } = document.body.dataset;
+  const headers = { "Content-Type": "application/json", "Idempotency-Key": quote + key + quote };
   if (delay) headers["Demo-Delay-Ms"] = String(delay);
   const body = JSON.stringify({ amount, currency: "EUR", customer_id: customer });
   const sent = { path, headers, body };
