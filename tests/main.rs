@@ -132,6 +132,12 @@ mod faults {
 
 /// What released versions stored still works.
 mod releases {
+    mod dumps;
+    mod orders;
+    mod program;
+
+    mod payments;
+    mod records;
     mod values;
 }
 
@@ -155,6 +161,8 @@ mod cli {
 
 /// The examples, as a user runs them.
 mod examples {
+    mod program;
+
     mod checked;
     mod metrics;
     mod payments;

@@ -1,16 +1,10 @@
 //! Runs the payments example as a user does: over its socket, by its printed lines, stopped by signals.
 
-use std::{
-    io::{Read, Write},
-    net::TcpStream,
-    process::{Command, Output, Stdio},
-    thread,
-    time::{Duration, Instant},
-};
+use std::{net::TcpStream, process::Command, time::Instant};
 
 use serde_json::{Value, json};
 
-use crate::support::example::Running;
+use super::program::{Example, JSON, PATIENCE, charge, does_not_start, read, run};
 
 #[test]
 fn a_charge_is_made_once_and_its_response_is_repeated_to_the_byte() {
@@ -28,6 +22,58 @@ fn a_charge_is_made_once_and_its_response_is_repeated_to_the_byte() {
     assert_eq!(retry.header("idempotent-replayed"), Some("true"));
     assert_eq!((retry.status, &retry.body), (201, &first.body));
     assert_eq!(example.ledger(), [charge]);
+}
+
+#[test]
+fn a_charge_is_at_its_location() {
+    let example = Example::start(&[]);
+    for created in [example.charge(Some("a"), 1), example.charge(Some("a"), 1), example.charge(None, 2)] {
+        assert_eq!(example.get(created.header("location").unwrap()).json(), created.json());
+    }
+    for path in ["/v1/charges/ch_0", "/v1/charges/%ff"] {
+        assert_eq!(example.get(path).json()["status"], 404);
+    }
+}
+
+#[test]
+fn options_choose_a_profile_and_require_a_key() {
+    let ietf = Example::start(&["--profile=ietf", "--require-key"]);
+    assert_eq!([None, Some("a"), Some("\"a\"")].map(|key| ietf.charge(key, 1).status), [400, 400, 201]);
+    assert_eq!(ietf.charge(Some("\"a\""), 2).status, 422);
+    assert!(ietf.greeting.concat().contains("Idempotency-Key: \"try-"));
+
+    let stripe = Example::start(&["--profile", "stripe"]);
+    assert!(stripe.charge(Some("a"), 1).is_first());
+    assert_eq!(stripe.charge(Some("a"), 2).json()["error"]["type"], "idempotency_error");
+}
+
+#[test]
+fn an_invalid_value_is_a_usage_error() {
+    does_not_start(&["--lease-ms", "5"], "from 100 to 86400000");
+    does_not_start(&["--wait-ms=0"], "from 1 to 86400000");
+    does_not_start(&["--pool", "0"], "from 1 to 1000");
+    does_not_start(&["--profile", "other"], "default, ietf or stripe");
+    does_not_start(&["--plain=no"], "--plain takes no value");
+    let help = run(&["-h"]);
+    assert!(help.status.success() && String::from_utf8(help.stdout).unwrap().contains("--pool N"));
+}
+
+#[tokio::test]
+async fn a_url_may_use_the_other_name_of_its_database() {
+    let postgres = or_skip!(crate::support::postgres::Server::shared()).database().await;
+    let mysql = or_skip!(crate::support::mysql::Server::shared()).database().await;
+    for url in [postgres.url().replace("postgres:", "PostgreSQL:"), mysql.url().replace("mysql:", "mariadb:")] {
+        assert!(Example::start(&["--store", &url]).charge(Some("a"), 1).is_first());
+    }
+}
+
+#[test]
+fn a_sqlite_url_with_two_slashes_names_a_file_in_the_working_directory() {
+    let folder = crate::support::sqlite::Folder::new();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_payments"));
+    command.args(["--listen=127.0.0.1:0", "--store=sqlite://shop.db"]).current_dir(folder.path());
+    assert!(crate::support::example::Running::start(&mut command).next_line().is_some());
+    assert!(folder.file().exists());
 }
 
 #[test]
@@ -148,15 +194,15 @@ fn on_postgres_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes()
 async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_has_some() {
     let Some(server) = crate::support::postgres::Server::shared() else { return };
     let database = server.database().await;
-    let example = Example::start(&["--store", database.url(), "--lease-ms", "500"]);
+    let example = Example::start(&["--store", database.url(), "--lease-ms", "500", "--pool", "4"]);
     let pool = database.pool(2).await;
     let mut lock = pool.begin().await.unwrap();
     sqlx::query("lock table charges in exclusive mode").execute(&mut *lock).await.unwrap();
     // As many as the pool has connections.
-    let held = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
+    let held = ["0", "1", "2", "3"];
     let holders = held.map(|key| example.begin(key, 7));
     let waiting = "select count(*) from pg_locks where relation = 'charges'::regclass and not granted";
-    while sqlx::query_scalar::<_, i64>(waiting).fetch_one(&pool).await.unwrap() < 10 {}
+    while sqlx::query_scalar::<_, i64>(waiting).fetch_one(&pool).await.unwrap() < 4 {}
 
     assert_eq!(example.charge(Some("0"), 7).status, 409, "its lease is renewed");
     let refused = ["a", "b", "c", "d", "e"];
@@ -173,7 +219,7 @@ async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_ha
             assert!(Instant::now() < deadline, "{key} is never answered");
         }
     }
-    assert_eq!(example.ledger().len(), 15);
+    assert_eq!(example.ledger().len(), 9);
 }
 
 #[test]
@@ -261,150 +307,4 @@ fn a_signal_lets_a_charge_end_whose_client_went_away() {
     example.signal("TERM");
     assert_eq!(example.running.exit_code(), Some(0));
     assert_eq!(Example::start(&arguments).ledger().len(), before + 1);
-}
-
-/// The header line of a charge.
-const JSON: &str = "content-type: application/json\r\n";
-
-/// How long anything here may take before a test fails.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_payments"));
-    command.args(arguments).stdin(Stdio::null());
-    command
-}
-
-fn run(arguments: &[&str]) -> Output {
-    command(arguments).output().unwrap()
-}
-
-/// Checks that the example ends with code 2 and says why, without a password.
-#[track_caller]
-fn does_not_start(arguments: &[&str], says: &str) {
-    let output = run(arguments);
-    let message = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{arguments:?}: {message}");
-    assert!(message.contains(says), "{arguments:?}: {message}");
-    assert!(!message.contains("secret"), "{message}");
-}
-
-/// The example at work on a port of its own; killed when it goes out of scope.
-struct Example {
-    running: Running,
-    address: String,
-    greeting: Vec<String>,
-}
-
-impl Example {
-    fn start(arguments: &[&str]) -> Self {
-        Self::start_with(arguments, Stdio::inherit())
-    }
-
-    fn start_with(arguments: &[&str], stderr: Stdio) -> Self {
-        let running = Running::start(command(arguments).args(["--listen", "127.0.0.1:0"]).stderr(stderr));
-        let mut example = Self { running, address: String::new(), greeting: Vec::new() };
-        while !example.greeting.last().is_some_and(|line| line.ends_with("/v1/charges")) {
-            let line = example.next_line();
-            if let Some(address) = line.strip_prefix("listening on http://") {
-                example.address = address.to_owned();
-            }
-            example.greeting.push(line);
-        }
-        assert_eq!(example.next_line(), "");
-        example
-    }
-
-    fn next_line(&self) -> String {
-        self.running.next_line().expect("the example is at work")
-    }
-
-    fn charge(&self, key: Option<&str>, amount: u64) -> Answer {
-        let key = key.map(|key| format!("idempotency-key: {key}\r\n")).unwrap_or_default();
-        self.send("POST /v1/charges", &format!("{key}{JSON}"), &charge(amount))
-    }
-
-    /// Sends a charge and leaves its answer on the connection.
-    fn begin(&self, key: &str, amount: u64) -> TcpStream {
-        self.connect("POST /v1/charges", &format!("idempotency-key: {key}\r\n{JSON}"), &charge(amount))
-    }
-
-    /// Sends a charge, and returns when it runs. What tells that is a retry: it is refused as long as the first one runs.
-    #[cfg(unix)]
-    fn start_charge(&self) -> TcpStream {
-        let start = |key: u32| {
-            let key = key.to_string();
-            let connection = self.begin(&key, 7);
-            thread::sleep(Duration::from_millis(100));
-            (self.charge(Some(&key), 7).status == 409).then_some(connection)
-        };
-        // With another key if a busy machine was so slow that the charge was over.
-        (0..20).find_map(start).expect("a charge that runs")
-    }
-
-    fn get(&self, path: &str) -> Answer {
-        self.send(&format!("GET {path}"), "", "")
-    }
-
-    fn ledger(&self) -> Vec<Value> {
-        self.get("/v1/charges").json().as_array().unwrap().clone()
-    }
-
-    /// Sends a request; each line of its head has its end.
-    fn send(&self, request: &str, lines: &str, body: &str) -> Answer {
-        read(self.connect(request, lines, body))
-    }
-
-    /// Sends a request and leaves its answer on the connection.
-    fn connect(&self, request: &str, lines: &str, body: &str) -> TcpStream {
-        let (host, length) = (&self.address, body.len());
-        let mut connection = TcpStream::connect(host).unwrap();
-        connection.set_read_timeout(Some(PATIENCE)).unwrap();
-        let head =
-            format!("{request} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{lines}content-length: {length}");
-        connection.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
-        connection
-    }
-
-    #[cfg(unix)]
-    fn signal(&self, name: &str) {
-        let kill = format!("kill -{name} {}", self.running.process.id());
-        assert!(Command::new("sh").arg("-c").arg(kill).status().unwrap().success());
-    }
-}
-
-fn charge(amount: u64) -> String {
-    json!({ "amount": amount, "currency": "EUR", "customer_id": "cus_7" }).to_string()
-}
-
-/// An answer over a connection that the server closes behind it.
-struct Answer {
-    status: u16,
-    head: String,
-    body: Vec<u8>,
-}
-
-fn read(mut connection: TcpStream) -> Answer {
-    let mut bytes = Vec::new();
-    // A server that refuses a large body may reset the connection behind its answer.
-    let end = connection.read_to_end(&mut bytes);
-    let split = bytes.windows(4).position(|window| window == b"\r\n\r\n");
-    let split = split.unwrap_or_else(|| panic!("an answer, not {end:?} after {} bytes", bytes.len()));
-    let head = String::from_utf8(bytes[..split].to_vec()).unwrap();
-    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Answer { status, head, body: bytes[split + 4..].to_vec() }
-}
-
-impl Answer {
-    fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| line.split_once(": ").filter(|(found, _)| *found == name)).map(|(_, v)| v)
-    }
-
-    fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap()
-    }
-
-    fn is_first(&self) -> bool {
-        self.status == 201 && self.header("idempotent-replayed").is_none()
-    }
 }

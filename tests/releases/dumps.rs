@@ -1,0 +1,136 @@
+//! Dumps the database of each durable store, and loads such dumps.
+
+use std::process::Command;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use redis::Commands;
+
+use crate::support::{mysql, postgres, redis_server, sql::SqlPool, sqlite};
+
+pub(super) const SQL_STORES: [&str; 3] = ["mysql", "postgres", "sqlite"];
+pub(super) const STORES: [&str; 4] = ["mysql", "postgres", "redis", "sqlite"];
+
+/// The database of one test.
+pub(super) enum Database {
+    MySql(mysql::Database),
+    Postgres(postgres::Database),
+    Redis(redis_server::Server),
+    Sqlite(sqlite::Folder),
+}
+
+impl Database {
+    /// Returns `None` if the server is not installed. A test that fails has printed on which store it was.
+    pub(super) async fn empty(store: &str) -> Option<Self> {
+        println!("on {store}");
+        Some(match store {
+            "mysql" => Self::MySql(mysql::Server::shared()?.database().await),
+            "postgres" => Self::Postgres(postgres::Server::shared()?.database().await),
+            "redis" => Self::Redis(redis_server::Server::start(&[])?),
+            _ => Self::Sqlite(sqlite::Folder::new()),
+        })
+    }
+
+    /// Loads a dump, and moves the times of each record as if it had just been written. Otherwise all would have expired.
+    pub(super) async fn load(store: &str, dump: &str) -> Option<Self> {
+        let database = Self::empty(store).await?;
+        let moved = match &database {
+            Self::MySql(_) => "utc_timestamp() + interval timestampdiff(second, updated_at, {}) second",
+            Self::Postgres(_) => "now() + ({} - updated_at)",
+            Self::Sqlite(folder) => {
+                // The releases left the file in this mode, which a dump does not record.
+                folder.pool().await.run("pragma journal_mode = wal").await;
+                "unixepoch() * 1000 + {} - updated_at"
+            }
+            Self::Redis(server) => {
+                let mut connection = server.connection();
+                for line in dump.lines() {
+                    let (key, millis, value): (String, u64, String) = serde_json::from_str(line).unwrap();
+                    let () = connection.pset_ex(key, BASE64_STANDARD.decode(value).unwrap(), millis).unwrap();
+                }
+                return Some(database);
+            }
+        };
+        database.pool().await.run(dump).await;
+        let times = ["created_at", "lease_until", "expires_at", "purge_at", "updated_at"];
+        let times = times.map(|column| format!("{column} = {}", moved.replace("{}", column))).join(", ");
+        // On another connection, because a dump changes the settings of its own. What has to be settled never expires.
+        database
+            .pool()
+            .await
+            .run(&format!("update idempotency_keys set {times} where idempotency_key not like 'refuse%'"))
+            .await;
+        Some(database)
+    }
+
+    pub(super) fn url(&self) -> String {
+        match self {
+            Self::MySql(database) => database.url().to_owned(),
+            Self::Postgres(database) => database.url().to_owned(),
+            Self::Redis(server) => server.url(),
+            Self::Sqlite(folder) => format!("sqlite:{}", folder.file().display()),
+        }
+    }
+
+    /// Returns the SQL from the database's own tool. For Redis, a line has a key, its time to live and its value.
+    pub(super) fn dump(&self) -> String {
+        match self {
+            Self::MySql(database) => {
+                let options = "--no-defaults --compact --hex-blob --skip-extended-insert -uroot -h127.0.0.1";
+                let port = format!("-P{}", database.port);
+                statements(Command::new("mariadb-dump").args(options.split(' ')).args([&port, &database.name]))
+            }
+            Self::Postgres(database) => {
+                statements(Command::new("pg_dump").args(["--inserts", "--no-owner", database.url()]))
+            }
+            Self::Sqlite(folder) => statements(Command::new("sqlite3").arg(folder.file()).arg(".dump")),
+            Self::Redis(server) => entries(server)
+                .map(|(key, millis, value)| {
+                    serde_json::json!([key, millis, BASE64_STANDARD.encode(value)]).to_string() + "\n"
+                })
+                .collect(),
+        }
+    }
+
+    /// Returns the stored bytes of each record in sorted lines, without times and the random token.
+    pub(super) async fn records(&self) -> Vec<String> {
+        let mut lines = if let Self::Redis(server) = self {
+            let line = |(key, _, value): (String, u64, Vec<u8>)| {
+                let value = value.escape_ascii().to_string();
+                format!("{key} {}", value.replace(value.split(' ').nth(2).unwrap(), "token"))
+            };
+            entries(server).map(line).collect()
+        } else {
+            let hex = if matches!(self, Self::Postgres(_)) { "" } else { "hex" };
+            let columns = format!(
+                "scope, idempotency_key, status, attempt, response_status, {hex}(request_hash), {hex}(response_body)"
+            );
+            self.pool().await.column(&format!("select concat_ws(' ', {columns}) from idempotency_keys"), 0).await
+        };
+        lines.sort();
+        lines
+    }
+
+    async fn pool(&self) -> Box<dyn SqlPool> {
+        match self {
+            Self::MySql(database) => Box::new(database.pool(1).await),
+            Self::Postgres(database) => Box::new(database.pool(1).await),
+            Self::Sqlite(folder) => Box::new(folder.pool().await),
+            Self::Redis(_) => unreachable!("Redis has no SQL"),
+        }
+    }
+}
+
+fn entries(server: &redis_server::Server) -> impl Iterator<Item = (String, u64, Vec<u8>)> {
+    let mut connection = server.connection();
+    let mut keys: Vec<String> = connection.keys("*").unwrap();
+    keys.sort();
+    keys.into_iter().map(move |key| (key.clone(), connection.pttl(&key).unwrap(), connection.get(&key).unwrap()))
+}
+
+/// Returns the output of a dump tool, without comments and the commands that only its own client understands.
+fn statements(tool: &mut Command) -> String {
+    let output = tool.output().unwrap_or_else(|error| panic!("{tool:?}: {error}"));
+    assert!(output.status.success(), "{output:?}");
+    let is_sql = |line: &&str| !line.is_empty() && !["--", "\\", "/*"].iter().any(|start| line.starts_with(start));
+    str::from_utf8(&output.stdout).unwrap().lines().filter(is_sql).flat_map(|line| [line, "\n"]).collect()
+}

@@ -1,0 +1,157 @@
+//! Orders that leave a record of each kind in the shop, and what their retries have to get.
+
+use std::collections::BTreeMap;
+
+use http::Request;
+
+use super::program::Instance;
+use crate::support::sockets::{Answer, Http, Version};
+
+/// The first response to each order, by its key.
+pub(super) type Responses = BTreeMap<String, String>;
+
+/// A request to the shop, whose source explains the options and endings.
+pub(super) struct Order {
+    options: String,
+    ending: &'static str,
+}
+
+impl Order {
+    pub(super) fn new(options: &str, ending: &'static str) -> Self {
+        Self { options: options.to_owned(), ending }
+    }
+
+    /// Returns the orders in the dumps of a release.
+    fn all(release: &str) -> Vec<Self> {
+        let mut orders = Vec::new();
+        for caller in ["plain", "scoped"] {
+            for mode in ["header", "json", "multipart", "custom", "anonymous", "encrypted"] {
+                orders.push(Self::new(&format!("{caller} {mode}"), "paid"));
+            }
+            orders.extend(
+                ["paid", "declined", "too-large", "running", "interrupted"].map(|ending| Self::new(caller, ending)),
+            );
+        }
+        orders.extend([Self::new("refuse", "interrupted"), Self::new("encrypted", "too-large")]);
+        if release == "d6770f4" {
+            orders.push(Self::new("long-key", "paid"));
+        } else {
+            for options in ["steps", "scoped encrypted steps", "once steps"] {
+                orders.extend(["paid", "interrupted"].map(|ending| Self::new(options, ending)));
+            }
+            orders.push(Self::new("steps", "running"));
+        }
+        orders
+    }
+
+    fn key(&self) -> String {
+        let width = if self.options == "long-key" { 300 } else { 0 };
+        format!("{:x<width$}", format!("{}-{}", self.options.replace(' ', "-"), self.ending))
+    }
+
+    pub(super) fn first(&self, shop: &Instance) -> impl Future<Output = Answer> + use<> {
+        self.send(shop, 1999, &[("x-note", "first"), ("x-ending", self.ending)])
+    }
+
+    /// Sends the order again, with these headers replaced. An empty value removes a header.
+    pub(super) async fn retry(&self, shop: &Instance, headers: &[(&'static str, &str)]) -> Answer {
+        self.send(shop, 1999, headers).await
+    }
+
+    fn send(
+        &self,
+        shop: &Instance,
+        amount: u32,
+        changed: &[(&'static str, &str)],
+    ) -> impl Future<Output = Answer> + use<> {
+        let (content_type, body) = match self.options.contains("multipart") {
+            true => ("multipart/form-data; boundary=cut", format!("--cut\r\na: b\r\n\r\n{amount}\r\n--cut--\r\n")),
+            false => {
+                ("application/json", format!(r#"{{ "to": "\u00e9\n", "fee": [0.50, 1e21], "amount": {amount} }}"#))
+            }
+        };
+        let key = self.key();
+        let mut headers = BTreeMap::from([
+            ("accept", "*/*"),
+            ("content-type", content_type),
+            ("idempotency-key", &key),
+            ("x-note", "retry"),
+            ("x-options", &self.options),
+        ]);
+        if !self.options.contains("anonymous") {
+            headers.extend([("authorization", "Bearer alice"), ("cookie", "session=alice"), ("x-tenant", "alice")]);
+        }
+        headers.extend(changed.iter().copied());
+        headers.retain(|_, value| !value.is_empty());
+        let path = if self.options.contains("once") { "once" } else { "charges?capture=true" };
+        let head = Request::post(format!("{}/{path}", shop.url));
+        let head = headers.into_iter().fold(head, |head, (name, value)| head.header(name, value));
+        let response = Http::new(Version::Http2).send(head.body(body.into()).unwrap());
+        async { response.await.unwrap() }
+    }
+}
+
+/// Sends each order of a release for the first time.
+pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
+    let mut responses = Responses::new();
+    for order in Order::all(release) {
+        match order.ending {
+            "running" => {
+                let client = tokio::spawn(order.first(shop));
+                assert_eq!(shop.running.next_line().unwrap(), "running");
+                client.abort();
+            }
+            "too-large" => assert_eq!(order.first(shop).await.status, 201),
+            "interrupted" => drop(responses.insert(order.key(), report(&order.first(shop).await))),
+            _ => drop(responses.insert(order.key(), describe(order.first(shop).await))),
+        }
+    }
+    responses
+}
+
+/// Retries each order at `shop`. If that finishes an interrupted order, `witness` has to replay the response.
+pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance, witness: &Instance) {
+    for order in Order::all(release) {
+        if order.options == "long-key" {
+            continue;
+        }
+        let key = order.key();
+        let other = order.send(shop, 2999, &[]).await;
+        assert!(other.status == 400 && other.text().contains("key-reused"), "{key}: {other:?}");
+
+        let retry = order.retry(shop, &[]).await;
+        match order.ending {
+            "running" => assert_eq!(retry.problem(), "in-flight", "{key}"),
+            "too-large" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
+            "interrupted" if order.options == "refuse" => assert_eq!(retry.problem(), "outcome-unknown", "{key}"),
+            "interrupted" => {
+                // The result of the finished step and the key of the unfinished one are those of the first run.
+                let steps = first[&key].strip_prefix("first run 1").unwrap();
+                assert_eq!(report(&retry), format!("retry run 2{steps}"), "{key}");
+                assert_replays(order.retry(witness, &[]).await, &describe(retry));
+            }
+            _ => assert_replays(retry, &first[&key]),
+        }
+    }
+}
+
+/// Returns what the handler says about its run.
+pub(super) fn report(response: &Answer) -> String {
+    String::from_utf8_lossy(&response.body).split('\0').next().unwrap().to_owned()
+}
+
+/// Returns everything that a replay has to repeat.
+pub(super) fn describe(Answer { status, headers, body, trailers }: Answer) -> String {
+    let is_new = |name: &str| ["content-length", "date", "idempotent-replayed"].contains(&name);
+    let mut headers: Vec<_> = headers.iter().filter(|(name, _)| !is_new(name.as_str())).collect();
+    headers.sort_by_key(|(name, _)| name.as_str());
+    let line = |(name, value): (_, &http::HeaderValue)| format!("{name}: {}; ", value.as_bytes().escape_ascii());
+    let (headers, trailers): (String, String) =
+        (headers.into_iter().map(line).collect(), trailers.iter().flatten().map(line).collect());
+    format!("{} | {headers}| {} | {trailers}", status.as_u16(), body.escape_ascii())
+}
+
+#[track_caller]
+pub(super) fn assert_replays(retry: Answer, first: &str) {
+    assert_eq!((retry.is_replay(), &*describe(retry)), (true, first));
+}

@@ -1,0 +1,90 @@
+//! The payments example continues on the databases that its released versions filled.
+
+use http::Request;
+use serde_json::{Value, json};
+
+use super::{
+    dumps::{Database, SQL_STORES},
+    orders::{assert_replays, describe},
+    program::{Instance, RELEASES, add_golden, read_golden, released},
+};
+use crate::support::sockets::{Answer, Http, Version};
+
+const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
+
+#[tokio::test]
+async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
+    for release in RELEASES {
+        for store in SQL_STORES {
+            let golden = |extension| read_golden(release, &format!("payments-{store}.{extension}"));
+            let (responses, mut charges): ([String; 3], Vec<Value>) = serde_json::from_str(&golden("json")).unwrap();
+            let Some(database) = Database::load(store, &golden("dump")).await else { continue };
+            let example = start(PAYMENTS, &database);
+            for (number, first) in responses.iter().enumerate() {
+                assert_replays(pay(&example, number).await, first);
+            }
+            let new = pay(&example, 3).await;
+            assert!(new.status == 201 && !new.is_replay(), "{new:?}");
+            charges.push(serde_json::from_slice(&new.body).unwrap());
+
+            drop(example);
+            let example = start(PAYMENTS, &database);
+            assert_replays(pay(&example, 3).await, &describe(new));
+            assert_eq!(get(&example, "/v1/charges").await, json!(charges));
+            for charge in charges {
+                assert_eq!(get(&example, &format!("/v1/charges/{}", charge["id"].as_str().unwrap())).await, charge);
+            }
+        }
+    }
+}
+
+/// The example runs in transactional mode.
+#[tokio::test]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_61e1f3f_shares_its_payments_in_both_directions() {
+    for store in SQL_STORES {
+        let Some(database) = Database::empty(store).await else { continue };
+        let both = [PAYMENTS, &released("61e1f3f", "payments")].map(|program| start(program, &database));
+        for number in 0..2 {
+            let first = describe(pay(&both[number], number).await);
+            assert_replays(pay(&both[1 - number], number).await, &first);
+        }
+        for example in &both {
+            assert_eq!(get(example, "/v1/charges").await.as_array().unwrap().len(), 2);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/check-releases --dump"]
+async fn add_missing_dumps() {
+    for release in RELEASES {
+        for store in SQL_STORES {
+            let database = Database::empty(store).await.unwrap();
+            let example = start(&released(release, "payments"), &database);
+            let responses = [pay(&example, 0).await, pay(&example, 1).await, pay(&example, 2).await];
+            assert!(responses.iter().all(|response| response.status == 201), "{responses:?}");
+            let seen = json!([responses.map(describe), get(&example, "/v1/charges").await]);
+            drop(example);
+            add_golden(release, &format!("payments-{store}.json"), &format!("{seen:#}\n"));
+            add_golden(release, &format!("payments-{store}.dump"), &database.dump());
+        }
+    }
+}
+
+fn start(program: &str, database: &Database) -> Instance {
+    Instance::start(program, &["--listen", "127.0.0.1:0", "--store", &database.url()])
+}
+
+async fn pay(example: &Instance, number: usize) -> Answer {
+    let order = json!({ "amount": 1999 + number, "currency": "EUR", "customer_id": "cus_'7\"" });
+    let request = Request::post(format!("{}/v1/charges", example.url))
+        .header("idempotency-key", format!("payment-{number}"))
+        .header("content-type", "application/json");
+    Http::new(Version::Http1).send(request.body(order.to_string().into()).unwrap()).await.unwrap()
+}
+
+async fn get(example: &Instance, path: &str) -> Value {
+    let request = Request::get(format!("{}{path}", example.url)).body("".into()).unwrap();
+    serde_json::from_slice(&Http::new(Version::Http1).send(request).await.unwrap().body).unwrap()
+}

@@ -1,0 +1,161 @@
+//! Records of each release work in every state, on every durable store.
+
+use futures_util::future::join_all;
+
+use super::{
+    dumps::{Database, STORES},
+    orders::{Order, place_all, report, retry_all},
+    program::{Instance, RELEASES, add_golden, read_golden, released},
+};
+
+const SHOP: &str = env!("CARGO_BIN_EXE_shop");
+
+#[tokio::test]
+async fn records_of_d6770f4_work_with_and_without_migrate() {
+    retry_from_dumps("d6770f4").await;
+}
+
+#[tokio::test]
+async fn records_of_61e1f3f_work_with_and_without_migrate() {
+    retry_from_dumps("61e1f3f").await;
+}
+
+/// So 61e1f3f can read them. This test needs no build of the release.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_records_have_the_bytes_that_61e1f3f_wrote() {
+    for store in STORES {
+        let (Some(old), Some(new)) = (load("61e1f3f", store).await, Database::empty(store).await) else { continue };
+        let shop = Instance::start(SHOP, &[&new.url(), "--migrate"]);
+        place_all("61e1f3f", &shop).await;
+        let (old, new) = (old.records().await, new.records().await);
+        assert_eq!((old.len(), new.len()), (31, 31));
+        // Encrypted records have a random nonce.
+        for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
+            assert_eq!(new, old);
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_caller_gets_a_record_that_61e1f3f_wrote_for_another() {
+    let (shop, _database) = shop_after("61e1f3f").await;
+    let modes = ["plain header", "plain json", "plain multipart", "plain custom"].map(|mode| Order::new(mode, "paid"));
+    for order in modes.into_iter().chain(["paid", "running", "interrupted"].map(|ending| Order::new("plain", ending))) {
+        // The fingerprint of d6770f4 does not tell the first three from the owner.
+        for caller in [
+            &[("cookie", "session=bob")][..],
+            &[("x-api-key", "bob")],
+            &[("cookie", ""), ("x-tenant", "")],
+            &[("authorization", "Bearer bob")],
+            &[("authorization", ""), ("cookie", ""), ("x-tenant", "")],
+        ] {
+            assert_eq!(order.retry(&shop, caller).await.problem(), "key-reused", "{caller:?}");
+        }
+    }
+    let anonymous = Order::new("plain anonymous", "paid");
+    assert_eq!(anonymous.retry(&shop, &[("cookie", "session=bob")]).await.problem(), "key-reused");
+}
+
+#[tokio::test]
+async fn a_record_stays_in_its_scope() {
+    for release in RELEASES {
+        let (shop, _database) = shop_after(release).await;
+        for (options, header) in
+            [("scoped", ("x-tenant", "bob")), ("scoped", ("x-options", "plain")), ("plain", ("x-options", "scoped"))]
+        {
+            assert_eq!(report(&Order::new(options, "paid").retry(&shop, &[header]).await), "retry run 1");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_record_of_d6770f4_knows_its_caller_by_authorization_alone() {
+    let (shop, _database) = shop_after("d6770f4").await;
+    let order = Order::new("plain", "paid");
+    for other in ["Bearer bob", ""] {
+        assert_eq!(order.retry(&shop, &[("authorization", other)]).await.problem(), "key-reused");
+    }
+    assert_eq!(report(&order.retry(&shop, &[("cookie", "session=renewed")]).await), "first run 1");
+}
+
+/// Otherwise 61e1f3f could not continue the run, or would send the gateway other keys.
+#[tokio::test]
+async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_61e1f3f() {
+    let order = Order::new("plain", "interrupted");
+    for store in STORES {
+        let mut results = Vec::new();
+        for release in RELEASES {
+            let Some(database) = load(release, store).await else { continue };
+            let shop = Instance::start(SHOP, &[&database.url()]);
+            let run = report(&order.retry(&shop, &[("x-options", "steps"), ("x-ending", "interrupted")]).await);
+            assert!(run.starts_with("retry run 2, charge retry "), "{run}");
+            assert_eq!(order.retry(&shop, &[("cookie", "session=bob")]).await.problem(), "key-reused");
+            results.push((
+                run,
+                database.records().await.into_iter().find(|line| line.contains("plain-interrupted")).unwrap(),
+            ));
+        }
+        assert_eq!(results.first(), results.last());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_61e1f3f_shares_a_store_in_both_directions() {
+    let old = released("61e1f3f", "shop");
+    for store in STORES {
+        for programs in [[&old, SHOP], [SHOP, &old]] {
+            let Some(database) = Database::empty(store).await else { continue };
+            println!("{} writes first", programs[0]);
+            let shops = programs.map(|program| Instance::start(program, &[&database.url(), "--migrate"]));
+            let first = place_all("61e1f3f", &shops[0]).await;
+            retry_all("61e1f3f", &first, &shops[1], &shops[0]).await;
+
+            let order = Order::new("wait steps", "paid");
+            let race = join_all(shops.iter().cycle().take(16).map(|shop| order.first(shop))).await;
+            assert!(race.iter().all(|response| response.status == 201), "{race:?}");
+            assert_eq!(race.iter().filter(|response| !response.is_replay()).count(), 1);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases --dump"]
+async fn add_missing_dumps() {
+    for release in RELEASES {
+        for store in STORES {
+            let database = Database::empty(store).await.unwrap();
+            let shop = Instance::start(&released(release, "shop"), &[&database.url(), "--migrate"]);
+            let responses = serde_json::to_string_pretty(&place_all(release, &shop).await).unwrap() + "\n";
+            drop(shop);
+            add_golden(release, &format!("shop-{store}.dump"), &database.dump());
+            add_golden(release, "shop.json", &responses);
+            assert_eq!(responses, read_golden(release, "shop.json"), "all stores give the same responses");
+        }
+    }
+}
+
+async fn retry_from_dumps(release: &str) {
+    let first = serde_json::from_str(&read_golden(release, "shop.json")).unwrap();
+    for store in STORES {
+        for migrate in ["", "--migrate"] {
+            let Some(database) = load(release, store).await else { continue };
+            let shop = Instance::start(SHOP, &[&database.url(), migrate]);
+            retry_all(release, &first, &shop, &shop).await;
+
+            // New work runs on the older table too, with its steps.
+            let order = Order::new("new steps", "interrupted");
+            assert!(report(&order.first(&shop).await).starts_with("first run 1, charge first "));
+            assert!(report(&order.retry(&shop, &[]).await).starts_with("retry run 2, charge first "));
+        }
+    }
+}
+
+async fn load(release: &str, store: &str) -> Option<Database> {
+    Database::load(store, &read_golden(release, &format!("shop-{store}.dump"))).await
+}
+
+async fn shop_after(release: &str) -> (Instance, Database) {
+    let database = load(release, "sqlite").await.unwrap();
+    (Instance::start(SHOP, &[&database.url()]), database)
+}

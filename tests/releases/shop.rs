@@ -1,0 +1,142 @@
+//! A service that compiles against each release and against today's source: `shop URL [--migrate]`.
+//!
+//! Each request chooses the options of its layer in `x-options`, and how its handler ends in `x-ending`. Whatever a run
+//! produces contains its `x-note`. None of these headers is part of a fingerprint.
+
+#![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature with the name of the release")]
+
+use std::{env, future, panic::resume_unwind, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    response::{IntoResponse, Response},
+};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http_body_util::BodyExt;
+use sha2::{Digest, Sha256};
+use tower::{BoxError, ServiceExt};
+use tower_idempotency::{
+    Attempt, EncryptedStore, EncryptionKeys, Fingerprint, Fingerprinter, IdempotencyLayer, MySqlStore, OnAbandoned,
+    PostgresStore, RedisStore, SqliteStore, Store,
+};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[tokio::main]
+async fn main() -> Result<(), BoxError> {
+    let store = open(&env::args().nth(1).ok_or("no URL")?, env::args().any(|word| word == "--migrate")).await?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    println!("listening on http://{}", listener.local_addr()?);
+    Ok(axum::serve(listener, Router::new().fallback(serve).with_state(store)).await?)
+}
+
+async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
+    macro_rules! sql {
+        ($store:expr) => {{
+            let store = $store;
+            if migrates {
+                store.migrate().await?;
+            }
+            Arc::new(store)
+        }};
+    }
+    Ok(match url.split_once(':') {
+        Some(("mysql", _)) => sql!(MySqlStore::new(sqlx::Pool::connect(url).await?)),
+        Some(("postgres", _)) => sql!(PostgresStore::new(sqlx::Pool::connect(url).await?)),
+        Some(("sqlite", file)) => sql!(SqliteStore::new(sqlx::Pool::connect_with(SqliteStore::options(file)).await?)),
+        _ => {
+            let patient =
+                redis::aio::ConnectionManagerConfig::new().set_response_timeout(None).set_connection_timeout(None);
+            Arc::new(RedisStore::new(redis::Client::open(url)?.get_connection_manager_with_config(patient).await?))
+        }
+    })
+}
+
+async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Response {
+    let layer = layer(store, text(request.headers(), "x-options"));
+    let routes = Router::new().fallback(charge).layer(layer.clone());
+    #[cfg(not(feature = "d6770f4"))]
+    let routes = routes.route("/once", axum::routing::post(|headers, body| consume(layer.into(), headers, body)));
+    match tokio::spawn(routes.oneshot(request)).await {
+        Ok(response) => response.into_response(),
+        Err(panic) => (StatusCode::IM_A_TEAPOT, *panic.into_panic().downcast::<String>().unwrap()).into_response(),
+    }
+}
+
+fn layer(mut store: Arc<dyn Store>, options: &str) -> IdempotencyLayer<Arc<dyn Store>> {
+    if options.contains("encrypted") {
+        store = Arc::new(EncryptedStore::new(store, EncryptionKeys::new(7, [0x5a; 32])));
+    }
+    let layer = IdempotencyLayer::new(store).lease(HOUR).store_timeout(HOUR / 30).response_limit(1024);
+    options.split(' ').fold(layer, |layer, option| match option {
+        "scoped" => layer.scope(|head| Some(format!("{} é:{{\\}}", text(&head.headers, "x-tenant")).into())),
+        "header" => layer.fingerprint(Fingerprinter::new().header(header::ACCEPT)),
+        "json" => layer.fingerprint(Fingerprinter::new().canonical_json()),
+        "multipart" => layer.fingerprint(Fingerprinter::new().multipart()),
+        "custom" => {
+            layer.fingerprint(Fingerprinter::custom(|_, body| Fingerprint::from_bytes(Sha256::digest(body).into())))
+        }
+        "refuse" => layer.on_abandoned(OnAbandoned::Refuse),
+        "wait" => layer.wait(HOUR),
+        #[cfg(feature = "d6770f4")]
+        #[allow(deprecated)]
+        "long-key" => layer.key_syntax(tower_idempotency::KeySyntax::new().max_length(1024)),
+        _ => layer,
+    })
+}
+
+async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
+    let mut body = work(attempt, &headers).await.into_bytes();
+    let ending = text(&headers, "x-ending");
+    body.extend(b"\0\xff\r\n".repeat(if ending == "too-large" { 1024 } else { 1 }));
+    let trailers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("7"))]);
+    Response::builder()
+        .status(if ending == "declined" { 402 } else { 201 })
+        .header("x-line", "one")
+        .header("x-line", &b"tw\xf6"[..])
+        .body(Body::new(Body::from(body).with_trailers(future::ready(Some(Ok(trailers))))))
+        .unwrap()
+}
+
+/// Reports what `Once` returns as the layer would.
+#[cfg(not(feature = "d6770f4"))]
+async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String) -> Response {
+    use tower_idempotency::{OnceError, Ran, Rejection};
+
+    let message = once.key("orders", text(&headers, "idempotency-key")).input(body);
+    match message.run(async move |attempt| Ok::<_, ()>(work(attempt, &headers).await)).await {
+        Ok(Ran::Now(result)) => result.into_response(),
+        Ok(Ran::Earlier(result)) => ([("idempotent-replayed", "true")], result).into_response(),
+        Err(OnceError::Refused(Rejection::Mismatch)) => (StatusCode::BAD_REQUEST, "key-reused").into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:?}")).into_response(),
+    }
+}
+
+/// Returns a report of the run. An interrupted run panics with it.
+async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
+    let note = text(headers, "x-note");
+    let report = format!("{note} run {}", attempt.number());
+    #[cfg(not(feature = "d6770f4"))]
+    let report = if text(headers, "x-options").contains("steps") {
+        let finished = attempt.step("charge", async |key| Ok::<_, ()>(format!("{note} {key}"))).await.unwrap();
+        // This step never finishes, so each attempt computes its key again.
+        let unfinished = attempt.step("ship", async |key| Err::<(), _>(key)).await.unwrap_err();
+        format!("{report}, charge {finished}, ship {unfinished}")
+    } else {
+        report
+    };
+    match text(headers, "x-ending") {
+        "interrupted" => resume_unwind(Box::new(report)),
+        "running" => {
+            println!("running");
+            future::pending().await
+        }
+        _ => report,
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).map_or("", |value| value.to_str().unwrap())
+}
