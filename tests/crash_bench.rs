@@ -1,5 +1,8 @@
 //! `testing::crash` finds what happens twice after a crash, and nothing else.
 
+mod databases;
+mod tasks;
+
 use std::{
     future::Future,
     pin::Pin,
@@ -9,18 +12,13 @@ use std::{
     },
 };
 
-use axum::{Router, body::Body, http::Request, routing::post};
-use http::StatusCode;
-use sqlx::{Executor, SqlitePool};
 use tokio::task::yield_now;
-use tower::{BoxError, ServiceExt};
+use tower::BoxError;
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, MemoryStore, Once, SqliteStore, SqliteTransaction, TransactionError,
-    testing::crash::{self, Process, Report, Trial, is_final},
+    Attempt, MemoryStore, Once,
+    testing::crash::{self, Report, Trial},
 };
 use uuid::Uuid;
-
-use crate::support::sqlite::Folder;
 
 /// What a handler can do in the world: charge at a gateway that takes keys, send mail through a service that takes none, and count
 /// in a database.
@@ -304,59 +302,10 @@ fn it_tries_each_moment_of_a_retry_too() {
 
 #[test]
 fn it_reports_nothing_about_a_handler_that_is_safe() {
-    // With the one on SQLite below.
+    // With the one on SQLite in `databases`.
     assert_eq!(SAFE.len() + 1, 10);
     for (name, expected, handler) in SAFE {
         let report = trial(*handler, *expected);
         assert!(report.is_safe(), "{name}: {report}");
     }
-}
-
-/// Tries a handler on axum that writes into a SQLite file, within its transaction or beside it.
-fn in_sqlite(is_within: bool) -> Report {
-    crash::test(move |process: &Process| {
-        let folder = Folder::new();
-        let path = folder.file();
-        let process = process.clone();
-        let send = move || {
-            let (path, process) = (path.clone(), process.clone());
-            async move {
-                let pool = SqlitePool::connect_with(SqliteStore::options(&path)).await.unwrap();
-                pool.execute("create table if not exists charges (amount text)").await.unwrap();
-                let store = SqliteStore::new(pool.clone());
-                store.migrate().await.unwrap();
-                let charge = async move |transaction: SqliteTransaction| -> Result<StatusCode, TransactionError> {
-                    let insert = "insert into charges values ('100 EUR')";
-                    if is_within {
-                        transaction.begin().await?.execute(insert).await?;
-                    } else {
-                        pool.execute(insert).await?;
-                    }
-                    Ok(StatusCode::CREATED)
-                };
-                let layer = IdempotencyLayer::transactional(process.watch(store));
-                let app = Router::new().route("/", post(charge)).route_layer(layer);
-                let request = Request::post("/").header("idempotency-key", "k").body(Body::empty()).unwrap();
-                is_final(app.oneshot(request).await.unwrap().status())
-            }
-        };
-        let check = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let charges: i64 = runtime.block_on(async {
-                let pool = SqlitePool::connect_with(SqliteStore::options(folder.file())).await.unwrap();
-                let charges = sqlx::query_scalar("select count(*) from charges").fetch_one(&pool).await.unwrap();
-                pool.close().await;
-                charges
-            });
-            assert_eq!(charges, 1);
-        };
-        Trial::new(send, check)
-    })
-}
-
-#[test]
-fn it_finds_a_write_beside_the_transaction_and_none_within_it() {
-    let (within, beside) = (in_sqlite(true), in_sqlite(false));
-    assert!(within.is_safe(), "{within}");
-    assert!(!beside.is_safe(), "{beside}");
 }

@@ -1,0 +1,70 @@
+//! What users give to a crash test: a request and a check.
+
+use std::{
+    any::Any,
+    fmt,
+    future::Future,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::Pin,
+};
+
+use crate::task::Catch;
+
+type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
+
+/// The request that a client sends, and the check at the end.
+pub struct Trial {
+    pub(super) send: Box<dyn Fn() -> LocalFuture<bool>>,
+    check: Box<dyn Fn()>,
+}
+
+impl Trial {
+    /// `send` sends the request once, and returns whether the client accepts the response. `check` panics if something
+    /// happened twice, or not at all.
+    #[must_use]
+    pub fn new<F: Future<Output = bool> + 'static>(send: impl Fn() -> F + 'static, check: impl Fn() + 'static) -> Self {
+        Self { send: Box::new(move || Box::pin(send())), check: Box::new(check) }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        catch_unwind(AssertUnwindSafe(|| (self.check)())).map_err(message)
+    }
+}
+
+impl fmt::Debug for Trial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Trial")
+    }
+}
+
+/// A [`Trial`] with an async check, for [`test_async`](super::test_async).
+pub struct AsyncTrial {
+    pub(super) send: Box<dyn Fn() -> LocalFuture<bool> + Send>,
+    pub(super) check: LocalFuture<Result<(), String>>,
+}
+
+impl AsyncTrial {
+    /// `send` sends the request once, and returns whether the client accepts the response. It runs in the process that
+    /// crashes. `check` runs on your runtime, and panics if something happened twice, or not at all.
+    #[must_use]
+    pub fn new<F: Future<Output = bool> + 'static>(
+        send: impl Fn() -> F + Send + 'static,
+        check: impl AsyncFnOnce() + 'static,
+    ) -> Self {
+        let check = Catch { future: async move { check().await } };
+        Self { send: Box::new(move || Box::pin(send())), check: Box::pin(async { check.await.map_err(message) }) }
+    }
+}
+
+impl fmt::Debug for AsyncTrial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AsyncTrial")
+    }
+}
+
+fn message(panic: Box<dyn Any + Send>) -> String {
+    match panic.downcast::<String>() {
+        Ok(text) => *text,
+        Err(panic) => panic.downcast_ref::<&str>().copied().unwrap_or("the check failed").to_owned(),
+    }
+}

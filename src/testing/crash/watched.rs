@@ -1,0 +1,125 @@
+//! The store wrapper that tells a crash test about each write.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use http::Extensions;
+
+use super::process::{ENDED, Process};
+use crate::{
+    response::StoredResponse,
+    store::{
+        Claim, Claimed, Committed, Fenced, Lease, Record, RecordId, State, Store, StoreError, StoreTransaction, Token,
+        TransactionalStore,
+    },
+};
+
+/// The last write of a run.
+const RESPONSE: &str = "the response";
+
+/// A store in a crash test. [`Process::watch`] creates it.
+#[derive(Debug)]
+pub struct Watched<S> {
+    store: Arc<S>,
+    process: Process,
+}
+
+impl Process {
+    /// Wraps a store, whose records outlive the process. Give the result to your layer.
+    pub fn watch<S: Store>(&self, store: S) -> Watched<S> {
+        Watched { store: Arc::new(store), process: self.clone() }
+    }
+}
+
+impl<S: Store> Watched<S> {
+    /// Ends the lease of a record if its process is dead, and returns whether the record has to be read again. A restart
+    /// cannot end every lease, because the last write of a dead process may reach the database later.
+    async fn end_dead_lease(&self, id: &RecordId, record: &Record) -> Result<bool, StoreError> {
+        let is_dead = matches!(record.state, State::InFlight { .. }) && self.process.is_dead(record.token);
+        if is_dead {
+            let _ = self.store.renew(id, record.token, ENDED, None).await?;
+        }
+        Ok(is_dead)
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl<S: Store> Store for Watched<S> {
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        // Before the call, because the process may die while the reply is on its way.
+        self.process.add_claim(Arc::downgrade(&self.store) as _, id.clone(), claim.token);
+        let claimed = async {
+            match self.store.claim(id, claim).await? {
+                Claimed::Existing(record) if self.end_dead_lease(id, &record).await? => {
+                    self.store.claim(id, claim).await
+                }
+                claimed => Ok(claimed),
+            }
+        };
+        self.process.write("the claim".into(), claimed).await
+    }
+
+    async fn renew(
+        &self,
+        id: &RecordId,
+        token: Token,
+        lease: Lease,
+        steps: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        if lease.term.is_zero() {
+            return self.process.write(RESPONSE.into(), self.store.renew(id, token, lease, steps)).await;
+        }
+        let Some(steps) = steps else { return self.store.renew(id, token, lease, None).await };
+        let text = steps.body();
+        let last = String::from_utf8_lossy(&text).lines().next_back().unwrap_or_default().to_owned();
+        let name = last.split('"').nth(1).unwrap_or_default();
+        self.process.write(format!("the step {name:?}"), self.store.renew(id, token, lease, Some(steps))).await
+    }
+
+    async fn complete(
+        &self,
+        id: &RecordId,
+        token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.process.write(RESPONSE.into(), self.store.complete(id, token, response, retention)).await
+    }
+
+    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.process.write(RESPONSE.into(), self.store.release(id, token)).await
+    }
+
+    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        match self.store.lookup(id).await? {
+            Some(record) if self.end_dead_lease(id, &record).await? => self.store.lookup(id).await,
+            record => Ok(record),
+        }
+    }
+
+    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
+        self.store.purge(limit).await
+    }
+}
+
+impl<S: TransactionalStore> TransactionalStore for Watched<S> {
+    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
+        Box::new(WatchedTransaction(self.store.prepare(id, token, extensions), self.process.clone()))
+    }
+}
+
+#[derive(Debug)]
+struct WatchedTransaction(Box<dyn StoreTransaction>, Process);
+
+#[async_trait]
+impl StoreTransaction for WatchedTransaction {
+    async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
+        let commit = self.0.commit(response, retention);
+        self.1.write_if(RESPONSE.into(), commit, |committed| !matches!(committed, Ok(Committed::Untouched))).await
+    }
+
+    async fn rollback(&mut self) {
+        self.0.rollback().await;
+    }
+}
