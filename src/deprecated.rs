@@ -4,6 +4,7 @@
 
 mod layer;
 pub(crate) mod names;
+mod sql;
 
 /// These traits were automatic in an earlier release. The batches of the store survive a panic.
 #[cfg(feature = "redis")]

@@ -97,9 +97,12 @@ mod stores {
     mod model;
     mod mysql;
     mod postgres;
+    mod postgres_pooler;
+    mod postgres_standby;
     mod redis;
     /// What all stores in SQL databases promise, on each of them.
     mod sql {
+        mod connections;
         mod crowds;
         mod dropped_calls;
         mod rows;

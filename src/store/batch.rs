@@ -126,6 +126,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     fn connect(&self) -> impl Future<Output = Result<Self::Session, StoreError>> + Send;
 
+    /// Connects for a batch that has only renewals, which must not wait for other calls.
+    fn connect_for_renewals(&self) -> impl Future<Output = Result<Self::Session, StoreError>> + Send {
+        self.connect()
+    }
+
     /// Sends a batch, which is ordered by record and has one call per record. Returns the results in the order of the
     /// calls.
     ///
@@ -138,9 +143,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
         is_fallback: bool,
     ) -> impl Future<Output = Result<Vec<WriteResult>, StoreError>> + Send;
 
-    /// Returns whether a caller outside of the batches waits for the connection.
-    fn is_wanted(&self) -> bool {
-        false
+    /// Returns whether the next batch may use the same connection. Otherwise others get their turn first.
+    fn may_keep(&self, _: &Self::Session) -> bool {
+        true
     }
 }
 

@@ -15,8 +15,10 @@ use crate::store::{
     StoreError,
     batch::Batcher,
     sql::{
-        InvalidIdentifier, SqlTransaction, TABLE, identifier,
-        server::{Connections, Isolation},
+        InvalidIdentifier, SqlTransaction, TABLE,
+        connections::{Connections, DEFAULT_LIMIT},
+        identifier,
+        server::Isolation,
     },
 };
 
@@ -50,8 +52,6 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// Stores records in a table of MariaDB 10.6, MySQL 8.0 or newer, so the promises of this crate hold across processes
 /// and crashes.
 ///
-/// It is tested on MariaDB 10.11 and 11.8, and on MySQL 9.7.
-///
 /// MySQL accepts passwords only over TLS or with RSA. Enable one of sqlx's `tls-…` features or `mysql-rsa` in your own
 /// manifest.
 ///
@@ -63,7 +63,7 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// use tower_idempotency::{IdempotencyLayer, MySqlStore};
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// // Statements contain keys and responses, which must not reach the log.
+/// // Saves each transaction of a handler a round trip. See "Logs".
 /// let options = "mysql://localhost/shop".parse::<MySqlConnectOptions>()?.disable_statement_logging();
 /// let pool = MySqlPoolOptions::new().max_connections(10).connect_with(options).await?;
 /// let store = MySqlStore::new(pool);
@@ -78,19 +78,20 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 ///
 /// # Logs
 ///
-/// The text of the statements contains scopes, keys and responses as hexadecimal digits. sqlx logs every statement at
-/// `DEBUG`, and **at `WARN` if it took a second**, which happens whenever the database stalls. So turn off statement
-/// logging, as above. If you want to log your own statements, use another pool for them. The server's general log and
-/// slow query log contain the same data.
+/// The text of the statements contains scopes, keys and responses as hexadecimal digits, so the store turns off sqlx's
+/// statement log on its own connections. If it is on for your pool, the store sends these values separately there, in a
+/// prepared statement. That takes one more round trip for the transaction of a handler. The server's general log and
+/// slow query log contain the values in any case.
 ///
 /// # Batches
 ///
 /// While writes to the store are under way, further writes of the same kind collect and travel together in the next
 /// batch, with one round trip and one transaction.
 ///
-/// The store opens up to five connections of its own, with the options of your pool, and usually uses two. So handlers
-/// that hold all connections of the pool keep their keys. If the server allows no more connections, the store uses the
-/// pool. Its connections close together with the pool.
+/// The stores on one pool share up to five [connections of their own](Self::own_connections), with the options of that
+/// pool. So handlers that hold all connections of the pool keep their keys. If the server allows no more connections, the
+/// stores use the pool. Their connections are replaced when one of them fails or the pool gets new connect options, and
+/// close with the pool or the last store.
 ///
 /// If another transaction holds the row of a write, that write waits outside of the batches, on at most one more
 /// connection for each kind. At most 4,096 writes of a kind wait. Further writes wait for room, and a request that
@@ -112,8 +113,8 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// # Sessions
 ///
 /// The store works with any time zone, `sql_mode`, character set, isolation level, `autocommit` and `completion_type`.
-/// It sends statements as text, so poolers do not have to support prepared statements. Each message contains the comment
-/// `/* tower-idempotency */`.
+/// With statement logging off, it sends only text, so poolers do not have to support prepared statements. Each message
+/// contains the comment `/* tower-idempotency */`.
 ///
 /// Two settings matter to handlers in transactional mode. Keep `completion_type` at its default, because sqlx ends
 /// transactions with a plain `rollback`, which would begin another one. And do not set `timestamp`, because leases and
@@ -139,7 +140,8 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 ///
 /// A handler must not end its transaction itself. So do not send `commit` or a statement that commits implicitly, such
 /// as `create table`. After a deadlock, the server has rolled the transaction back, so do not send any further
-/// statement. Otherwise these writes are committed even though the client gets 503 and the key is free.
+/// statement. Otherwise these writes are committed even though the client gets 503, and its retry runs as the next
+/// attempt.
 ///
 /// # Settings
 ///
@@ -179,9 +181,9 @@ impl MySqlStore {
             statement_time: Duration::from_secs(5),
             resolved: Arc::default(),
             purge_cursor: Arc::default(),
-            connections: Arc::new(Connections::new(pool.clone())),
+            connections: Connections::shared(&pool, DEFAULT_LIMIT),
             begin: START.to_owned(),
-            transaction_pool: pool,
+            transaction_pool: Connections::shared(&pool, 0),
         };
         Self { writes: Arc::new(Batcher::new(table.clone())), table }
     }
@@ -197,7 +199,8 @@ impl MySqlStore {
     }
 
     /// Sets the database of the table, which MySQL also calls a schema. Default: the database of the connection on
-    /// which the store first looks for its table. A later `use` in a handler has no effect on it.
+    /// which the store first looks for its table. A later `use` in a handler has no effect on it, but connect options
+    /// that name another database do.
     ///
     /// # Errors
     ///
@@ -207,8 +210,27 @@ impl MySqlStore {
         Ok(self.change(|own| own.schema = Some(schema)))
     }
 
+    /// Sets how many connections the store may open beside those of the pool, from 0 to 1,000. Default: 5.
+    ///
+    /// Stores with the same pool and number share these connections. One of them is only for renewals, so with 1, all
+    /// other calls use the pool. With 0, renewals do too, and **handlers that hold all connections of the pool for a whole
+    /// lease lose their keys**.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is above 1,000.
+    #[must_use]
+    #[track_caller]
+    pub fn own_connections(self, limit: u32) -> Self {
+        let connections = Connections::shared(&self.table.connections.application, limit);
+        self.change(|own| own.connections = connections)
+    }
+
     /// Sets the time limit for the statements of a batch or of one part of a purge. If they take longer, their
     /// connection is closed. Default: 5 s. Long responses get one more second per MiB.
+    ///
+    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease. A
+    /// renewal waits for an eighth of its lease at most, but at least 500 ms, and is then sent on a new connection.
     ///
     /// # Panics
     ///
@@ -235,9 +257,7 @@ impl MySqlStore {
     /// Fails if the server does or is too old, if the user may not create a table, or if a table with this name belongs
     /// to another application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        // Another call may have been faster.
-        let _ = self.table.resolved.set(self.table.migrate().await?);
-        Ok(())
+        self.table.migrate().await
     }
 
     /// Returns the statement that [`migrate`](Self::migrate) runs, for your own migrations. You can run it repeatedly.
@@ -246,16 +266,21 @@ impl MySqlStore {
         self.table.ddl()
     }
 
-    /// Checks that the server is new enough, and that the table exists and has the right format. Call it when your
-    /// application starts, to get a clear error early. Otherwise the first call of the store checks this.
+    /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
+    /// in a transaction that it rolls back. Call it when your application starts, to get a clear error early.
     ///
     /// # Errors
     ///
-    /// Fails if the server does or is too old, or if the table is missing, belongs to another application or has a
-    /// newer format.
+    /// Fails if the server does or is too old, or if the table is missing, belongs to another application or has a newer format.
+    /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
+    /// its table, and the error names the missing one.
     pub async fn check(&self) -> Result<(), StoreError> {
-        let _ = self.table.resolved.set(self.table.check().await?);
-        Ok(())
+        self.table.check().await
+    }
+
+    pub(crate) fn with_transaction_pool(mut self, pool: &MySqlPool) -> Self {
+        self.table.transaction_pool = Connections::shared(pool, 0);
+        self
     }
 
     fn change(mut self, change: impl FnOnce(&mut Table)) -> Self {

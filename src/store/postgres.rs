@@ -14,8 +14,10 @@ use crate::store::{
     StoreError,
     batch::Batcher,
     sql::{
-        InvalidIdentifier, SqlTransaction, TABLE, identifier,
-        server::{Connections, Isolation},
+        InvalidIdentifier, SqlTransaction, TABLE,
+        connections::{Connections, DEFAULT_LIMIT},
+        identifier,
+        server::Isolation,
     },
 };
 
@@ -85,13 +87,14 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 ///
 /// # Connections
 ///
-/// The store opens up to five connections of its own, with the options of your pool, and usually uses two. So handlers
-/// that hold all connections of the pool keep their keys. If the server allows no more connections, the store uses the
-/// pool. Its connections close together with the pool.
+/// The stores on one pool share up to five [connections of their own](Self::own_connections), with the options of that
+/// pool. So handlers that hold all connections of the pool keep their keys. If the server allows no more connections, the
+/// stores use the pool. Their connections are replaced when one of them fails or the pool gets new connect options, and
+/// close with the pool or the last store.
 ///
-/// The store sends prepared statements. If your pooler does not support them, such as PgBouncer in transaction mode,
-/// set [`without_prepared_statements`](Self::without_prepared_statements). The store uses no session state and works
-/// with any session settings.
+/// The store sends prepared statements, as sqlx does for your own queries. Behind PgBouncer in transaction mode, set
+/// `max_prepared_statements` there (from 1.21 on). With an older one, use session mode, or see
+/// [`without_prepared_statements`](Self::without_prepared_statements). The store works with any session settings.
 ///
 /// # After a crash of the server
 ///
@@ -114,7 +117,7 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 /// let store = PostgresStore::new(pool)
 ///     .schema("payments")?
 ///     .table("request_keys")?
-///     .without_prepared_statements()
+///     .own_connections(3)
 ///     .purge_time(Duration::from_millis(200))
 ///     .statement_time(Duration::from_secs(2))
 ///     .isolation(Isolation::ReadCommitted);
@@ -143,10 +146,10 @@ impl PostgresStore {
             resolved: Arc::default(),
             timed_out: Arc::default(),
             purge_cursor: Arc::default(),
-            connections: Arc::new(Connections::new(pool.clone())),
+            connections: Connections::shared(&pool, DEFAULT_LIMIT),
             begin: "start transaction".to_owned(),
             takes_roles: Arc::default(),
-            transaction_pool: pool,
+            transaction_pool: Connections::shared(&pool, 0),
         };
         Self { writes: Arc::new(Batcher::new(table.clone())), table, purge_time: Duration::from_secs(1) }
     }
@@ -172,23 +175,41 @@ impl PostgresStore {
         Ok(self.change(|own| own.schema = Some(schema)))
     }
 
-    /// Sends each statement as text in a single message, for poolers without prepared statements, such as PgBouncer in
-    /// transaction mode. Default: prepared statements, which are faster.
+    /// Sends each statement as text in a single message, for poolers without prepared statements, such as PgBouncer
+    /// before 1.21 in transaction mode. Default: prepared statements, which are faster.
     ///
-    /// This applies only to the store's own statements. In a handler, sqlx prepares your statements unless you send
-    /// them with `sqlx::raw_sql`. Prepared statements also work behind a pooler within a transaction, if you create the
-    /// pool with `PgConnectOptions::statement_cache_capacity(0)`.
+    /// This protects only the store's statements, so **give such a pool to the store alone**. sqlx prepares your own
+    /// queries in one round trip and runs them in another, even with `statement_cache_capacity(0)`. In between, the pooler
+    /// may switch connections, and your values then run with another client's statement.
     ///
-    /// These texts contain scopes, keys and responses as hexadecimal digits. sqlx logs every statement at `DEBUG`, and
-    /// **at `WARN` if it took a second**. To turn that off, call `disable_statement_logging()` on the
-    /// `PgConnectOptions` of the pool.
+    /// The texts contain scopes, keys and responses as hexadecimal digits. They do not reach the log of sqlx, but the
+    /// server may log them.
     #[must_use]
     pub fn without_prepared_statements(self) -> Self {
         self.change(|own| own.protocol = Protocol::Text)
     }
 
+    /// Sets how many connections the store may open beside those of the pool, from 0 to 1,000. Default: 5.
+    ///
+    /// Stores with the same pool and number share these connections. One of them is only for renewals, so with 1, all
+    /// other calls use the pool. With 0, renewals do too, and **handlers that hold all connections of the pool for a whole
+    /// lease lose their keys**.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is above 1,000.
+    #[must_use]
+    #[track_caller]
+    pub fn own_connections(self, limit: u32) -> Self {
+        let connections = Connections::shared(&self.table.connections.application, limit);
+        self.change(|own| own.connections = connections)
+    }
+
     /// Sets the time limit for the statement of a batch. If it takes longer, its connection is closed. Default: 5 s.
     /// Long responses get one more second per MiB.
+    ///
+    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease. A
+    /// renewal waits for an eighth of its lease at most, but at least 500 ms, and is then sent on a new connection.
     ///
     /// # Panics
     ///
@@ -233,9 +254,7 @@ impl PostgresStore {
     /// Fails if the database does, if the role may not create a table, or if a table with this name belongs to another
     /// application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        // Another call may have been faster.
-        let _ = self.table.resolved.set(self.table.migrate().await?);
-        Ok(())
+        self.table.migrate().await
     }
 
     /// Returns the statements that [`migrate`](Self::migrate) runs, for your own migrations. You can run them
@@ -246,15 +265,22 @@ impl PostgresStore {
         self.table.ddl()
     }
 
-    /// Checks that the table exists and has the right format. Call it when your application starts, to get a clear
-    /// error early. Otherwise the first call of the store checks this.
+    /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
+    /// in a transaction that it rolls back. Call it when your application starts, to get a clear error early.
     ///
     /// # Errors
     ///
-    /// Fails if the database does, or if the table is missing, belongs to another application or has a newer format.
+    /// Fails if the server does, or if the table is missing, belongs to another application or has a newer format.
+    /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
+    /// its table, and the error names the missing one.
     pub async fn check(&self) -> Result<(), StoreError> {
-        let _ = self.table.resolved.set(self.table.check().await?);
-        Ok(())
+        self.table.check().await
+    }
+
+    pub(crate) fn with_transaction_pool(mut self, pool: &PgPool) -> Self {
+        self.table.transaction_pool = Connections::shared(pool, 0);
+        self.table.takes_roles = Arc::default();
+        self
     }
 
     fn change(mut self, change: impl FnOnce(&mut Table)) -> Self {

@@ -4,6 +4,8 @@ use std::{error::Error as StdError, fmt};
 
 use sqlx::Error;
 
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) mod connections;
 pub(crate) mod rows;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod server;
@@ -62,7 +64,7 @@ impl fmt::Display for InvalidIdentifier {
 impl StdError for InvalidIdentifier {}
 
 /// Returns whether a retry of the whole transaction may succeed: after a serialization failure, a deadlock, a lock
-/// timeout, a broken connection or an exhausted pool.
+/// timeout, a connection that ended or was refused, or an exhausted pool.
 pub(crate) fn is_transient(error: &Error) -> bool {
     #[cfg(feature = "sqlite")]
     if let Some(code) = sqlite_code(error) {
@@ -72,6 +74,12 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     }
     #[cfg(feature = "mysql")]
     if let Some(number) = mysql_number(error) {
+        // A connection exception, a refused login, a blocked host, an expired password, a locked account, a killed session.
+        if code(error).is_some_and(|code| ["08", "28"].contains(&&code[..2]))
+            || matches!(number, 1129 | 1130 | 1820 | 1862 | 3118 | 3169 | 3955 | 4150 | 4151)
+        {
+            return true;
+        }
         // Too many connections, full disk or table, changed row, shutdown, broken connection, lock wait timeout,
         // deadlock, interrupted statement, read-only server, changed table definition.
         return matches!(
@@ -80,10 +88,14 @@ pub(crate) fn is_transient(error: &Error) -> bool {
                 ..=1161 | 1203 | 1205 | 1213 | 1226 | 1290 | 1317 | 1412 | 1792 | 1836 | 1927 | 1969 | 3024 | 4031
         );
     }
+    #[cfg(feature = "postgres")]
+    if is_fatal(error) {
+        return true;
+    }
     match code(error) {
         Some(code) => {
             matches!(&*code, "40001" | "40P01" | "55P03" | "25P02" | "25006")
-                || ["08", "53", "57"].contains(&&code[..2])
+                || ["08", "28", "53", "57"].contains(&&code[..2])
         }
         None => matches!(
             error,
@@ -95,6 +107,15 @@ pub(crate) fn is_transient(error: &Error) -> bool {
                 | Error::WorkerCrashed
         ),
     }
+}
+
+/// Returns whether PostgreSQL ended the session with this error.
+#[cfg(feature = "postgres")]
+fn is_fatal(error: &Error) -> bool {
+    use sqlx::postgres::{PgDatabaseError, PgSeverity};
+
+    let error = error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+    error.is_some_and(|error| matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic))
 }
 
 /// Returns the SQLSTATE of an error.

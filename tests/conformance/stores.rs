@@ -54,6 +54,13 @@ mod mysql {
         }
 
         tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await);
+
+        mod on_connections_of_the_application {
+            use super::*;
+
+            tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
+            tower_idempotency::inspect_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
+        }
     }
 }
 

@@ -1,12 +1,17 @@
 //! What operators see: each request once, by what it came to, and never a key, a scope or a body.
 
 mod around;
+mod drivers;
 mod endings;
 mod exporter;
 mod older;
 mod subscriber;
 
-use std::{io, panic::AssertUnwindSafe, sync::Mutex};
+use std::{
+    io,
+    panic::AssertUnwindSafe,
+    sync::{Mutex, OnceLock},
+};
 
 use tokio::runtime::Builder;
 use tower_idempotency::Purge;
@@ -25,6 +30,9 @@ struct Log(Arc<Mutex<Vec<u8>>>);
 impl Log {
     /// Writes down all that happens on this thread, for as long as the guard is there.
     fn start() -> (Self, tracing::subscriber::DefaultGuard) {
+        // With a single subscriber, `tracing` disables an event for all threads if it first happens on one without it.
+        static SECOND: OnceLock<tracing::Dispatch> = OnceLock::new();
+        SECOND.get_or_init(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()));
         let log = Self::default();
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(tracing::Level::TRACE)

@@ -9,14 +9,14 @@ use sqlx::{
     mysql::{MySqlConnectOptions, MySqlPoolOptions},
 };
 use tower_idempotency::{
-    Isolation, MySqlStore, MySqlTransaction, Store,
-    store::{Committed, Filter, Inspect, Token, TransactionalStore},
+    Isolation, MySqlStore, MySqlTransaction, Store, StoredResponse,
+    store::{Claimed, Committed, Fenced, Filter, Inspect, Token, TransactionalStore},
 };
 
 use crate::support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
     crowds,
-    mysql::{Database, IN_TRANSACTION, Server},
+    mysql::{Database, IN_TRANSACTION, ROWS_READ, Server},
     proxy::Proxy,
     sql::SqlPool,
 };
@@ -52,10 +52,10 @@ async fn what_keeps_a_store_from_its_server_is_told() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_deadlock_reaches_the_caller_at_100_connections_on_adjacent_new_keys() {
     let database = or_skip!(Server::shared()).database().await;
-    let (_, pool) = migrated(&database, 1).await;
+    migrated(&database, 1).await;
+    let pool = || MySqlPoolOptions::new().max_connections(1).connect_lazy(database.url()).unwrap();
     // Each has up to 5 connections.
-    let stores: Vec<_> =
-        (0..20).map(|_| MySqlStore::new(pool.clone()).statement_time(Duration::from_secs(60))).collect();
+    let stores: Vec<_> = (0..20).map(|_| MySqlStore::new(pool()).statement_time(Duration::from_secs(60))).collect();
     crowds::calls_of_every_kind_succeed(&stores, 12).await;
 }
 
@@ -288,4 +288,37 @@ async fn a_server_that_only_reads_is_a_clear_error_until_another_one_takes_its_p
         run.rollback().await;
         completed(&store, key, token, "{}").await;
     }
+}
+
+#[tokio::test]
+async fn the_tests_see_a_transaction_as_soon_as_it_is_open() {
+    let database = or_skip!(Server::shared()).database().await;
+    let pool = database.pool(1).await;
+    for (statement, open) in [("do 0", 0), ("start transaction", 1), ("rollback", 0)] {
+        pool.run(statement).await;
+        assert_eq!(pool.number(&format!("select {IN_TRANSACTION}")).await, open, "after {statement}");
+    }
+}
+
+/// If sqlx logs the statements of a connection, their values are in a variable.
+#[tokio::test]
+async fn on_connections_of_the_application_any_bytes_are_kept_and_found_by_the_index() {
+    let database = or_skip!(Server::shared()).database().await;
+    let (other, pool) = migrated(&database, 1).await;
+    let keys: Vec<_> = (0..1000).map(|at| format!("x'{at:04}'")).collect();
+    let tokens = join_all(keys.iter().map(|key| claimed(&other, key))).await;
+    let store = MySqlStore::new(pool.clone()).own_connections(0);
+    store.check().await.unwrap();
+    let response = StoredResponse::of(&http::Response::new((0..=255).collect()));
+    let before = pool.number(ROWS_READ).await;
+    join_all(keys.iter().zip(tokens).take(10).enumerate().map(async |(at, (key, token))| {
+        assert!(matches!(store.claim(&id(key), &claim()).await.unwrap(), Claimed::Existing(_)));
+        let retention = if at == 0 { DAY } else { Duration::ZERO };
+        assert_eq!(store.complete(&id(key), token, &response, retention).await.unwrap(), Fenced::Applied);
+    }))
+    .await;
+    assert_eq!(store.purge(100).await.unwrap(), 9);
+    assert_eq!(kept(&other, &keys[0]).await, Some(response));
+    let read = pool.number(ROWS_READ).await - before;
+    assert!((10..500).contains(&read), "{read} rows");
 }

@@ -45,7 +45,7 @@ create() { make_data >>"$dir/install.log" 2>&1 </dev/null && start; }
 
 /// Whether the connection has a transaction open. Each server runs its own comment, and skips that of the other.
 pub(crate) const IN_TRANSACTION: &str = "/*M!100600 @@in_transaction */ /*!80000 (select count(*) \
-    from information_schema.innodb_trx where trx_mysql_thread_id = connection_id()) */";
+    from performance_schema.events_transactions_current where thread_id = ps_current_thread_id() and state = 'ACTIVE') */";
 
 /// How many rows of its tables were read in a database.
 pub(crate) const ROWS_READ: &str = "select /*M!100600 (select coalesce(sum(rows_read), 0) \

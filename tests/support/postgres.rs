@@ -105,6 +105,36 @@ fn programs() -> Option<PathBuf> {
     versions.max_by_key(version).map(|dir| dir.join("bin")).or_else(|| path().find(complete))
 }
 
+/// A server that replicates another one.
+pub(crate) struct Standby {
+    pub(crate) port: u16,
+    supervisor: Supervisor,
+}
+
+const STANDBY: &str = r#"
+bin=$1 primary=$2
+control() { as "$bin/pg_ctl" -D "$dir/data" -w "$@" >>"$dir/control.log" 2>&1 </dev/null; }
+create() {
+    as "$bin/pg_basebackup" -D "$dir/data" -h 127.0.0.1 -p "$primary" -U postgres --write-recovery-conf \
+        --checkpoint=fast --no-sync >>"$dir/control.log" 2>&1 </dev/null &&
+        control -l "$dir/server.log" -o "-p $port -c synchronous_standby_names=" start
+}
+promote() { control promote; }
+stop() { control -m immediate stop; }
+"#;
+
+impl Standby {
+    pub(crate) fn of(primary: &Server) -> Self {
+        let arguments = vec![programs().unwrap().into(), primary.port().to_string().into()];
+        let (supervisor, port) = Program { name: "pg", script: STANDBY, arguments }.start();
+        Self { port, supervisor }
+    }
+
+    pub(crate) fn promote(&mut self) {
+        self.supervisor.order("promote");
+    }
+}
+
 /// A PgBouncer before one database, in transaction pooling mode, with four connections to the server.
 pub(crate) struct PgBouncer {
     url: String,
@@ -112,7 +142,7 @@ pub(crate) struct PgBouncer {
 }
 
 const POOLER: &str = r#"
-program=$1 database=$2 server=$3
+program=$1 database=$2 server=$3 settings=$4
 create() {
     cat >"$dir/pgbouncer.ini" <<SETTINGS
 [databases]
@@ -128,6 +158,7 @@ max_client_conn = 300
 ignore_startup_parameters = extra_float_digits,options
 pidfile = $dir/pid
 logfile = $dir/pooler.log
+$settings
 SETTINGS
     # It goes to the background first, and then takes its port.
     as "$program" -q -d "$dir/pgbouncer.ini" >>"$dir/start.log" 2>&1 </dev/null && wait_for "$dir/pooler.log" 'process up' FATAL
@@ -139,8 +170,15 @@ impl PgBouncer {
     /// `None`, and a line that says so, where the program is missing.
     #[track_caller]
     pub(crate) fn start(database: &Database) -> Option<Self> {
+        Self::with_settings(database, "")
+    }
+
+    /// The same with lines of `pgbouncer.ini` that replace the usual settings.
+    #[track_caller]
+    pub(crate) fn with_settings(database: &Database, settings: &str) -> Option<Self> {
         let program = found_or_skipped(in_path("pgbouncer"), "PgBouncer", "pgbouncer")?;
-        let arguments = vec![program.into(), database.name.clone().into(), database.port.to_string().into()];
+        let arguments =
+            vec![program.into(), database.name.clone().into(), database.port.to_string().into(), settings.into()];
         let (supervisor, port) = Program { name: "pg", script: POOLER, arguments }.start();
         Some(Self { url: format!("postgres://postgres@127.0.0.1:{port}/{}", database.name), _supervisor: supervisor })
     }

@@ -27,6 +27,8 @@ pub(crate) struct Proxy {
 
 #[derive(Debug, Default)]
 struct Counts {
+    /// How many connections clients have opened.
+    opened: AtomicUsize,
     /// How many connections the proxy broke because of what they carried.
     broken: AtomicUsize,
     /// How many messages to the server are still to be cut in half.
@@ -46,6 +48,8 @@ struct Network {
     server: SocketAddr,
     /// Raised, it breaks every connection that is open.
     cut: u64,
+    /// Raised, it silences every connection that is open, for good.
+    silenced: u64,
     /// Nothing passes, and nobody is told.
     silent: bool,
     /// How long each message takes in each direction.
@@ -60,13 +64,22 @@ impl Proxy {
     pub(crate) async fn before(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let network = Network { server, cut: 0, silent: false, delay: Duration::ZERO, last_word: None, hang_up: None };
+        let network = Network {
+            server,
+            cut: 0,
+            silenced: 0,
+            silent: false,
+            delay: Duration::ZERO,
+            last_word: None,
+            hang_up: None,
+        };
         let (network, state) = watch::channel(network);
         let counts = Arc::<Counts>::default();
         let counted = Arc::clone(&counts);
         let accepting = tokio::spawn(async move {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
+                counted.opened.fetch_add(1, Ordering::SeqCst);
                 tokio::spawn(pass(client, state.clone(), Arc::clone(&counted)));
             }
         });
@@ -85,6 +98,16 @@ impl Proxy {
     /// Breaks every connection that is open now.
     pub(crate) fn cut(&self) {
         self.network.send_modify(|network| network.cut += 1);
+    }
+
+    /// Silences the connections that are open now, as a firewall does that has forgotten them. New ones work.
+    pub(crate) fn silence_open(&self) {
+        self.network.send_modify(|network| network.silenced += 1);
+    }
+
+    /// How many connections clients have opened.
+    pub(crate) fn opened(&self) -> usize {
+        self.counts.opened.load(Ordering::SeqCst)
     }
 
     /// From now on nothing passes, in both directions, without an error; or it passes again.
@@ -142,21 +165,23 @@ impl Drop for Proxy {
 async fn pass(client: TcpStream, state: watch::Receiver<Network>, counts: Arc<Counts>) {
     let server = state.borrow().server;
     let Ok(server) = TcpStream::connect(server).await else { return };
-    let (from_client, to_client) = client.into_split();
-    let (from_server, to_server) = server.into_split();
+    let (mut from_client, mut to_client) = client.into_split();
+    let (mut from_server, mut to_server) = server.into_split();
     let (said, heard) = watch::channel(false);
     let mut ended = state.clone();
-    let cut = state.borrow().cut;
+    let Network { cut, silenced, .. } = *state.borrow();
     tokio::select! {
-        () = upwards(from_client, to_server, state.clone(), said, &counts) => {}
-        () = downwards(from_server, to_client, state, heard, &counts) => {}
-        _ = ended.wait_for(|network| network.cut != cut) => {}
+        biased;
+        _ = ended.wait_for(|network| network.cut != cut || network.silenced != silenced) => {}
+        () = upwards(&mut from_client, &mut to_server, state.clone(), said, &counts) => return,
+        () = downwards(&mut from_server, &mut to_client, state, heard, &counts) => return,
     }
+    let _ = ended.wait_for(|network| network.cut != cut).await;
 }
 
 async fn upwards(
-    mut from: tcp::OwnedReadHalf,
-    mut to: tcp::OwnedWriteHalf,
+    from: &mut tcp::OwnedReadHalf,
+    to: &mut tcp::OwnedWriteHalf,
     mut state: watch::Receiver<Network>,
     said: watch::Sender<bool>,
     counts: &Counts,
@@ -183,8 +208,8 @@ async fn upwards(
 }
 
 async fn downwards(
-    mut from: tcp::OwnedReadHalf,
-    mut to: tcp::OwnedWriteHalf,
+    from: &mut tcp::OwnedReadHalf,
+    to: &mut tcp::OwnedWriteHalf,
     mut state: watch::Receiver<Network>,
     heard: watch::Receiver<bool>,
     counts: &Counts,

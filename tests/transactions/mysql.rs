@@ -107,3 +107,19 @@ async fn a_transaction_that_lost_a_deadlock_is_a_503_with_nothing_done_and_the_n
     assert!(app.send("k", steps).await.is_replay());
     assert_eq!(app.charges().await, 1);
 }
+
+#[tokio::test]
+async fn with_snapshot_isolation_a_handler_commits_whose_lease_was_renewed_after_its_first_read() {
+    let database = or_skip!(Server::shared()).database().await;
+    let pool = database.pool(1).await;
+    pool.run("create table charges (n int)").await;
+    let store = MySqlStore::new(pool.clone());
+    store.migrate().await.unwrap();
+    let (token, mut prepared) = (claimed(&store, "k").await, Extensions::new());
+    let mut transaction = store.prepare(&id("k"), token, &mut prepared);
+    pool.write(&prepared, "set @a = 0 /*M!101108 , innodb_snapshot_isolation = on */; select * from charges")
+        .await
+        .unwrap();
+    assert_eq!(store.renew(&id("k"), token, LONG, None).await.unwrap(), Fenced::Applied);
+    assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
+}

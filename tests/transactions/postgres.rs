@@ -190,7 +190,7 @@ async fn a_serialization_failure_at_the_commit_is_a_503_and_the_retry_succeeds()
 async fn transactions_work_behind_pgbouncer_in_transaction_mode() {
     let database = or_skip!(Server::shared()).database().await;
     let pooler = or_skip!(PgBouncer::start(&database));
-    let options = pooler.url().parse::<PgConnectOptions>().unwrap().statement_cache_capacity(0);
+    let options = pooler.url().parse::<PgConnectOptions>().unwrap();
     let pool = PgPoolOptions::new().max_connections(8).connect_with(options).await.unwrap();
     let store = PostgresStore::new(pool.clone()).without_prepared_statements();
     let app = App::with(Arc::new(pool), Arc::new(store), |layer| layer).await;

@@ -173,6 +173,12 @@ impl<B: Backend> Lane<B> {
         !line.running
     }
 
+    /// Returns whether the next batch has only renewals.
+    fn has_renewals(&self) -> bool {
+        let waiting = &self.queue().lines[Route::Batched as usize].waiting;
+        waiting.iter().all(|(call, _)| matches!(call.write, Write::Renew(..)))
+    }
+
     /// Takes the next batch, ordered by record, or the next call that is sent alone. If there is none, the runner ends.
     fn next(&self, route: Route) -> Vec<Waiting> {
         let mut queue = self.queue();
@@ -234,6 +240,9 @@ impl<B: Backend> Runner<B> {
                     self.is_finished = true;
                     return;
                 }
+                None if self.route == Route::Batched && self.lane.has_renewals() => {
+                    backend.connect_for_renewals().await
+                }
                 None => backend.connect().await,
             };
             // Taken after connecting, so calls that arrived in the meantime are included.
@@ -247,7 +256,7 @@ impl<B: Backend> Runner<B> {
                 Ok(mut session) => {
                     let outcomes = send(backend, &mut session, &calls).await;
                     // After an error the connection goes back to its pool, which checks it.
-                    if outcomes.iter().all(Result::is_ok) && !backend.is_wanted() {
+                    if outcomes.iter().all(Result::is_ok) && backend.may_keep(&session) {
                         kept = Some(session);
                     }
                     outcomes

@@ -4,13 +4,13 @@ use std::{borrow::Cow, collections::HashMap, iter, sync::atomic::Ordering, time:
 
 use async_trait::async_trait;
 use sqlx::mysql::MySqlRow;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     MySqlStore,
     protocol::{Value, fill, where_ids},
     session::{Session, Table},
-    statements::{BEGIN, COMMIT, RESTORE, SETTINGS},
+    statements::{BEGIN_PURGE, COMMIT, RESTORE, SETTINGS},
 };
 use crate::{
     StoredResponse,
@@ -19,8 +19,9 @@ use crate::{
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
         sql::{
+            connections::Purpose,
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, page, token},
-            server::{MAX_TRIES, RETRY_DELAY, read},
+            server::{MAX_TRIES, RETRY_DELAY, read, resend_after},
         },
     },
 };
@@ -116,12 +117,31 @@ impl Backend for Table {
     }
 
     async fn connect(&self) -> Result<Session, StoreError> {
-        self.resolve().await?;
-        Ok(Session::new(self.connections.acquire_untested().await.map_err(|error| self.failed(error))?))
+        self.acquire_untested(Purpose::General).await
     }
 
-    /// Sends one transaction with a statement for each call. Claims share one statement.
+    async fn connect_for_renewals(&self) -> Result<Session, StoreError> {
+        self.acquire_untested(Purpose::Renewal).await
+    }
+
     async fn send(
+        &self,
+        session: &mut Session,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        let sent = timeout(resend_after(calls), self.send_batch(session, calls, is_fallback)).await;
+        sent.unwrap_or_else(|_| Err(session.time_out().with(Retry::Resend)))
+    }
+
+    fn may_keep(&self, session: &Session) -> bool {
+        self.connections.may_keep(session)
+    }
+}
+
+impl Table {
+    /// Sends one transaction with a statement for each call. Claims share one statement.
+    async fn send_batch(
         &self,
         session: &mut Session,
         calls: &[Call],
@@ -148,9 +168,7 @@ impl Backend for Table {
         }
         Ok(outcomes)
     }
-}
 
-impl Table {
     /// Returns whether a completion that found no record in flight had already taken effect.
     async fn is_completed(&self, session: &mut Session, id: &RecordId, own: Token) -> Result<bool, StoreError> {
         self.read(session, id).await?.map_or(Ok(false), |row| is_completed_by(own, &row, 2))
@@ -168,8 +186,10 @@ impl Table {
             return Ok(calls.iter().map(|_| Ok(Written::Claimed(Claimed::Acquired { attempt: 1 }))).collect());
         }
         // If this fails, each is claimed alone, because some may have been inserted.
-        let replies =
-            self.transact(session, &[self.select(calls.iter().map(|call| &call.id))]).await.unwrap_or_default();
+        let replies = self
+            .transact(session, &[self.select(session, calls.iter().map(|call| &call.id))])
+            .await
+            .unwrap_or_default();
         let rows = replies.iter().flat_map(|reply| &reply.rows);
         let rows: HashMap<_, _> = rows.filter_map(|row| Some((identity_of(row).ok()?, row))).collect();
         let existing = calls.iter().map(|call| {
@@ -219,7 +239,7 @@ impl Table {
             ],
         );
         let (insert, row) = (&self.statements().insert, self.statement(call));
-        let statements = [update, format!("{insert}{row}"), self.select(iter::once(&call.id))];
+        let statements = [update, format!("{insert}{row}"), self.select(session, iter::once(&call.id))];
         for _ in 0..MAX_TRIES {
             let replies = self.transact(session, &statements).await?;
             let affected = |at: usize| replies.get(at).map_or(0, |reply| reply.affected);
@@ -236,13 +256,13 @@ impl Table {
 
     /// Fails at once if the record is locked. Otherwise the server would wait for at least a second.
     async fn check_unlocked(&self, session: &mut Session, id: &RecordId) -> Result<(), StoreError> {
-        let held = where_ids(&self.statements().lock, [identity(id)].iter().map(as_bytes));
+        let held = where_ids(&self.statements().lock, [identity(id)].iter().map(as_bytes), session.is_logged());
         self.transact(session, &[format!("{held} for update nowait")]).await.map(drop)
     }
 
     /// Reads the row of a record.
     async fn read(&self, session: &mut Session, id: &RecordId) -> Result<Option<MySqlRow>, StoreError> {
-        let replies = self.transact(session, &[self.select(iter::once(id))]).await?;
+        let replies = self.transact(session, &[self.select(session, iter::once(id))]).await?;
         Ok(replies.into_iter().flat_map(|reply| reply.rows).next())
     }
 
@@ -266,13 +286,17 @@ impl Table {
         let (from, most) = (self.purge_cursor.load(Ordering::Relaxed), i64::try_from(rows).unwrap_or(i64::MAX));
         let due = fill(&self.statements().due, [Value::Number(from), Value::Number(most)]);
         let settings = self.with_limits(SETTINGS, time_limit);
-        let begin = format!("{settings}; set transaction isolation level read committed; {BEGIN}; {due}");
+        let begin = format!("{settings}; {BEGIN_PURGE}; {due}");
         let replies = self.send(session, time_limit, begin).await?;
         let due = replies.last().map_or(&[][..], |reply| &reply.rows);
         let last = due.last().map_or(Ok(None), |row| row.number(2))?;
         let named = due.iter().map(identity_of).collect::<Result<Vec<_>, _>>()?;
         let ids = named.iter().map(|(scope, key)| (&scope[..], &key[..]));
-        let delete = if named.is_empty() { String::new() } else { where_ids(&self.statements().delete, ids) + "; " };
+        let delete = if named.is_empty() {
+            String::new()
+        } else {
+            where_ids(&self.statements().delete, ids, session.is_logged()) + "; "
+        };
         let replies = self.send(session, time_limit, format!("{delete}{COMMIT}; {RESTORE}")).await?;
         let removed = replies.first().map_or(0, |reply| usize::try_from(reply.affected).unwrap_or(usize::MAX));
         session.is_busy = false;
@@ -307,9 +331,9 @@ impl Table {
     }
 
     /// Returns the statement that reads some records.
-    fn select<'a>(&self, ids: impl Iterator<Item = &'a RecordId>) -> String {
+    fn select<'a>(&self, session: &Session, ids: impl Iterator<Item = &'a RecordId>) -> String {
         let ids: Vec<_> = ids.map(identity).collect();
-        where_ids(&self.statements().select, ids.iter().map(as_bytes))
+        where_ids(&self.statements().select, ids.iter().map(as_bytes), session.is_logged())
     }
 }
 

@@ -1,23 +1,27 @@
 //! Creates the table, and checks an existing one.
 
-use std::time::Duration;
+use std::{
+    error::Error,
+    iter,
+    sync::{Arc, PoisonError},
+};
 
 use super::{
-    protocol::{Value, fill},
+    protocol::where_ids,
     session::{Resolved, Session, Table},
-    statements::{BEGIN, COMMIT, Statements, TAG},
+    statements::{BEGIN, BEGIN_PURGE, COMMIT, LIMITS, LIMITS_WITHOUT_SNAPSHOT, ROLLBACK, Statements, TAG},
 };
-use crate::store::{
-    StoreError,
-    sql::{
-        FORMAT, missing,
-        rows::Columns,
-        server::{MARK, check_format},
+use crate::{
+    fingerprint::hex,
+    store::{
+        StoreError,
+        sql::{
+            FORMAT, missing,
+            rows::{Columns, identity},
+            server::{MAINTENANCE_TIMEOUT, MARK, check_format, failed_trial, trial_writes},
+        },
     },
 };
-
-/// The time limit for a check. The caller may have a shorter one.
-const SCHEMA_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name in the version of a server that is not MySQL.
 const MARIADB: &str = "MariaDB";
@@ -56,23 +60,45 @@ impl Table {
     }
 
     /// Creates the table. A table that has a newer format or belongs to another application is not changed.
-    pub(super) async fn migrate(&self) -> Result<Resolved, StoreError> {
-        let mut session = Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?);
-        self.send(&mut session, SCHEMA_TIMEOUT, format!("{TAG}{}", self.ddl())).await?;
-        self.find(&mut session).await
+    pub(super) async fn migrate(&self) -> Result<(), StoreError> {
+        let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        self.send(&mut session, MAINTENANCE_TIMEOUT, format!("{TAG}{}", self.ddl())).await?;
+        self.find(&mut session).await.map(drop)
     }
 
     /// Checks that the server is new enough, and that the table exists and has this format.
-    pub(super) async fn check(&self) -> Result<Resolved, StoreError> {
-        self.find(&mut Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?)).await
+    pub(super) async fn look_up(&self) -> Result<Arc<Resolved>, StoreError> {
+        self.find(&mut self.connections.acquire().await.map_err(|error| self.failed(error))?).await
     }
 
-    /// Looks for the table. A table that was copied or restored without its comment is recognized by its columns.
-    async fn find(&self, session: &mut Session) -> Result<Resolved, StoreError> {
-        let schema = self.resolved.get().map(|resolved| &resolved.schema).or(self.schema.as_ref());
+    /// Checks the table, and that each kind of write works. The server's error names a missing right.
+    pub(super) async fn check(&self) -> Result<(), StoreError> {
+        let (statements, writes) = (&self.look_up().await?.statements, trial_writes());
+        let mut trials: Vec<_> = writes.iter().map(|(verb, call)| (*verb, self.statement(call))).collect();
+        trials[0].1.insert_str(0, &format!("{BEGIN_PURGE}; {}", statements.insert));
+        let (scope, key) = identity(&writes[0].1.id);
+        let (id, mut session) = (iter::once((scope.as_bytes(), key.as_bytes())), self.acquire().await?);
+        trials.push(("purge", where_ids(&statements.delete, id, session.is_logged())));
+        for (verb, statement) in trials {
+            let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, statement).await;
+            let replies =
+                replies.map_err(|error| failed_trial(&self.name(), verb, error.source().unwrap_or(&error)))?;
+            if replies.last().is_none_or(|reply| reply.affected == 0) {
+                return Err(failed_trial(&self.name(), verb, "the statement changed no row"));
+            }
+        }
+        self.send(&mut session, MAINTENANCE_TIMEOUT, ROLLBACK.to_owned()).await?;
+        session.is_busy = false;
+        Ok(())
+    }
+
+    /// Looks for the table, and remembers it. A table that was copied or restored without its comment is recognized by its
+    /// columns.
+    async fn find(&self, session: &mut Session) -> Result<Arc<Resolved>, StoreError> {
+        let connected_to = self.connections.application.connect_options().get_database().map(str::to_owned);
         // A literal has no collation of its own that could conflict.
-        let schema =
-            schema.map_or("database()".to_owned(), |schema| fill("_utf8mb4 ?", [Value::Bytes(schema.as_bytes())]));
+        let literal = |schema: String| format!("_utf8mb4 0x{}", hex(schema.as_bytes()));
+        let schema = self.database(connected_to.as_deref()).map_or("database()".to_owned(), literal);
         let place = format!("where table_schema = {schema} and table_name = '{}'", self.table);
         // Sent in its own transaction, which also ends in a session without `autocommit`.
         let ask = format!(
@@ -80,9 +106,9 @@ impl Table {
              (select engine from information_schema.tables {place}), \
              (select table_comment from information_schema.tables {place}), \
              (select group_concat(column_name order by column_name separator ' ') from information_schema.columns {place}); \
-             {COMMIT}"
+             show variables like 'innodb_snapshot_isolation'; {COMMIT}"
         );
-        let replies = self.send(session, SCHEMA_TIMEOUT, ask).await?;
+        let replies = self.send(session, MAINTENANCE_TIMEOUT, ask).await?;
         session.is_busy = false;
         let row = replies.get(1).and_then(|reply| reply.rows.first());
         let row = row.ok_or_else(|| StoreError::unavailable("the server did not report its version"))?;
@@ -101,14 +127,19 @@ impl Table {
                 self.name()
             )));
         }
-        let name = format!("`{}`.`{}`", schema.replace('`', "``"), self.table);
-        Ok(Resolved {
-            statements: Statements::new(&name),
-            is_mariadb: version.contains(MARIADB),
+        let has_snapshots = replies.get(2).is_some_and(|reply| !reply.rows.is_empty());
+        let limits = version.contains(MARIADB).then_some(if has_snapshots { LIMITS_WITHOUT_SNAPSHOT } else { LIMITS });
+        let statements = Arc::new(Statements::new(&self.name_in(&schema)));
+        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        resolved.take_if(|resolved| resolved.connected_to != connected_to);
+        // Another call may have been faster.
+        Ok(Arc::clone(resolved.get_or_insert(Arc::new(Resolved {
             schema,
-            name,
+            statements,
+            connected_to,
+            limits,
             max_packet,
-        })
+        }))))
     }
 }
 

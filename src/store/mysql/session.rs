@@ -2,31 +2,31 @@
 
 use std::{
     borrow::Borrow,
-    sync::{Arc, atomic::AtomicI64},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicI64},
     time::Duration,
 };
 
-use sqlx::{Error, MySql, MySqlPool};
-use tokio::{
-    sync::OnceCell,
-    time::{sleep, timeout},
-};
+use sqlx::{Error, MySql};
+use tokio::time::{sleep, timeout};
 
 use super::{
-    protocol::{Reply, Value, execute, fill},
-    statements::{BEGIN, BEGUN, COMMIT, LIMITS, RESTORE, ROLLBACK, SAVED, SETTINGS, Statements},
+    protocol::{Reply, Value, execute, execute_hiding_values, fill},
+    statements::{BEGIN, BEGUN, COMMIT, RESTORE, ROLLBACK, SAVED, SETTINGS, Statements},
 };
 use crate::store::{
     StoreError,
     error::Retry,
     sql::{
+        connections::{self, Connections, Purpose},
         missing, mysql_number,
-        server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
+        server::{MAX_TRIES, RETRY_DELAY, is_broken},
     },
 };
 
 /// The longest time that a server setting accepts, in seconds.
 const MAX_SETTING_SECONDS: u64 = 365 * 24 * 60 * 60;
+
+const RESOLVED: &str = "a connection is taken after the table was resolved";
 
 /// A table and the connections to its database.
 #[derive(Debug, Clone)]
@@ -36,11 +36,11 @@ pub(super) struct Table {
     pub(super) table: String,
     pub(super) statement_time: Duration,
     /// What the first call found out about the table.
-    pub(super) resolved: Arc<OnceCell<Resolved>>,
+    pub(super) resolved: Arc<Mutex<Option<Arc<Resolved>>>>,
     /// The `purge_at` that the purge has reached, in microseconds since 1970. 0 if it has reached the end.
     pub(super) purge_cursor: Arc<AtomicI64>,
     /// The pool of the application, for the transactions of handlers.
-    pub(super) transaction_pool: MySqlPool,
+    pub(super) transaction_pool: Arc<Connections<MySql>>,
     /// The statement that begins a handler's transaction.
     pub(super) begin: String,
 }
@@ -49,9 +49,11 @@ pub(super) struct Table {
 #[derive(Debug)]
 pub(super) struct Resolved {
     pub(super) schema: String,
-    pub(super) name: String,
-    pub(super) statements: Statements,
-    pub(super) is_mariadb: bool,
+    pub(super) statements: Arc<Statements>,
+    /// The database that the pool's connect options named.
+    pub(super) connected_to: Option<String>,
+    /// On MariaDB, the settings that can precede a single statement.
+    pub(super) limits: Option<&'static str>,
     /// The maximum size of one message in bytes.
     pub(super) max_packet: usize,
 }
@@ -59,27 +61,53 @@ pub(super) struct Resolved {
 impl Table {
     /// Returns the name of the table for use in statements.
     pub(super) fn name(&self) -> String {
-        match (self.resolved.get(), &self.schema) {
-            (Some(resolved), _) => resolved.name.clone(),
-            (None, Some(schema)) => format!("`{schema}`.`{}`", self.table),
-            (None, None) => format!("`{}`", self.table),
+        match self.database(self.connections.application.connect_options().get_database()) {
+            Some(database) => self.name_in(&database),
+            None => format!("`{}`", self.table),
         }
     }
 
-    /// Returns what is known about the table. The first call looks it up.
-    pub(super) async fn resolve(&self) -> Result<&Resolved, StoreError> {
-        self.resolved.get_or_try_init(|| self.check()).await
+    pub(super) fn name_in(&self, database: &str) -> String {
+        format!("`{}`.`{}`", database.replace('`', "``"), self.table)
+    }
+
+    /// Returns the database of the table, unless that is left to the first session. It moves with the connect options.
+    pub(super) fn database(&self, connected_to: Option<&str>) -> Option<String> {
+        self.schema.clone().or_else(|| match self.last_resolved()? {
+            resolved if resolved.connected_to.as_deref() == connected_to => Some(resolved.schema.clone()),
+            _ => connected_to.map(str::to_owned),
+        })
+    }
+
+    /// Returns what is known about the table. Looks it up at first, and after the pool has moved to another database.
+    pub(super) async fn resolve(&self) -> Result<Arc<Resolved>, StoreError> {
+        let options = self.connections.application.connect_options();
+        match self.last_resolved() {
+            Some(resolved) if resolved.connected_to.as_deref() == options.get_database() => Ok(resolved),
+            // Boxed, because it is rare.
+            _ => Box::pin(self.look_up()).await,
+        }
+    }
+
+    pub(super) fn last_resolved(&self) -> Option<Arc<Resolved>> {
+        self.resolved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the statements. The caller must have a connection of this table.
-    pub(super) fn statements(&self) -> &Statements {
-        &self.resolved.get().expect("a connection is taken after the table was resolved").statements
+    pub(super) fn statements(&self) -> Arc<Statements> {
+        Arc::clone(&self.last_resolved().expect(RESOLVED).statements)
     }
 
     /// Takes a connection that works.
     pub(super) async fn acquire(&self) -> Result<Session, StoreError> {
         self.resolve().await?;
-        Ok(Session::new(self.connections.acquire().await.map_err(|error| self.failed(error))?))
+        self.connections.acquire().await.map_err(|error| self.failed(error))
+    }
+
+    /// Takes a connection for batches.
+    pub(super) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session, StoreError> {
+        self.resolve().await?;
+        self.connections.acquire_untested(purpose).await.map_err(|error| self.failed(error))
     }
 
     /// Returns the time limit for statements, which is longer for long responses.
@@ -103,11 +131,11 @@ impl Table {
         statements: &[impl Borrow<str> + Sync],
     ) -> Result<Vec<Reply>, StoreError> {
         let time_limit = self.time_limit(statements.iter().map(|statement| statement.borrow().len()).sum());
-        let is_mariadb = self.resolve().await?.is_mariadb;
-        let (begun, text) = match statements {
+        let resolved = self.last_resolved().expect(RESOLVED);
+        let (begun, text) = match (statements, resolved.limits) {
             // The commit is for sessions without `autocommit`.
-            [one] if is_mariadb => {
-                let limits = self.with_limits(LIMITS, time_limit);
+            ([one], Some(limits)) => {
+                let limits = self.with_limits(limits, time_limit);
                 (0, format!("{limits}{}; {limits}{COMMIT}", one.borrow()))
             }
             _ => {
@@ -115,7 +143,7 @@ impl Table {
                 (BEGUN, format!("{settings}; {BEGIN}; {statements}; {COMMIT}; {RESTORE}"))
             }
         };
-        if self.resolve().await?.max_packet <= text.len() {
+        if resolved.max_packet <= text.len() {
             // Not sent, because the server may close the connection before it reports that the message is too long.
             return Err(StoreError::rejected("the statement is longer than max_allowed_packet").with(Retry::SplitBatch));
         }
@@ -142,34 +170,22 @@ impl Table {
         time_limit: Duration,
         statements: String,
     ) -> Result<Vec<Reply>, StoreError> {
-        let Some(connection) = &mut session.connection else {
-            return Err(StoreError::unavailable("the connection has already failed").with(Retry::Resend));
-        };
-        session.is_busy = true;
+        let (is_logged, connection) = (session.is_logged(), session.start()?);
         // A purge changes the settings in its first message and restores them in its second one.
         let is_set = statements.starts_with(SAVED) || statements.ends_with(RESTORE);
         let undo = if is_set { format!("{ROLLBACK}; {RESTORE}") } else { ROLLBACK.to_owned() };
-        let outcome = timeout(time_limit, execute(connection, statements)).await;
-        let error = match outcome {
-            Ok(Ok(replies)) => return Ok(replies),
-            Ok(Err(error)) => error,
-            Err(_) => {
-                session.close();
-                return Err(StoreError::unavailable(TIMED_OUT));
+        let outcome = timeout(time_limit, execute_hiding_values(connection, statements, is_logged)).await;
+        let outcome = session.finish(outcome)?;
+        session.is_busy = true;
+        if outcome.is_err()
+            && let Ok(connection) = session.start()
+        {
+            match timeout(self.statement_time, execute(connection, undo)).await {
+                Ok(Ok(_)) => session.is_busy = false,
+                _ => session.discard(),
             }
-        };
-        let is_rolled_back = error.as_database_error().is_some() && !is_broken(&error) && {
-            let end = timeout(self.statement_time, execute(connection, undo));
-            end.await.is_ok_and(|ended| ended.is_ok())
-        };
-        session.is_busy = false;
-        if !is_rolled_back {
-            session.close();
         }
-        if is_broken(&error) {
-            self.connections.close_idle();
-        }
-        Err(self.failed(error))
+        outcome.map_err(|error| self.failed(error))
     }
 
     /// Converts a database error into a store error.
@@ -202,4 +218,4 @@ const SIGNAL: u16 = 1644;
 const ROW_REFERENCED: u16 = 1451;
 const CONSTRAINT_FAILED: u16 = 4025;
 
-pub(super) type Session = server::Session<MySql>;
+pub(super) type Session = connections::Session<MySql>;

@@ -35,11 +35,16 @@ pub(super) const ROLLBACK: &str = "rollback and no chain no release";
 
 /// On MariaDB, precedes a statement that travels without others, and its commit. The settings apply only to the statement
 /// that follows. With fewer statements, the server also sends fewer replies, each of which the client has to wake up for.
-///
-/// The first setting matters in a handler's transaction. Otherwise MariaDB may refuse to change the record, because the
-/// renewal of its lease changed it after the transaction's first read. MariaDB does this by default since 11.6.
-pub(super) const LIMITS: &str = "set statement /*M!110402 innodb_snapshot_isolation = off, */ \
+pub(super) const LIMITS: &str =
+    "set statement innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
+
+/// The same for a server with snapshot isolation. It would refuse the completion in a handler's transaction, because the
+/// renewal of the lease changed the record after the transaction's first read.
+pub(super) const LIMITS_WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_isolation = off, \
     innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
+
+/// Begins the transaction of a purge, which locks no gaps.
+pub(super) const BEGIN_PURGE: &str = "set transaction isolation level read committed; start transaction";
 
 /// Otherwise precedes all statements, and `RESTORE` follows them. Sets how long the server waits for the next statement,
 /// for a row, and in total, and saves the settings of the session. The value is the time limit in seconds, given twice.
@@ -108,7 +113,8 @@ pub(super) struct Statements {
     ///
     /// Values: microseconds since 1970, limit.
     pub(super) due: Arc<str>,
-    /// The identities follow this text.
+    /// Tests the expiry again, so it spares a new claim even if the server did not lock what `due` found. The identities
+    /// follow this text.
     pub(super) delete: Arc<str>,
 }
 
@@ -167,7 +173,7 @@ impl Statements {
                  where purge_at between timestamp'1970-01-01 00:00:00' + interval ? microsecond and utc_timestamp(6) \
                  and expires_at <= utc_timestamp(6) order by purge_at limit ? for update skip locked",
             ),
-            delete: named("delete from {table} where "),
+            delete: named("delete from {table} where expires_at <= utc_timestamp(6) and "),
         }
     }
 }

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use super::{
     MySqlStore,
-    protocol::execute,
+    protocol::{execute, execute_hiding_values},
     session::Table,
-    statements::{COMMIT, LIMITS, RESTORE, ROLLBACK, SETTINGS},
+    statements::{COMMIT, RESTORE, ROLLBACK, SETTINGS},
 };
 use crate::{
     response::StoredResponse,
@@ -19,8 +19,9 @@ use crate::{
         Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
         batch::{Call, check_length},
         sql::{
+            connections::close_idle,
             mysql_number,
-            server::{MAX_TRIES, RETRY_DELAY, begin, close_idle, is_read_only},
+            server::{MAX_TRIES, RETRY_DELAY, begin, is_read_only},
             transaction::{Transact, prepare},
         },
     },
@@ -59,16 +60,16 @@ impl Transact<MySql> for Table {
     async fn begin(&self, _: &Arc<AtomicBool>) -> Result<Transaction<'static, MySql>, Error> {
         let statements = format!("{}; {SAVEPOINT}", self.begin);
         for tries in 1..MAX_TRIES {
-            match begin(&self.transaction_pool, statements.clone()).await {
+            match begin(&self.transaction_pool.application, statements.clone()).await {
                 Err(error) if is_read_only(&error) => {
                     // The failed connection is returning to the pool, and is closed together with the others.
                     sleep(RETRY_DELAY * tries).await;
-                    close_idle(&self.transaction_pool);
+                    close_idle(&self.transaction_pool.application);
                 }
                 begun => return begun,
             }
         }
-        begin(&self.transaction_pool, statements).await
+        begin(&self.transaction_pool.application, statements).await
     }
 
     fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
@@ -76,8 +77,7 @@ impl Transact<MySql> for Table {
         // A response takes twice its size in a statement.
         let bytes = response.as_encoded().len();
         let most = self
-            .resolved
-            .get()
+            .last_resolved()
             .map_or(usize::MAX, |resolved| resolved.max_packet.saturating_sub(STATEMENT_OVERHEAD) / 2);
         if bytes > most {
             return Err(StoreError::rejected(format!(
@@ -87,19 +87,22 @@ impl Transact<MySql> for Table {
         Ok(())
     }
 
-    /// Completes and commits in one round trip.
+    /// Completes and commits in one message.
     async fn write(&self, connection: &mut MySqlConnection, completion: &Call) -> Result<Committed, StoreError> {
-        let is_mariadb = self.resolve().await?.is_mariadb;
+        let resolved = self.resolve().await?;
         let completion = format!("{}{UNLESS_ABANDONED}", self.statement(completion));
         let time_limit = self.time_limit(completion.len());
-        let text = if is_mariadb {
-            let limits = self.with_limits(LIMITS, time_limit);
+        let text = if let Some(limits) = resolved.limits {
+            let limits = self.with_limits(limits, time_limit);
             format!("{RELEASE}; {limits}{completion}; {UNLESS_LOST}; {limits}{COMMIT}")
         } else {
             let settings = self.with_limits(SETTINGS, time_limit);
             format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {RESTORE}")
         };
-        let Err(error) = execute(connection, text).await else { return Ok(Committed::Applied) };
+        let is_logged = self.transaction_pool.is_application_logged();
+        let Err(error) = execute_hiding_values(connection, text, is_logged).await else {
+            return Ok(Committed::Applied);
+        };
         match mysql_number(&error) {
             Some(OUT_OF_RANGE) => Ok(Committed::Lost),
             // The server rolled it back after a deadlock, or the handler ended it, perhaps with a statement that
@@ -116,7 +119,7 @@ impl Transact<MySql> for Table {
 
     async fn roll_back(&self, mut transaction: Transaction<'static, MySql>) {
         // If this fails, the connection is broken, and the pool closes it.
-        let is_mariadb = self.resolved.get().is_some_and(|resolved| resolved.is_mariadb);
+        let is_mariadb = self.last_resolved().is_some_and(|resolved| resolved.limits.is_some());
         let undo = if is_mariadb { ROLLBACK.to_owned() } else { format!("{ROLLBACK}; {RESTORE}") };
         let _ = execute(&mut transaction, undo).await;
     }

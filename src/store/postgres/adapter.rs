@@ -3,22 +3,26 @@
 use std::{collections::HashMap, iter, slice, sync::atomic::Ordering, time::Duration};
 
 use async_trait::async_trait;
-use sqlx::{AssertSqlSafe, Connection, postgres::PgRow};
+use sqlx::postgres::PgRow;
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{
     PostgresStore,
-    protocol::{Protocol, Value, execute},
+    protocol::Value,
     session::{LOCK_TIMEOUT_MS, SPLIT_LOCK_TIMEOUT_MS, Session, Table},
+    statements::{BEGIN_LIST, BEGIN_PURGE},
 };
 use crate::{
     StoredResponse,
     store::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
+        error::Retry,
         sql::{
+            connections::Purpose,
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, micros, page},
-            server::{MAX_TRIES, read},
+            server::{MAINTENANCE_TIMEOUT, MAX_TRIES, read, resend_after},
         },
     },
 };
@@ -62,7 +66,7 @@ impl Store for PostgresStore {
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let (table, id) = (self.table.clone(), id.clone());
         read(async move {
-            let mut session = Session::new(table.acquire().await?);
+            let mut session = table.acquire().await?;
             let rows = table.fetch(&mut session, &table.statements().lookup, &identities(iter::once(&id))).await?;
             rows.first().map_or(Ok(None), |row| live_record(row, 0))
         })
@@ -100,9 +104,8 @@ impl Inspect for PostgresStore {
             Value::Texts(vec![place.last.into()]),
             Value::Integers(vec![i64::try_from(limit).ok()]),
         ];
-        let mut connection = table.acquire().await?;
-        // Always sent as text, because the message contains two statements.
-        let rows = execute(&mut connection, Protocol::Text, &table.statements().list, &values).await;
+        let time_limit = table.statement_time.max(MAINTENANCE_TIMEOUT);
+        let rows = table.fetch_in_transaction(BEGIN_LIST.to_owned(), time_limit, |all| &all.list, &values).await?;
         let rows = rows.map_err(|error| table.failed(error))?;
         page(filter, limit, &rows)
     }
@@ -116,12 +119,31 @@ impl Backend for Table {
     }
 
     async fn connect(&self) -> Result<Session, StoreError> {
-        self.resolve().await?;
-        Ok(Session::new(self.terminate_timed_out(self.connections.acquire_untested().await).await?))
+        self.acquire_untested(Purpose::General).await
     }
 
-    /// Sends one statement for all calls, and another one for each claim that may take over an existing record.
+    async fn connect_for_renewals(&self) -> Result<Session, StoreError> {
+        self.acquire_untested(Purpose::Renewal).await
+    }
+
     async fn send(
+        &self,
+        session: &mut Session,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        let sent = timeout(resend_after(calls), self.send_batch(session, calls, is_fallback)).await;
+        sent.unwrap_or_else(|_| Err(session.time_out().with(Retry::Resend)))
+    }
+
+    fn may_keep(&self, session: &Session) -> bool {
+        self.connections.may_keep(session)
+    }
+}
+
+impl Table {
+    /// Sends one statement for all calls, and another one for each claim that may take over an existing record.
+    async fn send_batch(
         &self,
         session: &mut Session,
         calls: &[Call],
@@ -156,20 +178,22 @@ impl Backend for Table {
         }
         Ok(outcomes)
     }
-}
 
-impl Table {
     /// Returns the result of a call, from the row that its batch returned for it.
     async fn outcome(&self, session: &mut Session, call: &Call, row: Option<PgRow>) -> WriteResult {
         match (&call.write, row) {
             (Write::Claim(claim), row) => match row.map_or(Ok(None), |row| claimed(&row))? {
-                Some(claimed) if !claim.may_take_over(&claimed) => Ok(Written::Claimed(claimed)),
+                Some(claimed) if !claim.may_take_over(&claimed) => self.confirm_claim(session, call, claimed).await,
                 _ => self.claim_one(session, call, claim, SPLIT_LOCK_TIMEOUT_MS).await,
             },
             (Write::Complete(token, ..), None) => {
                 // This call may have completed the record before.
                 let rows = self.fetch(session, &self.statements().lookup, &identities(iter::once(&call.id))).await?;
-                Ok(Written::fenced(rows.first().map_or(Ok(false), |row| is_completed_by(*token, row, 0))?))
+                let is_applied = rows.first().map_or(Ok(false), |row| is_completed_by(*token, row, 0))?;
+                if is_applied {
+                    self.confirm(session, call).await?;
+                }
+                Ok(Written::fenced(is_applied))
             }
             (Write::Renew(..) | Write::Complete(..) | Write::Release(_), row) => Ok(Written::fenced(row.is_some())),
         }
@@ -187,38 +211,48 @@ impl Table {
                 rows = self.fetch(session, &self.statements().replace, &values).await?;
             }
             if let Some(claimed) = rows.first().map_or(Ok(None), claimed)? {
-                return Ok(Written::Claimed(claimed));
+                return self.confirm_claim(session, call, claimed).await;
             }
         }
         Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
     }
 
+    /// Confirms a claim that finds its own record, because that counts as acquired.
+    async fn confirm_claim(&self, session: &mut Session, call: &Call, claimed: Claimed) -> WriteResult {
+        if matches!(&claimed, Claimed::Existing(record) if record.token == call.write.token()) {
+            self.confirm(session, call).await?;
+        }
+        Ok(Written::Claimed(claimed))
+    }
+
+    /// Waits until what an earlier try of this call wrote is as durable as any commit.
+    async fn confirm(&self, session: &mut Session, call: &Call) -> Result<(), StoreError> {
+        let [scope, key] = identities(iter::once(&call.id));
+        let token = Value::Uuids(vec![*call.write.token().as_uuid()]);
+        let values = [scope, key, token, Value::Integers(vec![Some(LOCK_TIMEOUT_MS)])];
+        self.fetch(session, &self.statements().confirm, &values).await.map(drop)
+    }
+
     /// Removes expired records. Returns `None` if it took too long. In that case the server stopped it, and nothing was
     /// removed.
     async fn purge_batch(&self, rows: usize, time_limit: Duration) -> Result<Option<usize>, StoreError> {
-        let mut connection = self.acquire().await?;
-        let begin = format!("begin; set local statement_timeout = {}", time_limit.as_millis());
-        let mut transaction = connection.begin_with(AssertSqlSafe(begin)).await.map_err(|error| self.failed(error))?;
+        let begin = format!("{BEGIN_PURGE}; set local statement_timeout = {}", time_limit.as_millis());
+        let time_limit = time_limit.saturating_add(self.statement_time);
         let values = [
             Value::Integers(vec![Some(i64::try_from(rows).unwrap_or(i64::MAX))]),
             Value::Integers(vec![Some(self.purge_cursor.load(Ordering::Relaxed))]),
         ];
-        match execute(&mut transaction, self.protocol, &self.statements().purge, &values).await {
+        match self.fetch_in_transaction(begin, time_limit, |all| &all.purge, &values).await? {
             Ok(counted) => {
                 let row = counted.first().ok_or_else(|| StoreError::unavailable("the purge returned no row"))?;
                 let (removed, last) = (row.number(0)?.unwrap_or(0), row.number(1)?.unwrap_or(0));
-                transaction.commit().await.map_err(|error| self.failed(error))?;
                 let removed = usize::try_from(removed).unwrap_or_default();
                 // After the last record the purge starts again from the beginning, because it skips rows that others
                 // have locked.
                 self.purge_cursor.store(if removed == rows { last } else { 0 }, Ordering::Relaxed);
                 Ok(Some(removed))
             }
-            Err(error) if error.as_database_error().is_some_and(|it| it.code().as_deref() == Some("57014")) => {
-                // Awaited, because the next batch would skip the rows that this one still has locked.
-                transaction.rollback().await.map_err(|error| self.failed(error))?;
-                Ok(None)
-            }
+            Err(error) if error.as_database_error().is_some_and(|it| it.code().as_deref() == Some("57014")) => Ok(None),
             Err(error) => Err(self.failed(error)),
         }
     }
@@ -266,7 +300,7 @@ pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
 
 /// Returns the last parameter of a batch: a `limit` that only matters to the planner, and the lock timeout in
 /// milliseconds.
-fn batch_settings(lock_timeout: i64) -> Value<'static> {
+pub(super) fn batch_settings(lock_timeout: i64) -> Value<'static> {
     Value::Integers(vec![Some(i64::MAX), Some(lock_timeout)])
 }
 

@@ -3,13 +3,13 @@
 use std::{borrow::Cow, sync::Arc};
 
 use sqlx::{
-    Arguments, AssertSqlSafe, Encode, Error, PgConnection, Postgres, Type,
+    Arguments, AssertSqlSafe, Connection, Encode, Error, PgConnection, Postgres, Type,
     error::BoxDynError,
     postgres::{PgArguments, PgRow},
 };
 use uuid::Uuid;
 
-use super::statements::{Statement, TAG};
+use super::statements::Statement;
 use crate::fingerprint::hex;
 
 /// How statements are sent.
@@ -19,6 +19,15 @@ pub(super) enum Protocol {
     Prepared,
     /// As text that includes all values, in one message. This leaves nothing on the connection.
     Text,
+    /// Prepared without a name, within a transaction, during which a pooler keeps its connection.
+    Unnamed,
+}
+
+impl Protocol {
+    /// Returns a protocol that keeps values out of the text if sqlx logs it.
+    pub(super) fn hiding_values(self, is_logged: bool) -> Self {
+        if self == Self::Text && is_logged { Self::Unnamed } else { self }
+    }
 }
 
 /// A parameter, with a value for each call of a batch. A statement that is not for batches takes the first value.
@@ -39,7 +48,7 @@ pub(super) async fn execute(
     values: &[Value<'_>],
 ) -> Result<Vec<PgRow>, Error> {
     match protocol {
-        Protocol::Prepared => {
+        Protocol::Prepared | Protocol::Unnamed => {
             let mut arguments = PgArguments::default();
             for value in values {
                 let added = match value {
@@ -50,10 +59,22 @@ pub(super) async fn execute(
                 };
                 added.map_err(Error::Encode)?;
             }
-            sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments).fetch_all(connection).await
+            let query = sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments);
+            let query = query.persistent(protocol == Protocol::Prepared);
+            if protocol == Protocol::Prepared || connection.is_in_transaction() {
+                return query.fetch_all(connection).await;
+            }
+            let mut transaction = connection.begin().await?;
+            let rows = query.fetch_all(&mut *transaction).await?;
+            // With the same comments, because this is what waits for a standby.
+            sqlx::raw_sql(AssertSqlSafe(format!("{} commit and chain", statement.tags)))
+                .execute(&mut *transaction)
+                .await?;
+            transaction.rollback().await?;
+            Ok(rows)
         }
         Protocol::Text => {
-            let text = format!("{TAG} {HEX_OUTPUT}; {}", inlined(statement, values));
+            let text = format!("{} {HEX_OUTPUT}; {}", statement.tags, inlined(statement, values));
             sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
         }
     }
@@ -77,7 +98,7 @@ const HEX_OUTPUT: &str = "set local bytea_output = hex";
 /// The only backslash is in an `E''` string, which does not depend on `standard_conforming_strings`.
 fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
     let mut text = String::with_capacity(statement.text.len());
-    let mut pieces = statement.text.trim_start_matches(TAG).split('$');
+    let mut pieces = statement.text.trim_start_matches(&*statement.tags).split('$');
     text.push_str(pieces.next().unwrap_or_default());
     for piece in pieces {
         // All parameters have a cast. The name of a schema may contain the sign as well.

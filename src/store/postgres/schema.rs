@@ -1,21 +1,31 @@
 //! Creates the table, and checks an existing one.
 
+use std::slice;
+
 use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
+use tokio::time::timeout;
 
 use super::{
-    session::{Resolved, Table},
+    adapter::{batch_settings, parameters},
+    protocol::{Value, execute},
+    session::{Resolved, Table, is_forbidden},
     statements::{Statements, TAG},
 };
 use crate::store::{
     StoreError,
     sql::{
         FORMAT,
-        server::{MARK, check_format},
+        server::{MAINTENANCE_TIMEOUT, MARK, check_format, failed_trial, trial_writes},
     },
 };
 
 /// An advisory lock, so that only one instance migrates at a time.
 const LOCK: i64 = 0x746f_7765_7269_6465;
+
+/// Lists the rights that the role lacks, because PostgreSQL's own error does not name them.
+const MISSING_RIGHTS: &str = r"
+select string_agg(needed, ', ') from unnest(array['SELECT', 'INSERT', 'UPDATE', 'DELETE']) needed
+where not has_table_privilege($1::text, needed)";
 
 impl Table {
     /// Returns the statements that create the table. They can be repeated.
@@ -71,9 +81,16 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
     /// Creates the table, one caller at a time. A table that has a newer format or belongs to another application is
     /// not changed.
-    pub(super) async fn migrate(&self) -> Result<Resolved, StoreError> {
+    pub(super) async fn migrate(&self) -> Result<(), StoreError> {
+        let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        // Another call may have been faster.
+        let _ = self.resolved.set(self.create(session.start()?).await?);
+        session.is_busy = false;
+        Ok(())
+    }
+
+    async fn create(&self, connection: &mut PgConnection) -> Result<Resolved, StoreError> {
         let failed = |error| self.failed(error);
-        let mut connection = self.connections.acquire().await.map_err(failed)?;
         // At this level each statement sees what others created while this one waited for the lock, whatever the
         // default of the database.
         let begin = "begin isolation level read committed";
@@ -102,9 +119,46 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     }
 
     /// Checks that the table exists and has this format.
-    pub(super) async fn check(&self) -> Result<Resolved, StoreError> {
-        let mut connection = self.connections.acquire().await.map_err(|error| self.failed(error))?;
-        self.find(&mut connection).await?.ok_or_else(|| self.missing(None))
+    pub(super) async fn look_up(&self) -> Result<Resolved, StoreError> {
+        let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        let found = timeout(MAINTENANCE_TIMEOUT, self.find(session.start()?)).await.map_err(|_| session.time_out())?;
+        session.is_busy = false;
+        found?.ok_or_else(|| self.missing(None))
+    }
+
+    /// Checks the table, and that each kind of write works.
+    pub(super) async fn check(&self) -> Result<(), StoreError> {
+        let _ = self.resolved.set(self.look_up().await?);
+        let mut session = self.acquire().await?;
+        timeout(MAINTENANCE_TIMEOUT, self.try_writes(session.start()?)).await.map_err(|_| session.time_out())??;
+        session.is_busy = false;
+        Ok(())
+    }
+
+    async fn try_writes(&self, connection: &mut PgConnection) -> Result<(), StoreError> {
+        let (name, statements, failed) = (self.name(), self.statements(), |error| self.failed(error));
+        let mut transaction = connection.begin_with("begin isolation level read committed").await.map_err(failed)?;
+        let lacking = sqlx::query_scalar(MISSING_RIGHTS).bind(&name).persistent(false);
+        let lacking: Option<String> = lacking.fetch_one(&mut *transaction).await.map_err(failed)?;
+        let refused = |verb, error| match &lacking {
+            Some(rights) if is_forbidden(&error) => failed_trial(&name, verb, format_args!("its role lacks {rights}")),
+            _ => failed_trial(&name, verb, error),
+        };
+        for ((verb, call), statement) in
+            trial_writes().into_iter().zip([&statements.claim, &statements.renew, &statements.complete])
+        {
+            let mut values = parameters(slice::from_ref(&call));
+            values.push(batch_settings(0));
+            let rows = execute(&mut transaction, self.protocol, statement, &values).await;
+            if rows.map_err(|error| refused(verb, error))?.is_empty() {
+                return Err(failed_trial(&name, verb, "a policy or a trigger hides the row"));
+            }
+        }
+        let no_rows = [Value::Integers(vec![Some(0)]), Value::Integers(vec![Some(0)])];
+        execute(&mut transaction, self.protocol, &statements.purge, &no_rows)
+            .await
+            .map_err(|error| refused("purge", error))?;
+        transaction.rollback().await.map_err(failed)
     }
 
     /// Looks for the table, and refuses one of another format. A table that was copied or restored without its comment

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use sqlx::{Error, PgPool, Postgres, pool::PoolConnection, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Connection, Error, Postgres, postgres::PgRow};
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep, timeout},
@@ -20,8 +20,11 @@ use crate::store::{
     StoreError,
     error::Retry,
     sql::{
-        code, missing,
-        server::{self, Connections, MAX_TRIES, RETRY_DELAY, TIMED_OUT, is_broken},
+        code,
+        connections::{self, Connections, Purpose},
+        missing,
+        rows::micros,
+        server::{MAX_TRIES, RETRY_DELAY, is_broken},
     },
 };
 
@@ -41,12 +44,12 @@ pub(super) struct Table {
     pub(super) statement_time: Duration,
     /// What the first call found out about the table.
     pub(super) resolved: Arc<OnceCell<Resolved>>,
-    /// Until this moment the server may still be running statements that the store gave up on.
+    /// When the store last gave up on a statement, which the server may still be running.
     pub(super) timed_out: Arc<Mutex<Option<Instant>>>,
     /// The `purge_at` that the purge has reached, in microseconds since 1970. 0 if it has reached the end.
     pub(super) purge_cursor: Arc<AtomicI64>,
     /// The pool of the application, for the transactions of handlers.
-    pub(super) transaction_pool: PgPool,
+    pub(super) transaction_pool: Arc<Connections<Postgres>>,
     /// The statement that begins a handler's transaction.
     pub(super) begin: String,
     /// Whether the sessions of handlers could take another role. Unknown before the first transaction.
@@ -76,7 +79,7 @@ impl Table {
 
     /// Returns what is known about the table. The first call looks it up.
     pub(super) async fn resolve(&self) -> Result<&Resolved, StoreError> {
-        self.resolved.get_or_try_init(|| self.check()).await
+        self.resolved.get_or_try_init(|| self.look_up()).await
     }
 
     /// Returns the statements. The caller must have a connection of this table.
@@ -85,28 +88,50 @@ impl Table {
     }
 
     /// Takes a connection that works.
-    pub(super) async fn acquire(&self) -> Result<PoolConnection<Postgres>, StoreError> {
+    pub(super) async fn acquire(&self) -> Result<Session, StoreError> {
         self.resolve().await?;
         self.terminate_timed_out(self.connections.acquire().await).await
     }
 
+    /// Takes a connection for batches.
+    pub(super) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session, StoreError> {
+        self.resolve().await?;
+        self.terminate_timed_out(self.connections.acquire_untested(purpose).await).await
+    }
+
     /// Prepares a connection for use. If the store gave up on a statement earlier, this first ends it on the server.
-    pub(super) async fn terminate_timed_out(
-        &self,
-        acquired: Result<PoolConnection<Postgres>, Error>,
-    ) -> Result<PoolConnection<Postgres>, StoreError> {
-        let mut connection = acquired.map_err(|error| self.failed(error))?;
+    async fn terminate_timed_out(&self, acquired: Result<Session, Error>) -> Result<Session, StoreError> {
+        let mut session = acquired.map_err(|error| self.failed(error))?;
         let timed_out = *self.timed_out.lock().unwrap_or_else(PoisonError::into_inner);
-        if timed_out.is_some_and(|until| Instant::now() < until) {
-            let time_limit = [Value::Integers(vec![i64::try_from(self.statement_time.as_micros()).ok()])];
-            let end = execute(&mut connection, self.protocol, &self.statements().terminate_timed_out, &time_limit);
+        if timed_out.is_some_and(|at| at.elapsed() / 2 < self.statement_time) {
+            let age = [Value::Integers(vec![micros(self.statement_time)])];
+            let end = execute(session.start()?, self.protocol, &self.statements().terminate_timed_out, &age);
+            let ended = timeout(self.statement_time, end).await;
             // Some roles may not do this, and then the statement just ends later.
-            if timeout(self.statement_time, end).await.is_err() {
-                connection.close_on_drop();
-                return Err(StoreError::unavailable(TIMED_OUT));
-            }
+            drop(session.finish(ended)?);
         }
-        Ok(connection)
+        Ok(session)
+    }
+
+    /// Sends a statement in a transaction of its own, which `begin` starts. The inner error is that of the database.
+    pub(super) async fn fetch_in_transaction(
+        &self,
+        begin: String,
+        time_limit: Duration,
+        statement: fn(&Statements) -> &Statement,
+        values: &[Value<'_>],
+    ) -> Result<Result<Vec<PgRow>, Error>, StoreError> {
+        let mut session = self.acquire().await?;
+        let (protocol, connection) = (self.protocol.hiding_values(session.is_logged()), session.start()?);
+        let fetched = timeout(time_limit, async {
+            let mut transaction = connection.begin_with(AssertSqlSafe(begin)).await?;
+            let rows = execute(&mut transaction, protocol, statement(self.statements()), values).await;
+            // After an error this rolls back. It is awaited, so the next statement finds the rows unlocked.
+            let ended = transaction.commit().await;
+            rows.and_then(|rows| ended.map(|()| rows))
+        })
+        .await;
+        session.finish(fetched)
     }
 
     /// Sends a statement within the time limit, and retries it after a conflict. Closes a connection that is late or
@@ -117,15 +142,12 @@ impl Table {
         statement: &Statement,
         values: &[Value<'_>],
     ) -> Result<Vec<PgRow>, StoreError> {
-        let Some(connection) = &mut session.connection else {
-            return Err(StoreError::unavailable("the connection has already failed").with(Retry::Resend));
-        };
-        session.is_busy = true;
+        let (protocol, connection) = (self.protocol.hiding_values(session.is_logged()), session.start()?);
         let in_progress = InProgress(self);
         let with_retries = async {
             let mut tries = 1;
             loop {
-                match execute(connection, self.protocol, statement, values).await {
+                match execute(connection, protocol, statement, values).await {
                     Err(error) if is_conflict(&error) && tries < MAX_TRIES => {
                         sleep(RETRY_DELAY * tries).await;
                         tries += 1;
@@ -134,21 +156,10 @@ impl Table {
                 }
             }
         };
-        let Ok(outcome) = timeout(self.time_limit(values), with_retries).await else {
-            session.close();
-            return Err(StoreError::unavailable(TIMED_OUT));
-        };
+        let outcome = timeout(self.time_limit(values), with_retries).await;
+        let outcome = session.finish(outcome)?;
         mem::forget(in_progress);
-        session.is_busy = false;
-        outcome.map_err(|error| {
-            if error.as_database_error().is_none() || is_broken(&error) {
-                session.close();
-            }
-            if is_broken(&error) {
-                self.connections.close_idle();
-            }
-            self.failed(error)
-        })
+        outcome.map_err(|error| self.failed(error))
     }
 
     /// Returns the time limit for a statement, which is longer for long responses.
@@ -190,7 +201,7 @@ pub(super) fn is_forbidden(error: &Error) -> bool {
     code(error).is_some_and(|code| code == "42501")
 }
 
-pub(super) type Session = server::Session<Postgres>;
+pub(super) type Session = connections::Session<Postgres>;
 
 /// A statement that the server has not responded to yet. If this is dropped, the store has given up on the statement,
 /// and the next connection ends it on the server.
@@ -198,7 +209,6 @@ struct InProgress<'a>(&'a Table);
 
 impl Drop for InProgress<'_> {
     fn drop(&mut self) {
-        let until = Instant::now() + 2 * self.0.statement_time;
-        *self.0.timed_out.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        *self.0.timed_out.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 }

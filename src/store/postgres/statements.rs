@@ -7,16 +7,18 @@
 
 use std::sync::Arc;
 
+use crate::store::Token;
+
 /// The start of each statement. It shows administrators in `pg_stat_activity` and in logs which application a statement
 /// belongs to.
 pub(super) const TAG: &str = "/* tower-idempotency */";
 
-/// Ends statements of this crate that run longer than the store waits for them. Otherwise they would go on for as long
+/// Ends statements of this store that run longer than the store waits for them. Otherwise they would go on for as long
 /// as the table is locked or a synchronous standby is away, and in the end use up all connections of the server.
 const TERMINATE_TIMED_OUT: &str = r"
 select count(pg_terminate_backend(pid)) from pg_stat_activity
 where datname = current_database() and usename = session_user and pid <> pg_backend_pid() and state = 'active'
-    and query like '/* tower-idempotency */%' and query_start < clock_timestamp() - $1::int8 * interval '1 microsecond'";
+    and query like '{tags}%' and query_start < clock_timestamp() - $1::int8 * interval '1 microsecond'";
 
 /// Claims each record that is absent, and reads each one that exists. Of concurrent claims, the primary key accepts
 /// only one.
@@ -140,21 +142,26 @@ where t.scope = m.scope and t.idempotency_key = m.key and t.token = m.token
     and t.status = 'STARTED' and t.expires_at > clock_timestamp()
 returning m.ord";
 
+/// Writes a record with this token again, unchanged. A write whose session ended while it waited for a synchronous standby
+/// is visible, but only on the primary. This one waits until the standby has both.
+const CONFIRM: &str = r"
+update {table} t set updated_at = t.updated_at from {settings $4::int8}
+where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid";
+
 const LOOKUP: &str = r"
 select {record} from {table} t where t.scope = $1::text and t.idempotency_key = $2::text";
 
 /// Reads the records after a position by the primary key, so a page costs the same wherever it begins. The length of a
 /// response is known without reading it.
-///
-/// Sorting is disabled, because the planner would otherwise read and sort a whole scope if it expects few records. Both
-/// statements are sent as one text, so they run in one transaction.
 const LIST: &str = r"
-set local enable_sort = off;
 select t.scope, t.idempotency_key, t.attempt, t.status, t.response_status, octet_length(t.response_body)::int8,
     {since t.created_at}, -({since t.lease_until}), -({since t.expires_at})
 from {table} t
 where (t.scope, t.idempotency_key) > ($1::text, $2::text) and t.scope <= $3::text
 order by t.scope, t.idempotency_key limit $4::int8";
+
+/// Begins the transaction of a list. The planner would otherwise read and sort a whole scope if it expects few records.
+pub(super) const BEGIN_LIST: &str = "begin; set local enable_sort = off; set local plan_cache_mode = force_custom_plan";
 
 /// Removes expired records by the index on `purge_at`, and skips those that others are removing. Uses `now()` instead
 /// of `clock_timestamp()`, because an index cannot be searched for the latter.
@@ -163,15 +170,21 @@ order by t.scope, t.idempotency_key limit $4::int8";
 /// entries of removed records, and each batch would otherwise read all of them again.
 const PURGE: &str = r"
 with due as materialized (
-    select ctid, purge_at from {table}
+    select scope, idempotency_key from {table}
     where purge_at <= now() and expires_at <= now()
         and purge_at >= timestamptz 'epoch' + $2::int8 * interval '1 microsecond'
     order by purge_at limit $1::int8
     for update skip locked
 ), removed as (
-    delete from {table} t using due where t.ctid = due.ctid returning t.purge_at
+    delete from {table} t using due
+    where t.scope = due.scope and t.idempotency_key = due.idempotency_key and t.expires_at <= now()
+    returning t.purge_at
 )
 select count(*), floor(extract(epoch from max(purge_at)) * 1000000)::int8 from removed";
+
+/// Begins the transaction of a purge. The planner might otherwise read the whole table to join it with a batch.
+pub(super) const BEGIN_PURGE: &str =
+    "begin; set local enable_hashjoin = off; set local enable_mergejoin = off; set local enable_seqscan = off";
 
 /// The columns of a record in the order that `rows::live_record` expects.
 const RECORD: &str = r"(t.expires_at <= clock_timestamp())::int4,
@@ -244,6 +257,8 @@ pub(super) const ROLL_BACK: &str = "rollback and chain; select pg_terminate_back
 #[derive(Debug, Clone)]
 pub(super) struct Statement {
     pub(super) text: Arc<str>,
+    /// The comments with which the text starts.
+    pub(super) tags: Arc<str>,
     /// Whether the parameters are arrays. Otherwise each of them is a single value.
     pub(super) is_for_batches: bool,
 }
@@ -262,6 +277,7 @@ pub(super) struct Statements {
     /// Returns a row while the marked transaction is open. It tells whether the handler has taken a role.
     pub(super) is_open: Statement,
     pub(super) release: Statement,
+    pub(super) confirm: Statement,
     pub(super) lookup: Statement,
     pub(super) list: Statement,
     pub(super) purge: Statement,
@@ -271,9 +287,13 @@ pub(super) struct Statements {
 impl Statements {
     /// Creates the statements for a table and the role of its store.
     pub(super) fn new(table: &str, role: &str) -> Self {
-        let fill = |text: &str| {
+        // Marks the statements that this store may end: those with the statement time as their limit.
+        let own = format!("{TAG} /* {} */", Token::random().as_uuid().simple());
+        let fill = |tags: &str, text: &str, is_for_batches| {
             let mut text = text.replace("{record}", RECORD);
-            for lock_timeout in ["($4::int8[])[2]", "($7::int8[])[2]", "($8::int8[])[2]", "$7::int8", "$8::int8"] {
+            for lock_timeout in
+                ["($4::int8[])[2]", "($7::int8[])[2]", "($8::int8[])[2]", "$4::int8", "$7::int8", "$8::int8"]
+            {
                 let limit = SET_LOCK_TIMEOUT.replace("{milliseconds}", lock_timeout);
                 let settings = format!("(select {DURABLE}, {limit} offset 0) settings");
                 text = text.replace(&format!("{{settings {lock_timeout}}}"), &settings);
@@ -292,10 +312,15 @@ impl Statements {
                 text = text.replace(&format!("{{since {moment}}}"), &since);
             }
             // Replaced last, because a name may contain any character.
-            Arc::from(format!("{TAG}{}", text.replace("{table}", table)))
+            Statement {
+                text: format!("{tags}{}", text.replace("{table}", table)).into(),
+                tags: tags.into(),
+                is_for_batches,
+            }
         };
-        let one = |text: &str| Statement { text: fill(text), is_for_batches: false };
-        let batch = |text: &str| Statement { text: fill(text), is_for_batches: true };
+        let one = |text: &str| fill(&own, text, false);
+        let batch = |text: &str| fill(&own, text, true);
+        let unmarked = |text: &str| fill(TAG, text, false);
         let settings = IN_TRANSACTION.replace("{durable}", DURABLE).replace("{open}", OPEN);
         let restore = RESTORE_SETTINGS.replace("{has_role}", HAS_ROLE);
         let in_transaction = COMPLETE_ONE
@@ -309,14 +334,15 @@ impl Statements {
             renew: batch(RENEW),
             complete: batch(COMPLETE),
             complete_one: one(COMPLETE_ONE),
-            switch_role: one(&SWITCH_ROLE.replace("{role}", &role)),
-            complete_in_transaction: one(&in_transaction),
-            is_open: one(&format!(" select 1::int8, ({HAS_ROLE})::int4 where {OPEN}")),
+            switch_role: unmarked(&SWITCH_ROLE.replace("{role}", &role)),
+            complete_in_transaction: unmarked(&in_transaction),
+            is_open: unmarked(&format!(" select 1::int8, ({HAS_ROLE})::int4 where {OPEN}")),
             release: batch(RELEASE),
+            confirm: one(CONFIRM),
             lookup: one(LOOKUP),
-            list: one(LIST),
-            purge: one(PURGE),
-            terminate_timed_out: one(TERMINATE_TIMED_OUT),
+            list: unmarked(LIST),
+            purge: unmarked(PURGE),
+            terminate_timed_out: unmarked(&TERMINATE_TIMED_OUT.replace("{tags}", &own)),
         }
     }
 }

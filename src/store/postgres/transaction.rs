@@ -49,12 +49,12 @@ impl Transact<Postgres> for Table {
         let takes_roles = match self.takes_roles() {
             Some(known) => known,
             None => {
-                let row = sqlx::raw_sql(TAKES_ROLES).fetch_one(&self.transaction_pool).await?;
+                let row = sqlx::raw_sql(TAKES_ROLES).fetch_one(&self.transaction_pool.application).await?;
                 *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?)
             }
         };
         let keep_role = if takes_roles { format!("{KEEP_ROLE}; ") } else { String::new() };
-        begin(&self.transaction_pool, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
+        begin(&self.transaction_pool.application, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
     }
 
     async fn write(&self, connection: &mut PgConnection, completion: &Call) -> Result<Committed, StoreError> {
@@ -75,7 +75,8 @@ impl Transact<Postgres> for Table {
         }
         let is_prepared = role.is_some();
         values.push(Value::Texts(vec![role.unwrap_or_default().into()]));
-        let completed = execute(connection, self.protocol, &statements.complete_in_transaction, &values).await;
+        let protocol = self.protocol.hiding_values(self.transaction_pool.is_application_logged());
+        let completed = execute(connection, protocol, &statements.complete_in_transaction, &values).await;
         if completed.as_ref().is_err_and(is_forbidden) {
             self.remember_that_roles_are_taken();
         }

@@ -1,24 +1,24 @@
-//! What the stores on database servers share: sessions, isolation levels, and read-only servers.
+//! What the stores on database servers share: isolation levels, retries, and checks of the table.
 
-use std::{
-    fmt,
-    future::poll_fn,
-    pin::{Pin, pin},
-    sync::{Arc, Mutex, PoisonError},
-    task::Poll,
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
-use sqlx::{AssertSqlSafe, Connection, Database, Error, Pool, Transaction, pool::PoolConnection};
-use tokio::{
-    task::{JoinSet, spawn},
-    time::sleep,
-};
+use http::StatusCode;
+use sqlx::{AssertSqlSafe, Database, Error, Pool, Transaction};
+use tokio::task::spawn;
 
 #[cfg(feature = "mysql")]
 use super::mysql_number;
 use super::{COLUMNS, FORMAT, code, refused};
-use crate::{store::StoreError, task::to_end};
+use crate::{
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, Scope},
+    response::StoredResponse,
+    store::{
+        Claim, Lease, RecordId, StoreError, Token,
+        batch::{Call, Write},
+    },
+    task::to_end,
+};
 
 /// An isolation level that PostgreSQL, MySQL and MariaDB all support.
 ///
@@ -60,156 +60,43 @@ pub(crate) const MAX_TRIES: u32 = 5;
 /// The pause before the second try. Each further pause is longer by this amount.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// The error message for statements that took too long.
-pub(crate) const TIMED_OUT: &str = "the database did not respond in time";
+/// The time limit for work that no request waits for, such as a check. The caller may have a shorter one.
+pub(crate) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum number of connections of a store. It usually uses two or three.
-const OWN: u32 = 5;
-
-/// How long a connection may take to open.
-const LONGEST: Duration = Duration::from_secs(5);
-
-/// How long a store waits for a connection of its own. After that, it also waits for one of the application.
-const FALLBACK_DELAY: Duration = Duration::from_millis(100);
-
-/// The connections of a store.
+/// Returns how long a batch may take before it is sent again on a new connection.
 ///
-/// They have the settings of the application's pool, but are not in it. Otherwise handlers could hold all connections, for
-/// example while a table is locked. Then the store could not renew their leases, and other instances would run their
-/// requests too.
-pub(crate) struct Connections<DB: Database> {
-    application: Pool<DB>,
-    /// Opened on first use, because a pool needs a runtime.
-    own: Mutex<Option<Own<DB>>>,
-}
-
-struct Own<DB: Database> {
-    pool: Pool<DB>,
-    options: Arc<<DB::Connection as Connection>::Options>,
-    /// Closes the pool together with that of the application.
-    _closing: JoinSet<()>,
-}
-
-impl<DB: Database> Connections<DB> {
-    pub(crate) fn new(application: Pool<DB>) -> Self {
-        Self { application, own: Mutex::default() }
-    }
-
-    fn pool(&self) -> Pool<DB> {
-        let options = self.application.connect_options();
-        let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = own.get_or_insert_with(|| {
-            let pool = self.application.options().clone().min_connections(0).max_connections(OWN);
-            let pool = pool.acquire_timeout(LONGEST).test_before_acquire(false);
-            let pool = pool.connect_lazy_with((*options).clone());
-            let (closed, closing) = (self.application.close_event(), pool.clone());
-            let mut task = JoinSet::new();
-            task.spawn(async move {
-                closed.await;
-                closing.close().await;
-            });
-            Own { pool, options: Arc::clone(&options), _closing: task }
-        });
-        if !Arc::ptr_eq(&own.options, &options) {
-            // The application has changed its password, for example.
-            own.pool.set_connect_options((*options).clone());
-            own.options = options;
-        }
-        own.pool.clone()
-    }
-
-    /// Takes a connection that may have broken while it was idle. This saves a round trip, and batches that meet a broken
-    /// connection are sent again.
-    ///
-    /// If the application's pools use up all connections that the server allows, this takes one of them.
-    pub(crate) async fn acquire_untested(&self) -> Result<PoolConnection<DB>, Error> {
-        if self.application.is_closed() {
-            return Err(Error::PoolClosed);
-        }
-        let own = self.pool();
-        // If the other one comes first, this continues, so there is a connection for the next call.
-        let mut own = Some(to_end(async move { own.acquire().await }));
-        let mut other = pin!(async {
-            sleep(FALLBACK_DELAY).await;
-            self.application.acquire().await
-        });
-        poll_fn(|context| {
-            if let Some(Poll::Ready(acquired)) = own.as_mut().map(|own| Pin::new(own).poll(context)) {
-                own = None;
-                if acquired.is_ok() {
-                    return Poll::Ready(acquired);
-                }
+/// A renewal starts after a third of its lease, so with an eighth more, a silent connection costs less than half a lease.
+/// The second try has the whole statement time, because the server may only be slow. So have writes that could undo a
+/// later one if their first try arrived late: those with steps, and those that end a lease.
+pub(crate) fn resend_after(calls: &[Call]) -> Duration {
+    let (mut shortest, at_least) = (Duration::MAX, Duration::from_millis(500));
+    for call in calls {
+        match &call.write {
+            Write::Renew(_, lease, None) if !call.is_resent && !lease.term.is_zero() => {
+                shortest = shortest.min(lease.term / 8)
             }
-            other.as_mut().poll(context)
-        })
-        .await
-    }
-
-    /// Takes a connection that works.
-    pub(crate) async fn acquire(&self) -> Result<PoolConnection<DB>, Error> {
-        loop {
-            let mut session = Session::new(self.acquire_untested().await?);
-            // Otherwise, if this is dropped, the next user of the connection would get the reply to the ping.
-            session.is_busy = true;
-            if let Some(connection) = &mut session.connection
-                && connection.ping().await.is_ok()
-                && let Some(connection) = session.connection.take()
-            {
-                return Ok(connection);
-            }
+            _ => return Duration::MAX,
         }
     }
-
-    /// Closes the idle connections after one of them has failed.
-    pub(crate) fn close_idle(&self) {
-        close_idle(&self.pool());
-    }
+    shortest.max(at_least)
 }
 
-impl<DB: Database> fmt::Debug for Connections<DB> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.application.fmt(f)
-    }
+/// Returns the writes with which `check` takes a new record through its life, each with its verb.
+pub(crate) fn trial_writes() -> [(&'static str, Call); 3] {
+    let (token, term) = (Token::random(), Duration::from_secs(3600));
+    let key = IdempotencyKey::new(&token.as_uuid().to_string()).expect("a UUID is a valid key");
+    let (id, lease) = (RecordId::new(Scope::new("tower-idempotency check"), key), Lease { term, unsettled: term });
+    [
+        ("claim", Write::Claim(Claim::new(token, Fingerprint::from_bytes([0; 32]), lease))),
+        ("renew", Write::Renew(token, lease, None)),
+        ("complete", Write::Complete(token, StoredResponse::not_replayable(StatusCode::OK), Duration::ZERO)),
+    ]
+    .map(|(verb, write)| (verb, Call::new(&id, write)))
 }
 
-/// A connection that is closed if it is dropped while it is busy.
-///
-/// The server then rolls back the open transaction. If the connection went back to the pool instead, it would keep that
-/// transaction and the settings of the store.
-pub(crate) struct Session<DB: Database> {
-    pub(crate) connection: Option<PoolConnection<DB>>,
-    /// Whether the server may still have an open statement or transaction of this session.
-    pub(crate) is_busy: bool,
-}
-
-impl<DB: Database> Session<DB> {
-    pub(crate) fn new(connection: PoolConnection<DB>) -> Self {
-        Self { connection: Some(connection), is_busy: false }
-    }
-
-    pub(crate) fn close(&mut self) {
-        self.is_busy = false;
-        if let Some(mut connection) = self.connection.take() {
-            connection.close_on_drop();
-        }
-    }
-}
-
-impl<DB: Database> Drop for Session<DB> {
-    fn drop(&mut self) {
-        if self.is_busy {
-            self.close();
-        }
-    }
-}
-
-/// Closes the idle connections after one of them has failed. After a restart or a failover of the server, all of them
-/// may be broken.
-pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
-    for _ in 0..pool.size() {
-        let Some(mut idle) = pool.try_acquire() else { break };
-        idle.close_on_drop();
-    }
+/// Explains which statement of `check` failed. Its cause is part of the text, because it quotes no data of clients.
+pub(crate) fn failed_trial(table: &str, verb: &str, cause: impl fmt::Display) -> StoreError {
+    StoreError::unavailable(format!("the store cannot {verb} records in the table {table}: {cause}"))
 }
 
 /// Begins a transaction with the given statements. One of them marks it, to tell it apart from other transactions of
@@ -238,11 +125,13 @@ pub(crate) fn is_broken(error: &Error) -> bool {
     #[cfg(feature = "mysql")]
     if let Some(number) = mysql_number(error) {
         // Shutdown, killed connection, idle timeout, or a server that became read-only after a failover.
-        return matches!(number, 1053 | 1927 | 4031) || is_read_only(error);
+        return matches!(number, 1053 | 1927 | 3169 | 4031) || is_read_only(error);
     }
     match code(error) {
         // Connection exception, shutdown, crash, idle timeout, or a server that became read-only after a failover.
-        Some(code) => code.starts_with("08") || ["57P01", "57P02", "57P05", "25006"].contains(&&*code),
+        Some(code) => {
+            code.starts_with("08") || ["57P01", "57P02", "57P05", "25P03", "25P04", "25006"].contains(&&*code)
+        }
         None => matches!(error, Error::Io(_)),
     }
 }

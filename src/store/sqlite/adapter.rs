@@ -141,8 +141,8 @@ impl Backend for Table {
         Ok(outcomes(calls, &rows))
     }
 
-    fn is_wanted(&self) -> bool {
-        Arc::strong_count(&self.waiting) > 1
+    fn may_keep(&self, _: &PoolConnection<Sqlite>) -> bool {
+        Arc::strong_count(&self.waiting) == 1
     }
 }
 

@@ -1,0 +1,223 @@
+//! The connections of the stores on a database server.
+//!
+//! They have the settings of the application's pool, but are not in it. Otherwise handlers could hold all of them, for
+//! example while a table is locked, and lose their leases. Four rules apply:
+//!
+//! 1. The stores on one pool share a fixed number of connections, and only renewals may use the last one.
+//! 2. Connections are replaced together, as a [`Generation`]: when one of them breaks or does not respond, and when the
+//!    pool gets new connect options.
+//! 3. A call that gets none of them soon borrows one from the pool.
+//! 4. They close with the pool, or with the last store.
+
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    fmt,
+    pin::pin,
+    ptr,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use futures_util::future::select;
+use sqlx::{Database, Error, Pool, pool::PoolConnection};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::sleep,
+};
+
+use super::server::MAX_TRIES;
+use crate::task::to_end;
+
+mod generation;
+mod session;
+
+#[cfg(feature = "mysql")]
+pub(crate) use generation::close_idle;
+use generation::{Generation, PING_TIMEOUT, tested};
+pub(crate) use session::Session;
+
+/// The default limit of connections. Two or three are usually in use.
+pub(crate) const DEFAULT_LIMIT: u32 = 5;
+
+/// The highest limit. A pool reserves memory for each connection that it may have.
+const MAX_LIMIT: u32 = 1000;
+
+/// How long a call waits for the source of connections that it prefers, before it also tries the other one.
+const FALLBACK_DELAY: Duration = Duration::from_millis(100);
+
+/// All [`Connections`], by the address of their pool and their limit. A live entry keeps its pool at that address.
+static SHARED: Mutex<BTreeMap<(usize, u32), Weak<dyn Any + Send + Sync>>> = Mutex::new(BTreeMap::new());
+
+/// The connections that the stores on one pool share.
+pub(crate) struct Connections<DB: Database> {
+    pub(crate) application: Pool<DB>,
+    limit: u32,
+    /// One permit for each connection but the last.
+    general: Arc<Semaphore>,
+    /// The permit for the last one.
+    reserved: Arc<Semaphore>,
+    /// Created on first use, because a pool needs a runtime.
+    generation: Mutex<Option<Arc<Generation<DB>>>>,
+}
+
+/// What a connection is taken for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    General,
+    Renewal,
+}
+
+impl<DB: Database> Connections<DB> {
+    /// Returns the connections of all stores with this pool and limit. Opens none.
+    #[track_caller]
+    pub(crate) fn shared(application: &Pool<DB>, limit: u32) -> Arc<Self> {
+        assert!(limit <= MAX_LIMIT, "the number of connections must be from 0 to {MAX_LIMIT}, not {limit}");
+        let key = (ptr::from_ref(application.options()).addr(), limit);
+        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(existing) = shared.get(&key).and_then(|entry| entry.upgrade()?.downcast().ok()) {
+            return existing;
+        }
+        let connections = Arc::new(Self {
+            application: application.clone(),
+            limit,
+            general: Arc::new(Semaphore::new(limit.saturating_sub(1) as usize)),
+            reserved: Arc::new(Semaphore::new(limit.min(1) as usize)),
+            generation: Mutex::default(),
+        });
+        shared.retain(|_, entry| entry.strong_count() > 0);
+        shared.insert(key, Arc::downgrade(&connections) as _);
+        connections
+    }
+
+    /// Takes a connection that works.
+    pub(crate) async fn acquire(&self) -> Result<Session<DB>, Error> {
+        for _ in 1..MAX_TRIES {
+            let mut session = self.acquire_untested(Purpose::General).await?;
+            if session.is_borrowed() || session.responds().await {
+                return Ok(session);
+            }
+        }
+        self.acquire_untested(Purpose::General).await
+    }
+
+    /// Takes a connection that may have broken while it was idle. This saves a round trip, and batches that meet a broken
+    /// connection are sent again. The time limit and the error are those of the application's pool.
+    pub(crate) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session<DB>, Error> {
+        if self.application.is_closed() {
+            return Err(Error::PoolClosed);
+        }
+        if self.limit <= u32::from(purpose == Purpose::General) {
+            return Box::pin(self.borrow()).await;
+        }
+        let cannot_open = self.current().is_exhausted();
+        let own = async {
+            if cannot_open && self.application.num_idle() > 0 {
+                sleep(FALLBACK_DELAY).await;
+            }
+            Ok(self.own(purpose).await)
+        };
+        let borrowed = async {
+            if !cannot_open {
+                sleep(FALLBACK_DELAY).await;
+            }
+            // Boxed, because it is rare.
+            Box::pin(self.borrow()).await
+        };
+        first(own, borrowed).await
+    }
+
+    /// Returns whether a session may serve another batch. Other calls may be waiting for it.
+    pub(crate) fn may_keep(&self, session: &Session<DB>) -> bool {
+        !session.is_borrowed() && session.is_current() && self.general.available_permits() > 0
+    }
+
+    /// Returns whether sqlx logs the statements on connections of the application.
+    pub(crate) fn is_application_logged(&self) -> bool {
+        self.current().is_application_logged
+    }
+
+    fn current(&self) -> Arc<Generation<DB>> {
+        let mut current = self.generation.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = current.take_if(|generation| !generation.is_current()) {
+            old.retire();
+        }
+        Arc::clone(current.get_or_insert_with(|| Arc::new(Generation::new(&self.application, self.limit.max(1)))))
+    }
+
+    /// Tries until it has a connection of the stores.
+    async fn own(&self, purpose: Purpose) -> Session<DB> {
+        let permit = match purpose {
+            Purpose::General => permit(&self.general).await,
+            Purpose::Renewal => first(permit(&self.reserved), permit(&self.general)).await,
+        };
+        loop {
+            let generation = self.current();
+            // sqlx keeps trying to log in at the server's limit, even if a connection has become idle.
+            let reconsider = async {
+                loop {
+                    sleep(FALLBACK_DELAY).await;
+                    generation.note_exhausted();
+                    if generation.has_idle() || !generation.is_current() {
+                        return None;
+                    }
+                }
+            };
+            match first(async { Some(generation.acquire().await) }, reconsider).await {
+                Some(Ok(connection)) => return Session::new(connection, generation, Some(permit)),
+                Some(Err(_)) => {
+                    generation.note_exhausted();
+                    sleep(FALLBACK_DELAY).await;
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Takes a connection of the application that works.
+    async fn borrow(&self) -> Result<Session<DB>, Error> {
+        // sqlx waits for a silent connection as long as for a busy pool.
+        let past_silence = async {
+            sleep(PING_TIMEOUT).await;
+            self.current().test_application();
+            self.borrow_tested().await
+        };
+        let connection = first(self.borrow_tested(), past_silence).await?;
+        Ok(Session::new(connection, self.current(), None))
+    }
+
+    async fn borrow_tested(&self) -> Result<PoolConnection<DB>, Error> {
+        loop {
+            let connection = self.application.acquire().await?;
+            if self.application.options().get_test_before_acquire() {
+                return Ok(connection);
+            }
+            if let Some(connection) = to_end(tested(connection)).await {
+                return Ok(connection);
+            }
+        }
+    }
+}
+
+impl<DB: Database> Drop for Connections<DB> {
+    fn drop(&mut self) {
+        if let Some(generation) = self.generation.get_mut().unwrap_or_else(PoisonError::into_inner) {
+            generation.retire();
+        }
+    }
+}
+
+impl<DB: Database> fmt::Debug for Connections<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.application.fmt(f)
+    }
+}
+
+async fn permit(permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed")
+}
+
+/// Returns the output of the future that is ready first. Prefers `one`.
+async fn first<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -> T {
+    select(pin!(one), pin!(other)).await.factor_first().0
+}

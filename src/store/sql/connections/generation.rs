@@ -1,0 +1,151 @@
+//! Connections that were opened with the same options, and are retired together.
+
+use std::{
+    iter,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use sqlx::{
+    ConnectOptions, Connection, Database, Error, Pool,
+    pool::{PoolConnection, PoolOptions},
+};
+use tokio::{
+    runtime::Handle,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+use crate::task::to_end;
+
+/// How long a connection may take to open, and how long it is remembered that one did not.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a ping may take before its connection counts as silent.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A pool beside that of the application.
+///
+/// It is replaced and not emptied, because sqlx pings each connection that comes back, without a time limit. A silent
+/// connection would keep its place in the pool.
+pub(super) struct Generation<DB: Database> {
+    pool: Pool<DB>,
+    pub(super) application: Pool<DB>,
+    options: Arc<<DB::Connection as Connection>::Options>,
+    /// Whether `options` let sqlx log statements.
+    pub(super) is_application_logged: bool,
+    /// How often a connection was handed out.
+    acquired: AtomicUsize,
+    /// When a connection last failed to open soon, as at the server's limit.
+    exhausted_at: Mutex<Option<Instant>>,
+    /// Closes the pool together with that of the application.
+    _closing: JoinSet<()>,
+}
+
+impl<DB: Database> Generation<DB> {
+    pub(super) fn new(application: &Pool<DB>, limit: u32) -> Self {
+        let options = application.connect_options();
+        // Statements that are sent as text contain keys and responses.
+        let quiet = (*options).clone().disable_statement_logging();
+        // sqlx has no getter for this.
+        let is_application_logged = format!("{options:?}") != format!("{quiet:?}");
+        // The pools of `#[sqlx::test]` share the 20 connections of a parent. Stores would take them from handlers, and a
+        // parent can only be replaced, not removed. This one never connects.
+        let parent = PoolOptions::new().max_connections(limit).connect_lazy_with(quiet.clone());
+        let pool = application.options().clone().parent(parent).min_connections(0).max_connections(limit);
+        let pool = pool.acquire_timeout(CONNECT_TIMEOUT).test_before_acquire(false).connect_lazy_with(quiet);
+        let (closed, closing, mut task) = (application.close_event(), pool.clone(), JoinSet::new());
+        task.spawn(async move {
+            closed.await;
+            close(&closing);
+        });
+        Self {
+            pool,
+            application: application.clone(),
+            options,
+            is_application_logged,
+            acquired: AtomicUsize::new(0),
+            exhausted_at: Mutex::default(),
+            _closing: task,
+        }
+    }
+
+    /// Takes a connection. If this is dropped, it continues, so there is a connection for the next call.
+    pub(super) async fn acquire(self: &Arc<Self>) -> Result<PoolConnection<DB>, Error> {
+        let this = Arc::clone(self);
+        to_end(async move {
+            let before = this.acquired.load(Ordering::Relaxed);
+            let acquired = this.pool.acquire().await;
+            match acquired {
+                Ok(_) => _ = this.acquired.fetch_add(1, Ordering::Relaxed),
+                // Nobody got one in all that time, so silent connections may fill the pool.
+                Err(Error::PoolTimedOut) if this.acquired.load(Ordering::Relaxed) == before => this.retire(),
+                Err(_) => {}
+            }
+            acquired
+        })
+        .await
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        !self.pool.is_closed() && Arc::ptr_eq(&self.options, &self.application.connect_options())
+    }
+
+    pub(super) fn has_idle(&self) -> bool {
+        self.pool.num_idle() > 0
+    }
+
+    /// Returns whether a call would need a new connection, and is unlikely to get it.
+    pub(super) fn is_exhausted(&self) -> bool {
+        let at = *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.has_idle() && at.is_some_and(|at| at.elapsed() < CONNECT_TIMEOUT)
+    }
+
+    pub(super) fn note_exhausted(&self) {
+        *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Closes the idle connections now, and the others when they come back.
+    pub(super) fn retire(&self) {
+        close(&self.pool);
+    }
+
+    /// Closes the idle connections of the application that do not respond. Otherwise each would hold up the transaction of
+    /// a handler for the whole time limit of the pool.
+    pub(super) fn test_application(&self) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        for connection in take_idle(&self.application) {
+            runtime.spawn(async { drop(tested(connection).await) });
+        }
+    }
+}
+
+/// Returns the connection if it responds, and closes it otherwise. This must not be dropped half way.
+pub(super) async fn tested<DB: Database>(mut connection: PoolConnection<DB>) -> Option<PoolConnection<DB>> {
+    if let Ok(Ok(())) = timeout(PING_TIMEOUT, connection.ping()).await {
+        return Some(connection);
+    }
+    connection.close_on_drop();
+    None
+}
+
+/// Closes the idle connections of a pool.
+pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
+    // Saying goodbye takes a runtime. Without one, the sockets close with their pool.
+    if Handle::try_current().is_ok() {
+        take_idle(pool).iter_mut().for_each(PoolConnection::close_on_drop);
+    }
+}
+
+fn close<DB: Database>(pool: &Pool<DB>) {
+    close_idle(pool);
+    // The call marks the pool as closed. Its future would wait for silent connections.
+    drop(pool.close());
+}
+
+fn take_idle<DB: Database>(pool: &Pool<DB>) -> Vec<PoolConnection<DB>> {
+    iter::from_fn(|| pool.try_acquire()).collect()
+}

@@ -1,0 +1,101 @@
+//! A connection while a store uses it.
+
+use std::sync::Arc;
+
+use sqlx::{Connection, Database, Error, pool::PoolConnection};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{error::Elapsed, timeout},
+};
+
+use super::generation::{Generation, PING_TIMEOUT, close_idle};
+use crate::store::{StoreError, error::Retry, sql::server::is_broken};
+
+/// A connection that is discarded if it is dropped while it is busy.
+///
+/// The server then rolls back the open transaction. If the connection went back to the pool instead, it would keep that
+/// transaction and the settings of the store.
+pub(crate) struct Session<DB: Database> {
+    connection: Option<PoolConnection<DB>>,
+    /// Whether the server may still have an open statement or transaction of this session.
+    pub(crate) is_busy: bool,
+    generation: Arc<Generation<DB>>,
+    /// `None` if the connection belongs to the application.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl<DB: Database> Session<DB> {
+    pub(super) fn new(
+        connection: PoolConnection<DB>,
+        generation: Arc<Generation<DB>>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Self {
+        Self { connection: Some(connection), is_busy: false, generation, permit }
+    }
+
+    /// Returns the connection for some statements. The session is busy until [`finish`](Self::finish).
+    pub(crate) fn start(&mut self) -> Result<&mut DB::Connection, StoreError> {
+        self.is_busy = true;
+        let failed = || StoreError::unavailable("the connection has already failed").with(Retry::Resend);
+        self.connection.as_deref_mut().ok_or_else(failed)
+    }
+
+    /// Takes the outcome of the statements, and discards a connection that is late or unusable.
+    pub(crate) fn finish<T>(
+        &mut self,
+        outcome: Result<Result<T, Error>, Elapsed>,
+    ) -> Result<Result<T, Error>, StoreError> {
+        let outcome = outcome.map_err(|_| self.time_out())?;
+        self.is_busy = false;
+        if outcome.as_ref().is_err_and(|error| error.as_database_error().is_none() || is_broken(error)) {
+            if self.is_borrowed() {
+                // A server that has become read-only still responds to a ping.
+                close_idle(&self.generation.application);
+            }
+            self.discard();
+        }
+        Ok(outcome)
+    }
+
+    /// Gives up on the statements.
+    pub(crate) fn time_out(&mut self) -> StoreError {
+        self.discard();
+        StoreError::unavailable("the database did not respond in time")
+    }
+
+    /// Closes the connection and retires the others. A restart, a failover or a firewall affects all of them.
+    pub(crate) fn discard(&mut self) {
+        if let Some(mut connection) = self.connection.take() {
+            connection.close_on_drop();
+            self.generation.retire();
+            self.generation.test_application();
+        }
+    }
+
+    /// Returns whether sqlx logs the text of statements on this connection.
+    pub(crate) fn is_logged(&self) -> bool {
+        self.is_borrowed() && self.generation.is_application_logged
+    }
+
+    pub(super) fn is_borrowed(&self) -> bool {
+        self.permit.is_none()
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.generation.is_current()
+    }
+
+    pub(super) async fn responds(&mut self) -> bool {
+        let Ok(connection) = self.start() else { return false };
+        self.is_busy = !matches!(timeout(PING_TIMEOUT, connection.ping()).await, Ok(Ok(())));
+        !self.is_busy
+    }
+}
+
+impl<DB: Database> Drop for Session<DB> {
+    fn drop(&mut self) {
+        if self.is_busy {
+            self.discard();
+        }
+    }
+}

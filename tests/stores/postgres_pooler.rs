@@ -1,0 +1,82 @@
+//! Each advised set-up behind PgBouncer, with the application's own queries beside those of the store.
+
+use futures_util::future::join_all;
+use http::Extensions;
+use sqlx::{PgPool, postgres::PgPoolOptions};
+use tower_idempotency::{
+    PostgresStore, PostgresTransaction,
+    store::{Committed, TransactionalStore},
+};
+
+use crate::support::{
+    calls::{DAY, answer, claimed, completed, id, kept},
+    postgres::{PgBouncer, Server},
+    sql::SqlPool,
+};
+
+const REFUND: &str = "insert into refunds (account) values ($1) returning state";
+const READ: &str = "select state from refunds where account = $1 limit 1";
+
+/// `scripts/check-servers pgbouncer-1.24` runs this where an older one is installed.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PgBouncer 1.21 or newer"]
+async fn transaction_mode_with_max_prepared_statements_mixes_no_statements() {
+    one_pool_for_everything("max_prepared_statements = 200").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_mode_mixes_no_statements() {
+    one_pool_for_everything("pool_mode = session\ndefault_pool_size = 11").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_mode_for_a_pool_that_only_the_store_gets_mixes_no_statements() {
+    for own_connections in [5, 0] {
+        let database = or_skip!(Server::shared()).database().await;
+        let pooler = or_skip!(PgBouncer::start(&database));
+        let store =
+            PostgresStore::new(pool_behind(&pooler)).without_prepared_statements().own_connections(own_connections);
+        refund_and_read(&store, &database.pool(6).await).await;
+    }
+}
+
+fn pool_behind(pooler: &PgBouncer) -> PgPool {
+    PgPoolOptions::new().max_connections(6).connect_lazy(pooler.url()).unwrap()
+}
+
+async fn one_pool_for_everything(settings: &str) {
+    let database = or_skip!(Server::shared()).database().await;
+    let pooler = or_skip!(PgBouncer::with_settings(&database, settings));
+    let pool = pool_behind(&pooler);
+    let store = PostgresStore::new(pool.clone());
+    refund_and_read(&store, &pool).await;
+    join_all((0..12).map(async |key| {
+        let (key, mut prepared) = (key.to_string(), Extensions::new());
+        let mut transaction = store.prepare(&id(&key), claimed(&store, &key).await, &mut prepared);
+        let mut tx = prepared.get::<PostgresTransaction>().unwrap().begin().await.unwrap();
+        sqlx::query(REFUND).bind(3).fetch_one(&mut *tx).await.unwrap();
+        drop(tx);
+        assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
+    }))
+    .await;
+    assert_eq!(pool.number("select count(*) from refunds where account = 3").await, 12);
+}
+
+/// Refunds account 1, and only reads account 2. The enum makes sqlx send queries of its own in between.
+async fn refund_and_read(store: &PostgresStore, pool: &PgPool) {
+    store.migrate().await.unwrap();
+    store.check().await.unwrap();
+    pool.run("create type state as enum ('paid'); create table refunds (account int, state state default 'paid')")
+        .await;
+    join_all((0..8).map(async |client| {
+        for key in (0..20).map(|round| format!("{client}-{round}")) {
+            let token = claimed(store, &key).await;
+            let (refund, read) = (sqlx::query(REFUND).bind(1), sqlx::query(READ).bind(2));
+            tokio::try_join!(refund.fetch_all(pool), read.fetch_all(pool)).unwrap();
+            completed(store, &key, token, &key).await;
+            assert_eq!(kept(store, &key).await, Some(answer(&key)));
+        }
+    }))
+    .await;
+    assert_eq!(pool.column("select account || ': ' || count(*) from refunds group by account", 0).await, ["1: 160"]);
+}

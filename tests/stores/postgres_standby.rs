@@ -1,0 +1,96 @@
+//! PostgreSQL with a synchronous standby that is away, or that takes the place of its primary.
+
+use std::time::Duration;
+
+use sqlx::{PgPool, postgres::PgConnectOptions};
+use tower_idempotency::{PostgresStore, Store};
+
+use crate::support::{
+    calls::{DAY, answer, claim, claimed, id, until},
+    crowds::{Clients, forgotten},
+    postgres::{Server, Standby},
+    proxy::Proxy,
+    sockets::PATIENCE,
+    sql::SqlPool,
+};
+
+const WAITING: &str = "select pid from pg_stat_activity where wait_event = 'SyncRep'";
+
+/// Makes all commits wait for a standby. The restart ensures that every process of the server knows.
+async fn require_standby(server: &Server, admin: &PgPool) {
+    admin.run("alter system set synchronous_standby_names = '*'").await;
+    server.stop().await;
+    server.start().await;
+}
+
+/// Returns a server process that waits for the standby.
+async fn next_waiting(admin: &PgPool, except: &str) -> String {
+    until("a commit waits", async || admin.column(WAITING, 0).await.into_iter().find(|pid| pid != except)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_acknowledged_survives_the_promotion_of_a_standby() {
+    let primary = or_skip!(Server::own());
+    let database = primary.database().await;
+    require_standby(&primary, &database.pool(1).await).await;
+    let mut standby = Standby::of(&primary);
+    let proxy = Proxy::before(([127, 0, 0, 1], primary.port()).into()).await;
+    let options = database.url().parse::<PgConnectOptions>().unwrap().port(proxy.port());
+    let store = PostgresStore::new(PgPool::connect_lazy_with(options));
+    store.migrate().await.unwrap();
+    let clients = Clients::start(&store);
+    clients.until_charged(200).await;
+    // New connections meet the standby while it is still read-only.
+    proxy.lead_to(([127, 0, 0, 1], standby.port).into());
+    primary.stop().await;
+    standby.promote();
+    clients.until_charged(200).await;
+    assert_eq!(forgotten(&store, &clients.stop().await).await, 0);
+}
+
+/// If its session is ended while a commit waits, the write is on the primary alone, where a second try finds it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_is_sent_again_still_waits_for_the_standby() {
+    let server = or_skip!(Server::own());
+    let database = server.database().await;
+    let admin = database.pool(1).await;
+    admin.store().migrate().await.unwrap();
+    let token = claimed(&admin.store(), "running").await;
+    require_standby(&server, &admin).await;
+    let store = PostgresStore::new(database.pool(1).await).statement_time(PATIENCE);
+    let mut pid = "0".to_owned();
+    for write in ["claim", "complete"] {
+        let send = async {
+            let outcome = match write {
+                "claim" => store.claim(&id("new"), &claim()).await.map(drop),
+                _ => store.complete(&id("running"), token, &answer("x"), DAY).await.map(drop),
+            };
+            assert!(outcome.is_err(), "`{write}` counts without the standby");
+        };
+        tokio::join!(send, async {
+            for _ in 0..2 {
+                pid = next_waiting(&admin, &pid).await;
+                admin.run(&format!("select pg_terminate_backend({pid})")).await;
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_ends_only_its_own_statements() {
+    let database = or_skip!(Server::shared()).database().await;
+    let admin = database.pool(2).await;
+    let patient = PostgresStore::new(admin.clone()).statement_time(Duration::MAX);
+    patient.migrate().await.unwrap();
+    let hasty = PostgresStore::new(database.pool(1).await).statement_time(Duration::from_millis(200));
+    let lock = database.pool(1).await.hold("lock table idempotency_keys").await;
+    let claiming = tokio::spawn(async move { claimed(&patient, "k").await });
+    let blocked = "select pid from pg_stat_activity where datname = current_database() and wait_event = 'relation'";
+    let pid = until("the claim waits", async || admin.column(blocked, 0).await.pop()).await;
+    for _ in 0..4 {
+        hasty.claim(&id("other"), &claim()).await.unwrap_err();
+    }
+    assert!(admin.column(blocked, 0).await.contains(&pid));
+    drop(lock);
+    claiming.await.unwrap();
+}

@@ -1,0 +1,299 @@
+//! The connections of the stores on database servers: how many there are, when they are replaced, and when they end.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use http::Extensions;
+use sqlx::{Pool, pool::PoolOptions};
+use tokio::time::timeout;
+use tower_idempotency::{
+    Store,
+    store::{Committed, Fenced, Lease, Token},
+};
+
+use crate::support::{
+    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
+    databases::{Database, Hosted, Server},
+    proxy::Proxy,
+    sockets::PATIENCE,
+    sql::{Kind, SqlPool, SqlStore, Stored},
+};
+
+macro_rules! on_each_server {
+    ($($test:ident,)*) => {
+        on_each_server!(mysql, MySql: $($test)*);
+        on_each_server!(postgres, Postgres: $($test)*);
+    };
+    ($module:ident, $database:ident: $($test:ident)*) => {
+        mod $module {$(
+            #[tokio::test(flavor = "multi_thread")]
+            async fn $test() {
+                or_skip!(super::Shop::<sqlx::$database>::open().await).$test().await;
+            }
+        )*}
+    };
+}
+
+on_each_server! {
+    a_renewal_gets_past_connections_that_went_silent,
+    silence_fails_one_call_at_most_and_handlers_get_working_connections,
+    new_connect_options_retire_the_old_connections,
+    a_store_follows_its_pool_to_another_database,
+    errors_that_end_or_refuse_a_connection_are_transient,
+    stores_on_one_pool_share_five_connections,
+    at_the_limit_of_the_server_writes_do_not_try_to_log_in_first,
+    connections_end_with_the_last_store,
+    a_store_takes_nothing_from_the_pool_that_sqlx_tests_share,
+    check_names_the_missing_right_and_leaves_no_record,
+    one_connection_is_kept_for_renewals,
+    without_connections_of_its_own_a_store_uses_the_pool_and_gets_past_silence,
+    handlers_take_their_connections_from_the_transaction_pool,
+}
+
+/// The settings that both stores have.
+trait Configured: Hosted + Stored {
+    fn store_with_statement_time(pool: Pool<Self>, time: Duration) -> Arc<dyn SqlStore>;
+    fn store_with_own_connections(pool: Pool<Self>, limit: u32) -> Arc<dyn SqlStore>;
+    fn store_with_transaction_pool(pool: Pool<Self>, handlers: Pool<Self>) -> Arc<dyn SqlStore>;
+}
+
+macro_rules! configured {
+    ($($database:ident: $store:ident),*) => {$(
+        impl Configured for sqlx::$database {
+            fn store_with_statement_time(pool: Pool<Self>, time: Duration) -> Arc<dyn SqlStore> {
+                Arc::new(tower_idempotency::$store::new(pool).statement_time(time))
+            }
+
+            fn store_with_own_connections(pool: Pool<Self>, limit: u32) -> Arc<dyn SqlStore> {
+                Arc::new(tower_idempotency::$store::new(pool).own_connections(limit).statement_time(PATIENCE))
+            }
+
+            #[expect(deprecated)]
+            fn store_with_transaction_pool(pool: Pool<Self>, handlers: Pool<Self>) -> Arc<dyn SqlStore> {
+                Arc::new(tower_idempotency::$store::new(pool).transaction_pool(handlers))
+            }
+        }
+    )*};
+}
+
+configured!(MySql: MySqlStore, Postgres: PostgresStore);
+
+/// A database with the table, behind a proxy.
+struct Shop<DB: Hosted> {
+    admin: Pool<DB>,
+    proxy: Proxy,
+    database: Database<DB>,
+}
+
+impl<DB: Configured> Shop<DB>
+where
+    Pool<DB>: SqlPool,
+{
+    async fn a_renewal_gets_past_connections_that_went_silent(self) {
+        let pool = self.pool(&self.user().await, 2);
+        let store = DB::store_with_statement_time(pool, Duration::MAX);
+        let token = claimed(&store, "k").await;
+        keep_busy(&store).await;
+        self.proxy.silence_open();
+        let lease = Lease { term: Duration::from_secs(3), ..LONG };
+        let renewed = timeout(PATIENCE, store.renew(&id("k"), token, lease, None)).await;
+        assert_eq!(renewed.expect("the lease decides, not the statement time").unwrap(), Fenced::Applied);
+        completed(&store, "k", token, "x").await;
+    }
+
+    async fn silence_fails_one_call_at_most_and_handlers_get_working_connections(self) {
+        let pool = self.pool(&self.user().await, 3);
+        let store = DB::store_with_statement_time(pool.clone(), Duration::from_secs(3));
+        keep_busy(&store).await;
+        pool.on_each_connection(3, "select 'open'", "select 1").await;
+        self.proxy.silence_open();
+        let _ = store.claim(&id("first"), &claim()).await;
+        let (token, mut prepared) = (claimed(&store, "k").await, Extensions::new());
+        let mut transaction = store.prepare(&id("k"), token, &mut prepared);
+        pool.write(&prepared, "select 1").await.unwrap();
+        assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
+    }
+
+    async fn new_connect_options_retire_the_old_connections(self) {
+        let (old, new) = (self.user().await, self.user().await);
+        let pool = self.pool(&old, 1);
+        let (_held, store) = (pool.acquire().await.unwrap(), pool.store());
+        keep_busy(&store).await;
+        pool.set_connect_options(self.url(&new).parse().unwrap());
+        self.admin.run(&format!("revoke insert on idempotency_keys from {old}")).await;
+        keep_busy(&store).await;
+        self.until_sessions(&old, 1).await;
+    }
+
+    async fn a_store_follows_its_pool_to_another_database(self) {
+        let (pool, new) = (self.database.pool(1).await, Self::open().await.unwrap());
+        let (_held, store) = (pool.acquire().await.unwrap(), pool.store());
+        keep_busy(&store).await;
+        pool.set_connect_options(new.database.url().parse().unwrap());
+        completed(&store, "k", claimed(&store, "k").await, "x").await;
+        assert_eq!(kept(&new.admin.store(), "k").await, Some(answer("x")));
+    }
+
+    async fn errors_that_end_or_refuse_a_connection_are_transient(self) {
+        let user = self.user().await;
+        let (pool, mut prepared) = (self.pool(&user, 1), Extensions::new());
+        let _transaction = pool.store().prepare(&id("k"), Token::random(), &mut prepared);
+        let end_when_idle = Self::either("set wait_timeout = 1", "set idle_in_transaction_session_timeout = 1");
+        pool.write(&prepared, end_when_idle).await.unwrap();
+        self.until_sessions(&user, 0).await;
+        let ended = pool.write(&prepared, "select 1").await.unwrap_err();
+
+        self.admin.run(&format!("alter user {user} {}", Self::either("identified by 'new'", "nologin"))).await;
+        let pool = self.pool(&user, 1);
+        let _transaction = pool.store().prepare(&id("k"), Token::random(), &mut prepared);
+        let refused = pool.write(&prepared, "select 1").await.unwrap_err();
+        assert!(ended.is_transient() && refused.is_transient(), "{ended:?}, {refused:?}");
+    }
+
+    async fn stores_on_one_pool_share_five_connections(self) {
+        let pool = self.pool(&self.user().await, 1);
+        let _held = pool.acquire().await.unwrap();
+        let stores: Vec<_> = (0..12).map(|_| pool.store()).collect();
+        join_all(stores.iter().map(keep_busy)).await;
+        assert!(self.proxy.opened() <= 1 + 5, "{} connections", self.proxy.opened());
+    }
+
+    async fn at_the_limit_of_the_server_writes_do_not_try_to_log_in_first(self) {
+        let user = self.user().await;
+        let limit = Self::either("with max_user_connections", "connection limit");
+        self.admin.run(&format!("alter user {user} {limit} 4")).await;
+        let pool = self.pool(&user, 4);
+        pool.on_each_connection(4, "select 'open'", "select 1").await;
+        let store = pool.store();
+        for key in 0..100 {
+            claimed(&store, &key.to_string()).await;
+        }
+        assert!(self.proxy.opened() < 50, "{} logins for 100 writes", self.proxy.opened());
+    }
+
+    async fn connections_end_with_the_last_store(self) {
+        let user = self.user().await;
+        let pool = self.pool(&user, 1);
+        let (_held, first, last) = (pool.acquire().await.unwrap(), pool.store(), pool.store());
+        keep_busy(&first).await;
+        drop(first);
+        keep_busy(&last).await;
+        drop(last);
+        self.until_sessions(&user, 1).await;
+    }
+
+    /// `#[sqlx::test]` gives each test a pool below one parent, and needs a connection of the parent to clean up.
+    async fn a_store_takes_nothing_from_the_pool_that_sqlx_tests_share(self) {
+        let parent = self.database.pool(5).await;
+        let pool = PoolOptions::new().max_connections(1).parent(parent.clone());
+        let pool = pool.connect(self.database.url()).await.unwrap();
+        let (_held, store) = (pool.acquire().await.unwrap(), pool.store());
+        keep_busy(&store).await;
+        assert_eq!(parent.on_each_connection(4, "select 'open'", "select 1").await.len(), 4);
+    }
+
+    async fn check_names_the_missing_right_and_leaves_no_record(self) {
+        let user = self.user().await;
+        for right in ["SELECT", "INSERT", "UPDATE", "DELETE"] {
+            self.admin.run(&format!("revoke {right} on idempotency_keys from {user}")).await;
+            let error = told(&self.pool(&user, 1).store().check().await.unwrap_err());
+            assert!(error.contains(right), "{right}: {error}");
+            self.admin.run(&format!("grant {right} on idempotency_keys to {user}")).await;
+        }
+        let store = self.pool(&user, 1).store();
+        for checked in join_all((0..8).map(|_| store.check())).await {
+            checked.unwrap();
+        }
+        self.admin.run("alter table idempotency_keys add constraint unfinished check (status = 'STARTED')").await;
+        assert!(told(&store.check().await.unwrap_err()).contains("cannot complete"));
+        assert_eq!(self.admin.number("select count(*) from idempotency_keys").await, 0);
+    }
+
+    async fn one_connection_is_kept_for_renewals(self) {
+        let user = self.user().await;
+        self.admin.run(&self.admin.store().named("other").unwrap().ddl()).await;
+        self.admin.run(&format!("grant all on other to {user}")).await;
+        let pool = self.pool(&user, 1);
+        let (_held, store) = (pool.acquire().await.unwrap(), DB::store_with_own_connections(pool, 3));
+        let (token, other, key) = (claimed(&store, "k").await, store.named("other").unwrap(), id("k"));
+        other.check().await.unwrap();
+        let locker = self.database.pool(1).await;
+        locker.run(Self::either("lock tables other write", "begin; lock table other")).await;
+        let blocked = Self::either(
+            "select count(*) from information_schema.processlist where db = database() and state like 'Waiting for table%'",
+            "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'relation'",
+        );
+        let (found, ()) = tokio::join!(join_all((0..6).map(|_| other.lookup(&key))), async {
+            until("reads are blocked", async || (self.admin.number(blocked).await >= 2).then_some(())).await;
+            assert_eq!(store.renew(&key, token, LONG, None).await.unwrap(), Fenced::Applied);
+            assert_eq!((self.admin.number(blocked).await, self.proxy.opened()), (2, 1 + 3));
+            locker.close().await;
+        });
+        assert!(found.iter().all(Result::is_ok), "{found:?}");
+    }
+
+    async fn without_connections_of_its_own_a_store_uses_the_pool_and_gets_past_silence(self) {
+        let pool = self.pool(&self.user().await, 3);
+        let store = DB::store_with_own_connections(pool.clone(), 0);
+        keep_busy(&store).await;
+        pool.on_each_connection(3, "select 'open'", "select 1").await;
+        assert_eq!(self.proxy.opened(), 3);
+        self.proxy.silence_open();
+        claimed(&store, "k").await;
+    }
+
+    async fn handlers_take_their_connections_from_the_transaction_pool(self) {
+        // Only the user of the handlers may write to this table.
+        self.admin.run("create table charges (n int)").await;
+        let store = DB::store_with_transaction_pool(self.pool(&self.user().await, 1), self.admin.clone());
+        let (token, mut prepared) = (claimed(&store, "k").await, Extensions::new());
+        let mut transaction = store.prepare(&id("k"), token, &mut prepared);
+        self.admin.write(&prepared, "insert into charges values (1)").await.unwrap();
+        assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
+        assert_eq!(self.admin.number("select count(*) from charges").await, 1);
+        assert_eq!(kept(&store, "k").await, Some(answer("x")));
+    }
+
+    async fn open() -> Option<Self> {
+        let database = Server::<DB>::shared()?.database().await;
+        let admin = database.pool(2).await;
+        admin.run(&admin.store().ddl()).await;
+        Some(Self { admin, proxy: Proxy::before(([127, 0, 0, 1], database.port).into()).await, database })
+    }
+
+    /// Creates a user with the rights that the documentation lists.
+    async fn user(&self) -> String {
+        let user = format!("clerk_{}", &Token::random().as_uuid().simple().to_string()[..16]);
+        let grant = "grant select, insert, update, delete on idempotency_keys";
+        self.admin.run(&format!("create user {user}; {grant} to {user}")).await;
+        user
+    }
+
+    fn url(&self, user: &str) -> String {
+        format!("{}://{user}@127.0.0.1:{}/{}", DB::URL_SCHEMES[0], self.proxy.port(), self.database.name)
+    }
+
+    fn pool(&self, user: &str, connections: u32) -> Pool<DB> {
+        PoolOptions::new().max_connections(connections).connect_lazy(&self.url(user)).unwrap()
+    }
+
+    async fn until_sessions(&self, user: &str, sessions: i64) {
+        let of = Self::either("information_schema.processlist where user", "pg_stat_activity where usename");
+        let count = format!("select count(*) from {of} = '{user}'");
+        until("sessions have ended", async || (self.admin.number(&count).await == sessions).then_some(())).await;
+    }
+
+    fn either(mysql: &'static str, postgres: &'static str) -> &'static str {
+        if DB::KIND == Kind::MySql { mysql } else { postgres }
+    }
+}
+
+/// Makes enough calls at once that the store opens several connections.
+async fn keep_busy(store: &Arc<dyn SqlStore>) {
+    join_all((0..8).map(async |_| {
+        let key = Token::random().as_uuid().to_string();
+        completed(store, &key, claimed(store, &key).await, "x").await;
+        assert_eq!(kept(store, &key).await, Some(answer("x")));
+    }))
+    .await;
+}
