@@ -95,8 +95,19 @@ impl Place for crate::support::sqlite::Folder {
         Arc::new(self.pool().await)
     }
 
-    async fn watched_pool(&self, _: u32, _: &str, _: Seen) -> Arc<dyn SqlPool> {
-        Arc::new(self.pool().await)
+    async fn watched_pool(&self, _: u32, settings: &str, seen: Seen) -> Arc<dyn SqlPool> {
+        let (pool, settings) = (self.pool().await, settings.to_owned());
+        let options = pool.options().clone().before_acquire(move |connection, _| {
+            let (settings, seen) = (settings.clone(), seen.clone());
+            Box::pin(async move {
+                // `begin` fails within a transaction.
+                let row =
+                    sqlx::raw_sql(AssertSqlSafe(format!("begin; rollback; {settings}"))).fetch_one(connection).await;
+                seen.lock().unwrap().push(row.map_or_else(|error| error.to_string(), |row| row.get(0)));
+                Ok(true)
+            })
+        });
+        Arc::new(options.connect_with((*pool.connect_options()).clone()).await.unwrap())
     }
 }
 

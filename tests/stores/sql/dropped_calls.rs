@@ -167,7 +167,10 @@ async fn a_dropped_call_leaves_no_transaction_and_no_setting_on_a_pooled_connect
                 "select coalesce(string_agg(name || ' = ' || setting, ', ' order by name), '') from pg_settings
                  where source = 'session'"
             }
-            Kind::Sqlite => "select ''",
+            Kind::Sqlite => {
+                "select concat_ws(' ', synchronous, foreign_keys, query_only)
+                 from pragma_synchronous, pragma_foreign_keys, pragma_query_only"
+            }
         };
         let shop = Shop::open(&home, settings).await;
         shop.survives_dropped_calls(home.kind != Kind::Sqlite).await;
