@@ -4,14 +4,10 @@
 //! but its store lacks the wrapper, `decide` reports that the record cannot be read, and the request does not run.
 //! `EncryptedStore` binds each ciphertext to its scope, key, token and status.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use chacha20poly1305::{
-    KeyInit, XChaCha20Poly1305, XNonce,
-    aead::{Aead, Generate, Payload},
-};
-use http::{Extensions, StatusCode};
+use http::Extensions;
 use uuid::Uuid;
 
 use crate::{
@@ -21,6 +17,11 @@ use crate::{
         StoreError, StoreTransaction, Token, TransactionalStore,
     },
 };
+
+mod cipher;
+
+pub use cipher::EncryptionKeys;
+use cipher::RecordCipher;
 
 /// Encrypts responses before another store saves them, because responses often contain personal data.
 ///
@@ -32,7 +33,7 @@ use crate::{
 /// A response that cannot be decrypted is never replayed, and its request never runs again. Until the right encryption
 /// key is available, the client gets 500 with the problem type `record-damaged`.
 ///
-/// Each stored response grows by 65 bytes. Encryption runs in the request's task, at about a gigabyte per second.
+/// Each stored response grows by 65 bytes. Encryption runs in the request's task.
 ///
 /// # What it does not hide
 ///
@@ -50,9 +51,15 @@ use crate::{
 /// 2. Write with the new key, and keep the old one for reading.
 /// 3. Remove the old key when the retention has passed.
 ///
-/// If you already have records without encryption, use [`accept_plain`](Self::accept_plain) for one retention. Install
-/// the wrapper on all instances before any of them writes encrypted responses, because an instance without it cannot
-/// read them.
+/// An interrupted run that waits to be settled can outlive the retention. Without the key of its steps, its retries get
+/// `record-damaged`, but you can still settle or release it.
+///
+/// To turn encryption on in a running service, also deploy three times, because an instance without the wrapper cannot
+/// read encrypted responses:
+///
+/// 1. Install the wrapper on all instances with [`write_plain`](Self::write_plain).
+/// 2. Replace that with [`accept_plain`](Self::accept_plain).
+/// 3. Remove that when the retention has passed.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -78,13 +85,14 @@ pub struct EncryptedStore<S> {
     store: S,
     keys: Arc<EncryptionKeys>,
     accept_plain: bool,
+    write_plain: bool,
 }
 
 impl<S> EncryptedStore<S> {
     /// Encrypts the responses that `store` saves.
     #[must_use]
     pub fn new(store: S, keys: EncryptionKeys) -> Self {
-        Self { store, keys: Arc::new(keys), accept_plain: false }
+        Self { store, keys: Arc::new(keys), accept_plain: false, write_plain: false }
     }
 
     /// Also replays responses that are not encrypted. Use it while there are records from before you turned on
@@ -95,7 +103,7 @@ impl<S> EncryptedStore<S> {
     /// # #[cfg(feature = "memory")] {
     /// use tower_idempotency::{EncryptedStore, EncryptionKeys, MemoryStore};
     ///
-    ///     /// // For the first day, while there are responses from before:
+    /// // For the first day, while there are responses from before:
     /// # let secret = [1; 32];
     /// let store = EncryptedStore::new(MemoryStore::new(), EncryptionKeys::new(1, secret)).accept_plain();
     /// # let _ = store;
@@ -107,28 +115,54 @@ impl<S> EncryptedStore<S> {
         self
     }
 
-    fn seal(&self, id: &RecordId, token: Token) -> Seal {
-        Seal { keys: Arc::clone(&self.keys), id: id.clone(), token }
+    /// Reads both kinds of responses, but writes them without encryption. Default: responses are encrypted.
+    ///
+    /// This is the first stage of turning encryption on, because instances without the wrapper can still read
+    /// everything. To turn encryption off, deploy [`accept_plain`](Self::accept_plain), then this for one retention.
+    #[must_use]
+    pub fn write_plain(mut self) -> Self {
+        self.write_plain = true;
+        self.accept_plain()
     }
 
-    /// Steps outlive the claim under which they were done, so they are bound to their record only.
-    fn seal_steps(&self, id: &RecordId) -> Seal {
-        self.seal(id, Token::from_uuid(Uuid::nil()))
+    fn cipher(&self, id: &RecordId, token: Token) -> RecordCipher {
+        RecordCipher { keys: Arc::clone(&self.keys), id: id.clone(), token }
     }
 
-    fn open(&self, id: &RecordId, mut record: Record) -> Result<Record, StoreError> {
-        if let State::Completed(response) = &mut record.state
-            && (response.is_sealed() || !self.accept_plain)
-        {
-            *response = self.seal(id, record.token).open(response)?;
+    fn encrypt(&self, id: &RecordId, token: Token, response: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        if self.write_plain { Ok(response.clone()) } else { self.cipher(id, token).encrypt(response) }
+    }
+
+    fn decrypt(&self, id: &RecordId, token: Token, stored: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        if self.accept_plain && !stored.is_sealed() {
+            Ok(stored.clone())
+        } else {
+            self.cipher(id, token).decrypt(stored)
         }
-        if let Some(steps) = &mut record.steps
-            && (steps.is_sealed() || !self.accept_plain)
-        {
-            *steps = self.seal_steps(id).open(steps)?;
+    }
+
+    /// Steps that cannot be decrypted are an error only if they are needed. Otherwise they come back sealed, so no run
+    /// can use them, but their record can still be settled or released.
+    fn decrypt_record(&self, id: &RecordId, mut record: Record, needs_steps: bool) -> Result<Record, StoreError> {
+        if let State::Completed(response) = &mut record.state {
+            *response = self.decrypt(id, record.token, response)?;
+        }
+        if let Some(steps) = &mut record.steps {
+            match self.decrypt(id, steps_token(), steps) {
+                Ok(decrypted) => *steps = decrypted,
+                Err(error) if needs_steps => return Err(error),
+                Err(_) if steps.is_sealed() => {}
+                // Plain steps may be forged.
+                Err(_) => *steps = StoredResponse::sealed(steps.status(), &[]),
+            }
         }
         Ok(record)
     }
+}
+
+/// Steps outlive the claim under which they were done, so they are bound to their record only.
+fn steps_token() -> Token {
+    Token::from_uuid(Uuid::nil())
 }
 
 #[async_trait]
@@ -136,7 +170,10 @@ impl<S> EncryptedStore<S> {
 impl<S: Store> Store for EncryptedStore<S> {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         Ok(match self.store.claim(id, claim).await? {
-            Claimed::Existing(record) => Claimed::Existing(self.open(id, record)?),
+            // Each retry begins with a claim that replaces nothing, and settling never does.
+            Claimed::Existing(record) => {
+                Claimed::Existing(self.decrypt_record(id, record, claim.replaces.is_none())?)
+            }
             acquired @ Claimed::Acquired { .. } => acquired,
         })
     }
@@ -148,7 +185,7 @@ impl<S: Store> Store for EncryptedStore<S> {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        let sealed = steps.map(|steps| self.seal_steps(id).close(steps)).transpose()?;
+        let sealed = steps.map(|steps| self.encrypt(id, steps_token(), steps)).transpose()?;
         self.store.renew(id, token, lease, sealed.as_ref()).await
     }
 
@@ -159,7 +196,7 @@ impl<S: Store> Store for EncryptedStore<S> {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        let sealed = self.seal(id, token).close(response)?;
+        let sealed = self.encrypt(id, token, response)?;
         self.store.complete(id, token, &sealed, retention).await
     }
 
@@ -168,7 +205,7 @@ impl<S: Store> Store for EncryptedStore<S> {
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.store.lookup(id).await?.map(|record| self.open(id, record)).transpose()
+        self.store.lookup(id).await?.map(|record| self.decrypt_record(id, record, false)).transpose()
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
@@ -187,67 +224,19 @@ impl<S: Inspect> Inspect for EncryptedStore<S> {
 
 impl<S: TransactionalStore> TransactionalStore for EncryptedStore<S> {
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        Box::new(SealingTransaction(self.store.prepare(id, token, extensions), self.seal(id, token)))
-    }
-}
-
-/// The keys of an [`EncryptedStore`]: one for writing, and any number for reading.
-///
-/// Each key has a number, which is stored with the data that it encrypted. `Debug` prints the numbers and never a key.
-/// The memory of a key is overwritten when it is dropped.
-///
-/// ```
-/// use tower_idempotency::EncryptionKeys;
-///
-/// let keys = EncryptionKeys::new(8, [0x5a; 32]).also_read(7, [0x3c; 32]);
-/// assert_eq!(format!("{keys:?}"), "EncryptionKeys { writes: 8, reads: [7, 8] }");
-/// ```
-#[derive(Clone)]
-pub struct EncryptionKeys {
-    writes: u32,
-    ciphers: BTreeMap<u32, XChaCha20Poly1305>,
-}
-
-impl EncryptionKeys {
-    /// Writes with this key, and reads what was written with it.
-    #[must_use]
-    pub fn new(number: u32, key: [u8; 32]) -> Self {
-        Self { writes: number, ciphers: BTreeMap::from([(number, cipher(key))]) }
-    }
-
-    /// Also reads responses that were written with this key.
-    ///
-    /// # Panics
-    ///
-    /// Panics if another key has the same number, because this is a configuration error.
-    #[must_use]
-    #[track_caller]
-    pub fn also_read(mut self, number: u32, key: [u8; 32]) -> Self {
-        let before = self.ciphers.insert(number, cipher(key));
-        assert!(before.is_none(), "there are two encryption keys with the number {number}");
-        self
-    }
-}
-
-fn cipher(key: [u8; 32]) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(&key.into())
-}
-
-impl fmt::Debug for EncryptionKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reads: Vec<_> = self.ciphers.keys().collect();
-        f.debug_struct("EncryptionKeys").field("writes", &self.writes).field("reads", &reads).finish()
+        let inner = self.store.prepare(id, token, extensions);
+        if self.write_plain { inner } else { Box::new(EncryptedTransaction(inner, self.cipher(id, token))) }
     }
 }
 
 #[derive(Debug)]
-struct SealingTransaction(Box<dyn StoreTransaction>, Seal);
+struct EncryptedTransaction(Box<dyn StoreTransaction>, RecordCipher);
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
-impl StoreTransaction for SealingTransaction {
+impl StoreTransaction for EncryptedTransaction {
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
-        match self.1.close(response) {
+        match self.1.encrypt(response) {
             Ok(sealed) => self.0.commit(&sealed, retention).await,
             Err(error) if error.is_rejected() => Err(error),
             Err(error) => {
@@ -263,82 +252,5 @@ impl StoreTransaction for SealingTransaction {
 
     fn is_untouched(&self) -> bool {
         self.0.is_untouched()
-    }
-}
-
-/// The layout, with all numbers in big-endian order: version (1 byte), number of the key (4), nonce (24), ciphertext
-/// with its tag (16 bytes longer than the encoded response).
-const VERSION: u8 = 1;
-const NUMBER: usize = 1;
-const NONCE: usize = 5;
-const CIPHERTEXT: usize = 29;
-
-/// The start of the authenticated data, which separates it from other uses of the same key.
-const DOMAIN: &[u8] = b"tower-idempotency stored response";
-
-/// Encrypts and decrypts the response of one claim.
-#[derive(Debug)]
-struct Seal {
-    keys: Arc<EncryptionKeys>,
-    id: RecordId,
-    token: Token,
-}
-
-impl Seal {
-    fn close(&self, response: &StoredResponse) -> Result<StoredResponse, StoreError> {
-        let number = self.keys.writes;
-        let cipher = self.keys.ciphers.get(&number).expect("`new` puts it there, and nothing is taken away");
-        let nonce = XNonce::try_generate().map_err(StoreError::unavailable)?;
-        let bound = self.bound(number, response.status());
-        let payload = Payload { msg: response.as_encoded(), aad: &bound };
-        let ciphertext =
-            cipher.encrypt(&nonce, payload).map_err(|_| StoreError::rejected("the response is too long to encrypt"))?;
-        let mut content = Vec::with_capacity(CIPHERTEXT + ciphertext.len());
-        content.push(VERSION);
-        content.extend_from_slice(&number.to_be_bytes());
-        content.extend_from_slice(&nonce);
-        content.extend_from_slice(&ciphertext);
-        Ok(StoredResponse::sealed(response.status(), &content))
-    }
-
-    fn open(&self, sealed: &StoredResponse) -> Result<StoredResponse, StoreError> {
-        let Some(content) = sealed.sealed_content() else {
-            return Err(StoreError::damaged("the stored response is not encrypted"));
-        };
-        if content.first() != Some(&VERSION) || content.len() < CIPHERTEXT {
-            return Err(StoreError::damaged("the stored response is encrypted in an unknown format"));
-        }
-        let field = content[NUMBER..NONCE].try_into().expect("the range is four bytes long");
-        let number = u32::from_be_bytes(field);
-        let Some(cipher) = self.keys.ciphers.get(&number) else {
-            return Err(StoreError::damaged(format!(
-                "the stored response is encrypted with the key {number}, which is missing"
-            )));
-        };
-        let nonce = XNonce::try_from(&content[NONCE..CIPHERTEXT]).expect("the range is as long as a nonce");
-        let bound = self.bound(number, sealed.status());
-        let encoded = cipher
-            .decrypt(&nonce, Payload { msg: &content[CIPHERTEXT..], aad: &bound })
-            .map_err(|_| StoreError::damaged("the stored response was changed, or it belongs to another record"))?;
-        StoredResponse::from_encoded(encoded).map_err(StoreError::damaged)
-    }
-
-    /// Returns the data that the ciphertext is bound to. Texts follow their length, so two records never have the same
-    /// data.
-    fn bound(&self, number: u32, status: StatusCode) -> Vec<u8> {
-        let (scope, key) = (self.id.scope().as_str(), self.id.key().as_str());
-        let length = |text: &str| u64::try_from(text.len()).expect("no text is longer than that").to_be_bytes();
-        [
-            DOMAIN,
-            &[VERSION],
-            &number.to_be_bytes(),
-            self.token.as_uuid().as_bytes(),
-            &status.as_u16().to_be_bytes(),
-            &length(scope),
-            scope.as_bytes(),
-            &length(key),
-            key.as_bytes(),
-        ]
-        .concat()
     }
 }

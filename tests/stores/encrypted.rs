@@ -8,7 +8,8 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use tower::ServiceExt;
 use tower_idempotency::{
-    EncryptedStore, EncryptionKeys, IdempotencyKey, IdempotencyLayer, MemoryStore, Scope, Store, StoredResponse,
+    Attempt, EncryptedStore, EncryptionKeys, IdempotencyKey, IdempotencyLayer, MemoryStore, Once, OnceError, Ran,
+    Rejection, Scope, Settled, SqliteTransaction, StepError, Store, StoredResponse,
     store::{Claim, Fenced, RecordId, State, StoreError, Token},
 };
 
@@ -217,4 +218,53 @@ async fn a_layer_replays_what_was_encrypted_and_without_the_wrapper_nothing_runs
     assert_eq!(headers.get("idempotent-replayed"), None);
     let problem: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert!(problem["type"].as_str().unwrap().ends_with(":record-damaged"), "{problem}");
+}
+
+#[tokio::test]
+async fn steps_that_cannot_be_decrypted_stop_retries_but_not_operators() {
+    for is_plain in [false, true] {
+        let (inner, encrypted) = pair();
+        let before = if is_plain { Once::new(Arc::clone(&inner)) } else { Once::new(encrypted) };
+        let layer = IdempotencyLayer::new(EncryptedStore::new(inner, keys(2)));
+        let retry = |key| Once::from(layer.clone()).key("tenant", key).run(async |_| Ok::<_, ()>(2));
+        for key in ["paid", "unpaid"] {
+            let work = async |attempt: Attempt| {
+                attempt.step("reserve", async |_| Ok(())).await?;
+                Err::<u8, _>(StepError::Failed("no response from the bank"))
+            };
+            before.key("tenant", key).run(work).await.unwrap_err();
+            assert!(matches!(retry(key).await, Err(OnceError::Refused(Rejection::RecordDamaged))));
+        }
+        assert_eq!(layer.settle(&id("paid"), &Response::new("1".into())).await.unwrap(), Settled::Done);
+        assert_eq!(layer.release(&id("unpaid")).await.unwrap(), Settled::Done);
+        assert_eq!((retry("paid").await.unwrap(), retry("unpaid").await.unwrap()), (Ran::Earlier(1), Ran::Now(2)));
+    }
+}
+
+#[tokio::test]
+async fn each_stage_of_a_rollout_reads_what_its_neighbours_write() {
+    let folder = crate::support::sqlite::Folder::new();
+    let plain = folder.store().await;
+    let wrapped = || EncryptedStore::new(plain.clone(), keys(1));
+    let stages = [
+        Once::transactional(plain.clone()),
+        Once::transactional(wrapped().write_plain()),
+        Once::transactional(wrapped().accept_plain()),
+        Once::transactional(wrapped()),
+    ];
+    for (writer, reader) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 3), (3, 2)] {
+        for in_transaction in [false, true] {
+            let work = async move |attempt: Attempt| {
+                let number = attempt.number();
+                let first = attempt.step("charge", async |_| Ok::<_, ()>(number)).await.unwrap();
+                if in_transaction {
+                    drop(attempt.transaction::<SqliteTransaction>().unwrap().begin().await.unwrap());
+                }
+                if number == 1 { Err("interrupted") } else { Ok(first) }
+            };
+            let run = |stage: usize| stages[stage].key("", format!("{writer}-{reader}-{in_transaction}")).run(work);
+            run(writer).await.unwrap_err();
+            assert_eq!((run(reader).await.unwrap(), run(writer).await.unwrap()), (Ran::Now(1), Ran::Earlier(1)));
+        }
+    }
 }

@@ -1,0 +1,140 @@
+//! Encryption keys, and the format of an encrypted response.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use chacha20poly1305::{
+    KeyInit, XChaCha20Poly1305, XNonce,
+    aead::{Aead, Generate, Payload},
+};
+use http::StatusCode;
+
+use crate::{
+    response::StoredResponse,
+    store::{RecordId, StoreError, Token},
+};
+
+/// The keys of an [`EncryptedStore`](crate::EncryptedStore): one for writing, and any number for reading.
+///
+/// Each key has a number, which is stored with the data that it encrypted. `Debug` prints the numbers and never a key.
+/// The memory of a key is overwritten when it is dropped.
+///
+/// ```
+/// use tower_idempotency::EncryptionKeys;
+///
+/// let keys = EncryptionKeys::new(8, [0x5a; 32]).also_read(7, [0x3c; 32]);
+/// assert_eq!(format!("{keys:?}"), "EncryptionKeys { writes: 8, reads: [7, 8] }");
+/// ```
+#[derive(Clone)]
+pub struct EncryptionKeys {
+    writes: u32,
+    ciphers: BTreeMap<u32, XChaCha20Poly1305>,
+}
+
+impl EncryptionKeys {
+    /// Writes with this key, and reads what was written with it.
+    #[must_use]
+    pub fn new(number: u32, key: [u8; 32]) -> Self {
+        Self { writes: number, ciphers: BTreeMap::from([(number, cipher(key))]) }
+    }
+
+    /// Also reads responses that were written with this key.
+    ///
+    /// # Panics
+    ///
+    /// Panics if another key has the same number, because this is a configuration error.
+    #[must_use]
+    #[track_caller]
+    pub fn also_read(mut self, number: u32, key: [u8; 32]) -> Self {
+        let before = self.ciphers.insert(number, cipher(key));
+        assert!(before.is_none(), "there are two encryption keys with the number {number}");
+        self
+    }
+}
+
+fn cipher(key: [u8; 32]) -> XChaCha20Poly1305 {
+    XChaCha20Poly1305::new(&key.into())
+}
+
+impl fmt::Debug for EncryptionKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reads: Vec<_> = self.ciphers.keys().collect();
+        f.debug_struct("EncryptionKeys").field("writes", &self.writes).field("reads", &reads).finish()
+    }
+}
+
+/// The layout, with all numbers in big-endian order: version (1 byte), number of the key (4), nonce (24), ciphertext
+/// with its tag (16 bytes longer than the encoded response).
+const VERSION: u8 = 1;
+const NUMBER: usize = 1;
+const NONCE: usize = 5;
+const CIPHERTEXT: usize = 29;
+
+/// The start of the authenticated data, which separates it from other uses of the same key.
+const DOMAIN: &[u8] = b"tower-idempotency stored response";
+
+/// Encrypts and decrypts the response of one claim.
+#[derive(Debug)]
+pub(super) struct RecordCipher {
+    pub(super) keys: Arc<EncryptionKeys>,
+    pub(super) id: RecordId,
+    pub(super) token: Token,
+}
+
+impl RecordCipher {
+    pub(super) fn encrypt(&self, response: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        let number = self.keys.writes;
+        let cipher = self.keys.ciphers.get(&number).expect("`new` puts it there, and nothing is taken away");
+        let nonce = XNonce::try_generate().map_err(StoreError::unavailable)?;
+        let aad = self.associated_data(number, response.status());
+        let payload = Payload { msg: response.as_encoded(), aad: &aad };
+        let ciphertext =
+            cipher.encrypt(&nonce, payload).map_err(|_| StoreError::rejected("the response is too long to encrypt"))?;
+        let mut content = Vec::with_capacity(CIPHERTEXT + ciphertext.len());
+        content.push(VERSION);
+        content.extend_from_slice(&number.to_be_bytes());
+        content.extend_from_slice(&nonce);
+        content.extend_from_slice(&ciphertext);
+        Ok(StoredResponse::sealed(response.status(), &content))
+    }
+
+    pub(super) fn decrypt(&self, sealed: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        let Some(content) = sealed.sealed_content() else {
+            return Err(StoreError::damaged("the stored response is not encrypted"));
+        };
+        if content.first() != Some(&VERSION) || content.len() < CIPHERTEXT {
+            return Err(StoreError::damaged("the stored response is encrypted in an unknown format"));
+        }
+        let field = content[NUMBER..NONCE].try_into().expect("the range is four bytes long");
+        let number = u32::from_be_bytes(field);
+        let Some(cipher) = self.keys.ciphers.get(&number) else {
+            return Err(StoreError::damaged(format!(
+                "the stored response is encrypted with the key {number}, which is missing"
+            )));
+        };
+        let nonce = XNonce::try_from(&content[NONCE..CIPHERTEXT]).expect("the range is as long as a nonce");
+        let aad = self.associated_data(number, sealed.status());
+        let encoded = cipher
+            .decrypt(&nonce, Payload { msg: &content[CIPHERTEXT..], aad: &aad })
+            .map_err(|_| StoreError::damaged("the stored response was changed, or it belongs to another record"))?;
+        StoredResponse::from_encoded(encoded).map_err(StoreError::damaged)
+    }
+
+    /// Returns the data that the ciphertext is bound to. Texts follow their length, so two records never have the same
+    /// data.
+    fn associated_data(&self, number: u32, status: StatusCode) -> Vec<u8> {
+        let (scope, key) = (self.id.scope().as_str(), self.id.key().as_str());
+        let length = |text: &str| u64::try_from(text.len()).expect("no text is longer than that").to_be_bytes();
+        [
+            DOMAIN,
+            &[VERSION],
+            &number.to_be_bytes(),
+            self.token.as_uuid().as_bytes(),
+            &status.as_u16().to_be_bytes(),
+            &length(scope),
+            scope.as_bytes(),
+            &length(key),
+            key.as_bytes(),
+        ]
+        .concat()
+    }
+}
