@@ -134,7 +134,7 @@ pub use store::mysql::{MySqlStore, MySqlTransaction};
 #[cfg(feature = "postgres")]
 pub use store::postgres::{PostgresStore, PostgresTransaction};
 #[cfg(feature = "redis")]
-pub use store::redis::{RedisConnection, RedisStore, RedisWarning};
+pub use store::redis::{ManagedRedis, RedisConnection, RedisStore, RedisWarning};
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub use store::sql::server::Isolation;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]

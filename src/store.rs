@@ -113,7 +113,7 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
     message = "`{Self}` is not a store for idempotency keys",
     label = "this is not a store",
     note = "create one from a pool: `PostgresStore::new(pool)`, `MySqlStore::new(pool)` or `SqliteStore::new(pool)`",
-    note = "create one from a Redis connection: `RedisStore::new(connection)`",
+    note = "create one for Redis: `RedisStore::connect(url).await?`",
     note = "each store needs the feature with its name: `postgres`, `mysql`, `sqlite` or `redis`"
 )]
 #[async_trait]

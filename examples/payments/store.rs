@@ -41,14 +41,13 @@ pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn E
         }
         #[cfg(feature = "redis")]
         Some("redis") => {
-            let connection = redis::Client::open(url)?.get_connection_manager().await?;
-            serve_with_redis(options, tower_idempotency::RedisStore::new(connection)).await
+            serve_with_redis(options, tower_idempotency::RedisStore::connect(url).await?).await
         }
         #[cfg(feature = "redis")]
         Some("redis+cluster") => {
             let nodes = url.trim_start_matches("redis+cluster://").split(',').map(|node| format!("redis://{node}"));
-            let connection = redis::cluster::ClusterClient::new(nodes)?.get_async_connection().await?;
-            serve_with_redis(options, tower_idempotency::RedisStore::cluster(connection)).await
+            let client = redis::cluster::ClusterClient::new(nodes)?;
+            serve_with_redis(options, tower_idempotency::RedisStore::connect_cluster(client).await?).await
         }
         _ => Err("`--store` takes memory:, sqlite:FILE, postgres://…, mysql://…, redis://… and redis+cluster://…; each but the \
                   first needs its cargo feature, such as `--features sqlite`"

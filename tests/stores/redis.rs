@@ -15,6 +15,10 @@ use crate::support::{
     rounds,
 };
 
+mod connections;
+mod failover;
+mod rights;
+
 async fn store(server: &Server) -> RedisStore {
     RedisStore::new(server.connect_patiently().await)
 }

@@ -3,6 +3,7 @@
 //! Tests that only need room for records share one. A test that breaks something has servers of its own.
 
 use std::{
+    collections::HashMap,
     ffi::OsString,
     net::SocketAddr,
     sync::{Mutex, PoisonError},
@@ -15,6 +16,7 @@ use redis::{
     cluster::ClusterClient,
     cluster_async::ClusterConnection,
 };
+use tower_idempotency::{ManagedRedis, RedisStore};
 use uuid::Uuid;
 
 use crate::support::servers::{Program, Supervisor, found_or_skipped, free_port, in_path, wait_until};
@@ -28,10 +30,12 @@ shift
 settings=$*
 start() {
     rm -f "$dir/redis.log"
+    # A sentinel needs a file that it can write.
+    as sh -c ': >"$0"' "$dir/redis.conf"
     # shellcheck disable=SC2086
-    as "$program" --bind 127.0.0.1 --port "$port" --dir "$dir" --daemonize yes --pidfile "$dir/redis.pid" \
+    as "$program" "$dir/redis.conf" --bind 127.0.0.1 --port "$port" --dir "$dir" --daemonize yes --pidfile "$dir/redis.pid" \
         --logfile "$dir/redis.log" --save '' --repl-diskless-sync-delay 0 $settings >>"$dir/start.log" 2>&1 </dev/null &&
-        wait_for "$dir/redis.log" 'Ready to accept connections' 'Failed listening|exiting'
+        wait_for "$dir/redis.log" 'Ready to accept connections\|Sentinel ID is' 'Failed listening|exiting'
 }
 create() { start; }
 stop() { kill_by "$dir/redis.pid"; }
@@ -82,6 +86,17 @@ impl Server {
         replica.wait_for_info("replication", "master_link_status:up");
         self.wait_for_info("replication", "state=online");
         replica
+    }
+
+    /// Starts a sentinel that monitors this server as `shop`, and waits until it could promote a replica.
+    pub(crate) fn sentinel(&self) -> Self {
+        let sentinel = Self::start(&["--sentinel"]).expect("the primary has a program");
+        sentinel.command::<()>(&["SENTINEL", "MONITOR", "shop", "127.0.0.1", &self.port.to_string(), "1"]);
+        wait_until("the sentinel knows a replica", || {
+            let replicas: Vec<HashMap<String, String>> = sentinel.command(&["SENTINEL", "REPLICAS", "shop"]);
+            replicas.iter().any(|replica| replica["master-link-status"] == "ok")
+        });
+        sentinel
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -222,6 +237,11 @@ impl Cluster {
 
     pub(crate) fn urls(&self) -> Vec<String> {
         self.primaries.iter().map(Server::url).collect()
+    }
+
+    /// A store as the documentation recommends it.
+    pub(crate) async fn store(&self) -> RedisStore<ManagedRedis> {
+        RedisStore::connect_cluster(ClusterClient::new(self.urls()).unwrap()).await.unwrap()
     }
 
     pub(crate) async fn connect(&self) -> ClusterConnection {

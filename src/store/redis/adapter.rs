@@ -12,7 +12,8 @@ use tokio::{sync::Mutex, time::timeout};
 use super::{
     RedisConnection, RedisStore,
     claims::Claims,
-    record::{self, SCRIPTS, Script, completed, expires, is_started, millis, outcome, started, started_by, unsettled},
+    record::{self, completed, expires, is_started, millis, outcome, started, started_by, unsettled},
+    scripts::{SCRIPTS, Script},
 };
 use crate::{
     StoredResponse,
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// The time limit for a batch, in addition to the wait for replicas.
-const BATCH_TIME: Duration = Duration::from_secs(5);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[async_trait]
 impl<C: RedisConnection> Store for RedisStore<C> {
@@ -59,7 +60,7 @@ impl<C: RedisConnection> Store for RedisStore<C> {
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let name = record::name(&self.writes.prefix, id);
-        match self.ask(&by_text(&SCRIPTS.lookup, &name, 0)).await.map_err(failed)? {
+        match self.query(&eval(&SCRIPTS.lookup, &name, 0)).await.map_err(store_error)? {
             Value::Nil => Ok(None),
             record => record::read(record).map(Some),
         }
@@ -72,12 +73,16 @@ impl<C: RedisConnection> Store for RedisStore<C> {
 }
 
 impl<C: RedisConnection> RedisStore<C> {
-    /// Sends a command that reads.
-    pub(super) async fn ask(&self, command: &Cmd) -> Result<Value, RedisError> {
+    /// Sends a command that is safe to repeat, and resends it once if its connection broke.
+    pub(super) async fn query(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
-        let reply = connection.req_packed_command(command).await.and_then(Value::extract_error);
+        let reply = match connection.req_packed_command(command).await {
+            Err(error) if error.is_connection_dropped() => connection.req_packed_command(command).await,
+            reply => reply,
+        };
+        let reply = reply.and_then(Value::extract_error);
         if !self.writes.is_cluster && reply.as_ref().is_err_and(is_read_only) {
-            leave(&mut connection).await;
+            quit(&mut connection).await;
         }
         reply
     }
@@ -92,14 +97,14 @@ pub(super) struct Writes<C> {
     pub(super) wait: Option<Wait>,
     pub(super) claims: Arc<Claims>,
     /// Locked while the connection to a demoted primary ends.
-    pub(super) leaving: Arc<Mutex<()>>,
+    pub(super) quitting: Arc<Mutex<()>>,
 }
 
 /// The number of replicas to wait for, and the time limit.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wait {
     pub(super) replicas: u32,
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl<C: RedisConnection> Backend for Writes<C> {
@@ -122,8 +127,8 @@ impl<C: RedisConnection> Backend for Writes<C> {
         };
         if !self.is_cluster && replies.iter().any(|reply| reply.as_ref().is_err_and(is_read_only)) {
             // One is enough for all calls on the connection, and more could end the next connection.
-            if let Ok(_leaving) = self.leaving.try_lock() {
-                leave(connection).await;
+            if let Ok(_quitting) = self.quitting.try_lock() {
+                quit(connection).await;
             }
         }
         Ok(calls.iter().zip(replies).map(|(call, reply)| self.outcome(call, reply, replicas)).collect())
@@ -142,7 +147,7 @@ impl<C: RedisConnection> Writes<C> {
         let by_script = |script: &Script| {
             // A release is not sent again, so its script has to succeed at once.
             if call.is_resent || matches!(call.write, Write::Release(_)) {
-                return by_text(script, &name, bytes);
+                return eval(script, &name, bytes);
             }
             let mut command = Cmd::with_capacity(7, bytes);
             command.arg("EVALSHA").arg(&script.hash).arg(1).arg(&name);
@@ -172,7 +177,7 @@ impl<C: RedisConnection> Writes<C> {
             }
             Write::Complete(token, response, retention) => {
                 let expires = millis(*retention);
-                let claim = self.claims.take(*token).filter(|_| expires > 0 && self.claims.may_compare());
+                let claim = self.claims.take(*token).filter(|_| expires > 0 && self.claims.may_use_ifeq());
                 if let Some(claim) = claim {
                     let started = started(&claim);
                     command = set(&completed(&started, response));
@@ -194,8 +199,8 @@ impl<C: RedisConnection> Writes<C> {
     /// Converts a reply into the result of its call. `replicas` is the number of replicas that have the write.
     fn outcome(&self, call: &Call, reply: RedisResult<Value>, replicas: u32) -> WriteResult {
         let durable = |written| match self.wait {
-            Some(Wait { replicas: wanted, patience }) if replicas < wanted => Err(StoreError::unavailable(format!(
-                "{replicas} of {wanted} replicas confirmed the write within {patience:?}"
+            Some(Wait { replicas: wanted, timeout }) if replicas < wanted => Err(StoreError::unavailable(format!(
+                "{replicas} of {wanted} replicas confirmed the write within {timeout:?}"
             ))),
             _ => Ok(written),
         };
@@ -207,16 +212,16 @@ impl<C: RedisConnection> Writes<C> {
             }
             // The server did nothing, because it was restarted, flushed or failed over.
             (_, Err(error)) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
-                Err(failed(error).with(Retry::Resend))
+                Err(store_error(error).with(Retry::Resend))
             }
             // The server or a proxy does not support `IFEQ`, or it is out of memory.
             (Write::Complete(..), Err(error)) => {
                 if error.code() == Some("ERR") {
-                    self.claims.compared(false);
+                    self.claims.set_ifeq_supported(false);
                 }
-                Err(failed(error).with(Retry::Resend))
+                Err(store_error(error).with(Retry::Resend))
             }
-            (_, Err(error)) => Err(failed(error)),
+            (_, Err(error)) => Err(store_error(error)),
             (Write::Claim(claim), Ok(Value::Nil)) => {
                 self.claims.add(claim);
                 Ok(Written::Claimed(Claimed::Acquired { attempt: 1 }))
@@ -240,7 +245,7 @@ impl<C: RedisConnection> Writes<C> {
             }
             // Replies to `SET … IFEQ`.
             (Write::Complete(..), Ok(Value::Okay)) => {
-                self.claims.compared(true);
+                self.claims.set_ifeq_supported(true);
                 durable(Written::fenced(true))
             }
             (Write::Complete(..), Ok(Value::Nil)) => Err(by_script()),
@@ -269,12 +274,12 @@ impl<C: RedisConnection> Writes<C> {
         for call in calls {
             pipeline.add_command(self.command(call));
         }
-        let mut longest = BATCH_TIME;
-        if let Some(Wait { replicas, patience }) = self.wait {
-            pipeline.cmd("WAIT").arg(replicas).arg(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX));
-            longest += patience;
+        let mut time_limit = BATCH_TIMEOUT;
+        if let Some(Wait { replicas, timeout }) = self.wait {
+            pipeline.cmd("WAIT").arg(replicas).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+            time_limit += timeout;
         }
-        let replies: RedisResult<Vec<RedisResult<Value>>> = timeout(longest, pipeline.query_async(connection))
+        let replies: RedisResult<Vec<RedisResult<Value>>> = timeout(time_limit, pipeline.query_async(connection))
             .await
             .map_err(|_| StoreError::unavailable("Redis did not reply in time"))?;
         let mut replies = replies.map_err(disconnected)?;
@@ -298,7 +303,7 @@ fn disconnected(error: RedisError) -> StoreError {
 }
 
 /// Starts the command for a script on one key. It includes the text, so the server does not have to know the script.
-fn by_text(script: &Script, key: &str, bytes: usize) -> Cmd {
+fn eval(script: &Script, key: &str, bytes: usize) -> Cmd {
     let mut command = Cmd::with_capacity(7, script.text.len() + bytes);
     command.arg("EVAL").arg(&script.text).arg(1).arg(key);
     command
@@ -306,8 +311,8 @@ fn by_text(script: &Script, key: &str, bytes: usize) -> Cmd {
 
 /// Ends the connection to a demoted primary, which would keep it open. The next connection finds the new primary by its
 /// host name.
-async fn leave(connection: &mut impl RedisConnection) {
-    let _ = timeout(BATCH_TIME, connection.req_packed_command(&redis::cmd("QUIT"))).await;
+async fn quit(connection: &mut impl RedisConnection) {
+    let _ = timeout(BATCH_TIMEOUT, connection.req_packed_command(&redis::cmd("QUIT"))).await;
 }
 
 /// Returns whether the server has become a replica.
@@ -321,7 +326,7 @@ fn is_out_of_memory(error: &RedisError) -> bool {
 }
 
 /// Converts a Redis error into a store error.
-pub(super) fn failed(error: RedisError) -> StoreError {
+pub(super) fn store_error(error: RedisError) -> StoreError {
     match error.code() {
         Some("OOM") => StoreError::full(),
         Some("WRONGTYPE") => StoreError::damaged(error),

@@ -15,11 +15,11 @@ use std::{
 use crate::store::{Claim, Token};
 
 /// The maximum number of claims. Claims that end without a write remain here until then.
-const MOST: usize = 16_384;
+const MAX_CLAIMS: usize = 16_384;
 
 /// How many completions use the script after a server refused `IFEQ`. Then one tries again, because the next server after
 /// a failover may be a newer one.
-const SCRIPTS: u32 = 1000;
+const PROBE_INTERVAL: u32 = 1000;
 
 /// The claims of new records that were not written to since.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl Claims {
     /// Remembers a claim that created its record.
     pub(super) fn add(&self, claim: &Claim) {
         let mut claims = self.claims();
-        if claims.len() >= MOST {
+        if claims.len() >= MAX_CLAIMS {
             claims.clear();
         }
         claims.insert(claim.token, claim.clone());
@@ -50,17 +50,17 @@ impl Claims {
     }
 
     /// Returns whether the next completion may use `IFEQ`.
-    pub(super) fn may_compare(&self) -> bool {
+    pub(super) fn may_use_ifeq(&self) -> bool {
         let scripts = self.scripts.load(Relaxed);
         if scripts > 0 {
-            self.scripts.store(if scripts == 1 { SCRIPTS } else { scripts - 1 }, Relaxed);
+            self.scripts.store(if scripts == 1 { PROBE_INTERVAL } else { scripts - 1 }, Relaxed);
         }
         scripts <= 1
     }
 
     /// Remembers whether the server supports `IFEQ`.
-    pub(super) fn compared(&self, is_supported: bool) {
-        self.scripts.store(if is_supported { 0 } else { SCRIPTS }, Relaxed);
+    pub(super) fn set_ifeq_supported(&self, is_supported: bool) {
+        self.scripts.store(if is_supported { 0 } else { PROBE_INTERVAL }, Relaxed);
     }
 }
 
@@ -71,13 +71,13 @@ mod tests {
     #[test]
     fn after_a_refusal_one_completion_of_a_thousand_tries_again() {
         let claims = Claims::default();
-        assert!(claims.may_compare() && claims.may_compare());
-        claims.compared(false);
+        assert!(claims.may_use_ifeq() && claims.may_use_ifeq());
+        claims.set_ifeq_supported(false);
         for _ in 0..2 {
-            let tries = (0..SCRIPTS).filter(|_| claims.may_compare()).count();
+            let tries = (0..PROBE_INTERVAL).filter(|_| claims.may_use_ifeq()).count();
             assert_eq!(tries, 1);
         }
-        claims.compared(true);
-        assert!(claims.may_compare() && claims.may_compare());
+        claims.set_ifeq_supported(true);
+        assert!(claims.may_use_ifeq() && claims.may_use_ifeq());
     }
 }

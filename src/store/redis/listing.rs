@@ -6,20 +6,20 @@ use async_trait::async_trait;
 use http::StatusCode;
 use redis::{
     Cmd, Value,
-    cluster_async::ClusterConnection,
     cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr},
     from_redis_value,
 };
 
 use super::{
-    RedisConnection, RedisStore,
-    adapter::failed,
-    record::{RESPONSE, SCRIPTS, damaged, head, id_of, lease, push_escaped},
+    Cluster, RedisConnection, RedisStore,
+    adapter::store_error,
+    record::{RESPONSE, damaged, head, id_of, lease, push_escaped},
+    scripts::SCRIPTS,
 };
 use crate::store::{Cursor, Filter, Inspect, Page, Phase, StoreError, Summary};
 
 /// The maximum number of names that one script reads. Redis does nothing else in the meantime.
-const MOST_NAMES: usize = 500;
+const MAX_NAMES: usize = 500;
 
 /// The cursor with which `SCAN` begins and ends.
 const START: &str = "0";
@@ -29,19 +29,18 @@ impl<C: RedisConnection> Inspect for RedisStore<C> {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
         let Some(cluster) = &self.cluster else {
             let scan = self.scan(filter, after.map_or(START, Cursor::as_str), limit)?;
-            let (next, mut page) = self.read(filter, self.ask(&scan).await.map_err(failed)?)?;
+            let (next, mut page) = self.read(filter, self.query(&scan).await.map_err(store_error)?)?;
             page.next = (next != START).then(|| Cursor::new(next));
             return Ok(page);
         };
-        let mut cluster = cluster.clone();
-        let primaries = primaries(&mut cluster).await?;
+        let primaries = primaries(cluster).await?;
         let place = after.map_or(Some(("", START)), |after| after.as_str().split_once(' '));
-        let (wanted, scanned) = place.ok_or_else(foreign)?;
+        let (wanted, scanned) = place.ok_or_else(foreign_cursor)?;
         // If the node has left the cluster, the next one follows.
         let Some((node, slot)) = primaries.range(wanted.to_owned()..).next() else { return Ok(Page::default()) };
         let scan = self.scan(filter, if node == wanted { scanned } else { START }, limit)?;
         let route = SingleNodeRoutingInfo::SpecificNode(Route::new(*slot, SlotAddr::Master));
-        let reply = cluster.route_command(scan, RoutingInfo::SingleNode(route)).await.map_err(failed)?;
+        let reply = cluster.route(scan, RoutingInfo::SingleNode(route)).await.map_err(store_error)?;
         let (next, mut page) = self.read(filter, reply)?;
         page.next = if next == START {
             let further = primaries.range(node.clone()..).nth(1);
@@ -56,7 +55,7 @@ impl<C: RedisConnection> Inspect for RedisStore<C> {
 impl<C: RedisConnection> RedisStore<C> {
     fn scan(&self, filter: &Filter, cursor: &str, limit: usize) -> Result<Cmd, StoreError> {
         if cursor.is_empty() || !cursor.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(foreign());
+            return Err(foreign_cursor());
         }
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {
@@ -64,7 +63,7 @@ impl<C: RedisConnection> RedisStore<C> {
             begin.push(':');
         }
         let mut command = redis::cmd("EVAL");
-        command.arg(&SCRIPTS.list.text).arg(0).arg(cursor).arg(pattern(&begin)).arg(limit.clamp(1, MOST_NAMES));
+        command.arg(&SCRIPTS.list.text).arg(0).arg(cursor).arg(pattern(&begin)).arg(limit.clamp(1, MAX_NAMES));
         Ok(command)
     }
 
@@ -94,11 +93,11 @@ impl<C: RedisConnection> RedisStore<C> {
 type Found = (Vec<u8>, Vec<u8>, u64, i64);
 
 /// Returns the primaries by name, each with one of its slots.
-async fn primaries(cluster: &mut ClusterConnection) -> Result<BTreeMap<String, u16>, StoreError> {
+async fn primaries(cluster: &Cluster) -> Result<BTreeMap<String, u16>, StoreError> {
     let route = RoutingInfo::SingleNode(SingleNodeRoutingInfo::RandomPrimary);
     let mut slots = redis::cmd("CLUSTER");
     slots.arg("SLOTS");
-    let reply = cluster.route_command(slots, route).await.map_err(failed)?;
+    let reply = cluster.route(slots, route).await.map_err(store_error)?;
     let ranges: Vec<Vec<Value>> = from_redis_value(reply).map_err(StoreError::unavailable)?;
     let mut primaries = BTreeMap::new();
     for range in ranges {
@@ -113,7 +112,7 @@ async fn primaries(cluster: &mut ClusterConnection) -> Result<BTreeMap<String, u
     Ok(primaries)
 }
 
-fn foreign() -> StoreError {
+fn foreign_cursor() -> StoreError {
     StoreError::rejected("the cursor belongs to another store")
 }
 

@@ -1,4 +1,4 @@
-//! The format of a record, and the scripts that read and write it.
+//! The format of a record.
 //!
 //! A record is text that an operator can read, followed by the response.
 //!
@@ -11,9 +11,10 @@
 //! after the lease plus the time for which it is kept unsettled, so the lease ends `unsettled` milliseconds before the
 //! key expires.
 
-use std::{fmt::Write, sync::LazyLock, time::Duration};
+use std::{fmt::Write, time::Duration};
 
 use bytes::Bytes;
+use hex::FromHex;
 use redis::Value;
 use uuid::Uuid;
 
@@ -23,29 +24,29 @@ use crate::{
     store::{Claim, Lease, Record, RecordId, State, StoreError, Token},
 };
 
-const STARTED: &str = "1 STARTED ";
-const COMPLETED: &str = "1 COMPLETED ";
+pub(super) const STARTED: &str = "1 STARTED ";
+pub(super) const COMPLETED: &str = "1 COMPLETED ";
 
-const TOKEN: usize = 36;
+pub(super) const TOKEN: usize = 36;
 
 /// The length of the fields that both states share: token, fingerprint, attempt.
-const OWNER: usize = TOKEN + 1 + 64 + 1 + 10;
+pub(super) const OWNER: usize = TOKEN + 1 + 64 + 1 + 10;
 
-const UNSETTLED: usize = 16;
+pub(super) const UNSETTLED: usize = 16;
 const STATUS: usize = 3;
 
 /// The position of the response in a completed record.
 pub(super) const RESPONSE: usize = COMPLETED.len() + OWNER + 1 + STATUS + 1;
 
 /// The length of a record in flight without its steps.
-const STEPS: usize = STARTED.len() + OWNER + 1 + UNSETTLED;
+pub(super) const STEPS: usize = STARTED.len() + OWNER + 1 + UNSETTLED;
 
 /// Any longer duration means forever.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// Returns whole milliseconds, rounded up.
 pub(super) fn millis(duration: Duration) -> u64 {
-    let millis = duration.min(LONGEST).as_nanos().div_ceil(1_000_000);
+    let millis = duration.min(MAX_DURATION).as_nanos().div_ceil(1_000_000);
     u64::try_from(millis).expect("it is bounded")
 }
 
@@ -195,184 +196,15 @@ pub(super) fn head(record: &[u8]) -> Result<Head<'_>, StoreError> {
     let read = || {
         let mut fields = str::from_utf8(fields?).ok()?.split(' ');
         let token = Token::from_uuid(Uuid::try_parse(fields.next()?).ok()?);
-        let fingerprint = fingerprint_of(fields.next()?)?;
+        let fingerprint = Fingerprint::from_bytes(FromHex::from_hex(fields.next()?).ok()?);
         let attempt = fields.next()?.parse().ok()?;
         Some(Head { is_completed, token, fingerprint, attempt, field: fields.next()? })
     };
     read().ok_or_else(|| damaged("its owner cannot be read"))
 }
 
-fn fingerprint_of(text: &str) -> Option<Fingerprint> {
-    let mut bytes = [0; 32];
-    if text.len() != 2 * bytes.len() {
-        return None;
-    }
-    for (byte, at) in bytes.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(text.get(at..at + 2)?, 16).ok()?;
-    }
-    Some(Fingerprint::from_bytes(bytes))
-}
-
 pub(super) fn damaged(why: &'static str) -> StoreError {
     StoreError::damaged(why)
-}
-
-// ---- the scripts ----
-//
-// Each is one atomic step on one key, except the one that lists records. The claim of a new key needs no script,
-// because `SET … NX GET` is that step.
-
-pub(super) static SCRIPTS: LazyLock<Scripts> = LazyLock::new(Scripts::new);
-
-/// A script, and the hash by which a server finds it.
-#[derive(Debug)]
-pub(super) struct Script {
-    pub(super) text: String,
-    pub(super) hash: String,
-}
-
-#[derive(Debug)]
-pub(super) struct Scripts {
-    pub(super) claim: Script,
-    pub(super) lookup: Script,
-    pub(super) renew: Script,
-    pub(super) complete: Script,
-    pub(super) release: Script,
-    pub(super) list: Script,
-}
-
-/// Arguments: a started record of a first attempt, its expiry, and the token that it replaces, or nothing.
-///
-/// Returns the attempt, the completed record, or the record in flight and its expiry.
-const CLAIM: &str = r"
-local key = KEYS[1]
-local record = redis.call('GET', key)
-local new = ARGV[1]
-local attempt = 1
-if record then
-    if string.sub(record, 1, #STARTED) ~= STARTED then return record end
-    local expires = redis.call('PTTL', key)
-    local unsettled = tonumber(string.sub(record, #STARTED + OWNER + 2, STEPS))
-    local token = string.sub(record, #STARTED + 1, #STARTED + TOKEN)
-    if not unsettled or expires < 0 or expires > unsettled or token ~= ARGV[3] then
-        if token == string.sub(new, #STARTED + 1, #STARTED + TOKEN) then
-            CONFIRM
-        end
-        return {record, expires}
-    end
-    attempt = tonumber(string.sub(record, #STARTED + OWNER - 9, #STARTED + OWNER)) + 1
-    local fields = string.sub(new, #STARTED + OWNER + 1)
-    new = string.sub(new, 1, #STARTED + OWNER - 10) .. string.format('%010d', attempt) .. fields .. string.sub(record, STEPS + 1)
-end
-if ARGV[2] == '0' then
-    redis.call('DEL', key)
-else
-    redis.call('SET', key, new, 'PX', ARGV[2])
-end
-return attempt
-";
-
-/// Returns the same as a claim that acquires nothing.
-const LOOKUP: &str = r"
-local record = redis.call('GET', KEYS[1])
-if not record or string.sub(record, 1, #STARTED) ~= STARTED then return record end
-return {record, redis.call('PTTL', KEYS[1])}
-";
-
-/// Arguments: the start of the record up to its token, the unsettled time, the expiry.
-///
-/// After a claim has succeeded, no later step may fail because the server is out of memory.
-const RENEW: &str = r"#!lua flags=allow-oom
-local key = KEYS[1]
-local head = redis.call('GETRANGE', key, '0', 'STARTED_END')
-if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
-if ARGV[3] == '0' then
-    redis.call('DEL', key)
-else
-    local steps = ARGV[4]
-    if steps == '' then steps = redis.call('GETRANGE', key, 'STEPS', '-1') end
-    redis.call('SET', key, head .. ' ' .. ARGV[2] .. steps, 'PX', ARGV[3])
-end
-return 1
-";
-
-/// Arguments: the start of the started record up to its token, the end of the completed record from its status on, the
-/// expiry.
-const COMPLETE: &str = r"#!lua flags=allow-oom
-local key = KEYS[1]
-local head = redis.call('GETRANGE', key, '0', 'COMPLETED_END')
-if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then
-    if string.sub(head, 1, #COMPLETED + TOKEN) ~= COMPLETED .. string.sub(ARGV[1], -TOKEN) then return 0 end
-    CONFIRM
-    return 1
-end
-if ARGV[3] == '0' then
-    redis.call('DEL', key)
-else
-    redis.call('SET', key, COMPLETED .. string.sub(head, #STARTED + 1, #STARTED + OWNER) .. ARGV[2], 'PX', ARGV[3])
-end
-return 1
-";
-
-/// Argument: the start of the record up to its token.
-const RELEASE: &str = r"
-local head = redis.call('GETRANGE', KEYS[1], '0', 'TOKEN_END')
-if head ~= ARGV[1] then return 0 end
-redis.call('DEL', KEYS[1])
-return 1
-";
-
-/// Arguments: a cursor of SCAN, a pattern, and about how many names to read.
-///
-/// Returns the next cursor, and for each record its name, its text up to the response, its length and its expiry. Keys
-/// that do not hold text belong to other applications, and those that cannot be read are moving to another node.
-const LIST: &str = r"
-local page = redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', ARGV[3])
-local found = {}
-for _, key in ipairs(page[2]) do
-    local head = redis.pcall('GETRANGE', key, '0', 'LIST_END')
-    if type(head) == 'string' then
-        found[#found + 1] = {key, head, redis.call('STRLEN', key), redis.call('PTTL', key)}
-    end
-end
-return {page[1], found}
-";
-
-/// Writes the same expiry again, so that a following `WAIT` has a write to wait for.
-const CONFIRM: &str = r"
-local expires = redis.call('PEXPIRETIME', key)
-if expires >= 0 then redis.call('PEXPIREAT', key, expires) end
-";
-
-impl Scripts {
-    fn new() -> Self {
-        let script = |body: &str| {
-            let text = body
-                .replace("CONFIRM", CONFIRM.trim())
-                // Constants are inserted instead of variables, because a script runs from its start each time. The
-                // positions are strings, because Redis is slow with numbers as arguments.
-                .replace("STARTED_END", &(STARTED.len() + OWNER - 1).to_string())
-                .replace("COMPLETED_END", &(COMPLETED.len() + OWNER - 1).to_string())
-                .replace("STEPS", &STEPS.to_string())
-                .replace("LIST_END", &(COMPLETED.len() + OWNER + UNSETTLED).to_string())
-                .replace("TOKEN_END", &(STARTED.len() + TOKEN - 1).to_string())
-                .replace("#STARTED", &STARTED.len().to_string())
-                .replace("#COMPLETED", &COMPLETED.len().to_string())
-                .replace("STARTED", &format!("'{STARTED}'"))
-                .replace("COMPLETED", &format!("'{COMPLETED}'"))
-                .replace("OWNER", &OWNER.to_string())
-                .replace("TOKEN", &TOKEN.to_string());
-            Script { hash: redis::Script::new(&text).get_hash().to_owned(), text }
-        };
-        Self {
-            claim: script(CLAIM),
-            lookup: script(LOOKUP),
-            renew: script(RENEW),
-            complete: script(COMPLETE),
-            release: script(RELEASE),
-            list: script(LIST),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,267 @@
+//! Checks the settings of a server and the rights of its user, and tries each kind of write.
+
+use std::{any::TypeId, collections::BTreeSet, fmt, time::Duration};
+
+use http::StatusCode;
+use redis::{
+    Cmd, RedisResult, Value,
+    aio::MultiplexedConnection,
+    cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo},
+    from_redis_value,
+};
+
+use super::{RedisConnection, RedisStore, adapter::store_error, record};
+use crate::{
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, Scope},
+    response::StoredResponse,
+    store::{Claim, Fenced, Lease, RecordId, Store, StoreError, Token},
+};
+
+/// The oldest version that supports `SET … NX GET`.
+const OLDEST: (u32, u32) = (7, 0);
+
+/// Returns the commands that the user may not send for the key in the argument. If a script lacks a right, the error of
+/// Redis 7.0 does not say which.
+const MISSING_RIGHTS: &str = r"
+local key, missing = ARGV[1], {}
+for _, command in ipairs({
+    {'set', key, ''}, {'get', key}, {'getrange', key, '0', '0'}, {'del', key}, {'pttl', key},
+    {'pexpiretime', key}, {'pexpireat', key, '0'}, {'evalsha', '', '1', key},
+}) do
+    if not redis.acl_check_cmd(unpack(command)) then missing[#missing + 1] = '+' .. command[1] end
+end
+return table.concat(missing, ' ')
+";
+
+/// A problem found by [`RedisStore::check`](crate::RedisStore::check) that can break a promise of this crate.
+///
+/// ```
+/// use tower_idempotency::{ManagedRedis, RedisStore, RedisWarning, store::StoreError};
+///
+/// /// Refuses a server that may evict records when its memory is full.
+/// async fn is_fit(store: &RedisStore<ManagedRedis>) -> Result<bool, StoreError> {
+///     let warnings: Vec<RedisWarning> = store.check().await?;
+///     warnings.iter().for_each(|warning| eprintln!("{warning}"));
+///     Ok(!warnings.iter().any(|warning| matches!(warning, RedisWarning::MayEvict { .. })))
+/// }
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum RedisWarning {
+    /// When its memory is full, the server evicts records that are still needed, and their retries run again. Set
+    /// `maxmemory-policy noeviction`. A full server then keeps its records, and new requests are refused with 503.
+    MayEvict {
+        /// The `maxmemory-policy` of the server.
+        policy: String,
+    },
+    /// The server writes no append-only file. After a restart it forgets the records since its last snapshot, and their
+    /// retries run again. Set `appendonly yes`.
+    NotPersistent,
+    /// Fewer replicas are connected than [`wait_for_replicas`](crate::RedisStore::wait_for_replicas) requires. Every
+    /// request is refused with 503 until enough are connected.
+    MissingReplicas {
+        /// The number of replicas that must receive each write.
+        wanted: u32,
+        /// The number of connected replicas.
+        connected: u32,
+    },
+    /// The server refuses `INFO`, so its version, persistence, eviction and replicas were not checked.
+    InfoRefused,
+    /// The server is out of memory, so writes were not checked. New requests are refused with 503.
+    OutOfMemory,
+    /// The store has a bare [`MultiplexedConnection`]. Once that breaks, every request is refused with 503 until the
+    /// process restarts. Use [`RedisStore::connect`] or one of its variants.
+    NeverReconnects,
+}
+
+impl fmt::Display for RedisWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MayEvict { policy } => {
+                write!(f, "maxmemory-policy {policy} may evict records that are still needed; set it to noeviction")
+            }
+            Self::NotPersistent => {
+                f.write_str("without an append-only file, Redis forgets records on a restart; set appendonly to yes")
+            }
+            Self::MissingReplicas { wanted, connected } => {
+                write!(f, "writes wait for {wanted} replicas, but only {connected} are connected")
+            }
+            Self::InfoRefused => f.write_str("Redis refuses INFO, so its settings were not checked; grant +info"),
+            Self::OutOfMemory => f.write_str("Redis is out of memory and refuses new keys"),
+            Self::NeverReconnects => f.write_str("a MultiplexedConnection never reconnects; use RedisStore::connect"),
+        }
+    }
+}
+
+impl<C: RedisConnection> RedisStore<C> {
+    /// Checks that the server, or each primary of the cluster, is suitable for this store. It also claims, renews and
+    /// completes a record of its own, and removes it. Call it when your application starts, to get a clear error early.
+    /// Returns warnings about settings that can break a promise of this crate.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server cannot be reached, rejects the password, is older than Redis 7.0, or is a replica or a
+    /// sentinel. It also fails if the user lacks a right, which the error names, or if the server belongs to a cluster
+    /// and the store was created for one server.
+    pub async fn check(&self) -> Result<Vec<RedisWarning>, StoreError> {
+        let mut warnings = self.check_settings().await?;
+        if TypeId::of::<C>() == TypeId::of::<MultiplexedConnection>() {
+            warnings.insert(RedisWarning::NeverReconnects);
+        }
+        let key = IdempotencyKey::new(&Token::random().as_uuid().to_string()).map_err(StoreError::unavailable)?;
+        let id = RecordId::new(Scope::new("tower-idempotency-check"), key);
+        self.check_rights(&id).await?;
+        // Missing replicas and a full server are warnings, because both pass, and retries are served in the meantime.
+        match self.clone().change(|writes| writes.wait = None).check_writes(&id).await {
+            Err(error) if error.is_full() => _ = warnings.insert(RedisWarning::OutOfMemory),
+            written => written?,
+        }
+        Ok(warnings.into_iter().collect())
+    }
+
+    async fn check_settings(&self) -> Result<BTreeSet<RedisWarning>, StoreError> {
+        let texts = match self.query_primaries(&redis::cmd("INFO")).await {
+            // `ERR` is the reply to a command that was renamed.
+            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => {
+                return Ok([RedisWarning::InfoRefused].into());
+            }
+            texts => texts.map_err(store_error)?,
+        };
+        let wanted = self.writes.wait.map_or(0, |wait| wait.replicas);
+        let mut warnings = BTreeSet::new();
+        for text in texts {
+            warnings.extend(examine(&Info(&text), self.writes.is_cluster, wanted).map_err(StoreError::unavailable)?);
+        }
+        Ok(warnings)
+    }
+
+    async fn check_rights(&self, id: &RecordId) -> Result<(), StoreError> {
+        let prefix = &self.writes.prefix;
+        let lacks = |rights: &str| {
+            Err(StoreError::unavailable(format!("no permission: the Redis user lacks {rights} on ~{prefix}*")))
+        };
+        match self.query_primaries(redis::cmd("EVAL").arg(MISSING_RIGHTS).arg(0).arg(record::name(prefix, id))).await {
+            Ok(missing) => missing.iter().filter(|rights| !rights.is_empty()).try_for_each(|rights| lacks(rights))?,
+            Err(error) if error.code() == Some("NOPERM") => return lacks("+eval"),
+            // Proxies may refuse a script without keys. The writes still show whether they work.
+            Err(_) => {}
+        }
+        if self.writes.wait.is_none() {
+            return Ok(());
+        }
+        match redis::cmd("WAIT").arg(0).arg(1).exec_async(&mut self.writes.connection.clone()).await {
+            Err(error) if error.code() == Some("NOPERM") => lacks("+wait"),
+            waited => waited.map_err(store_error),
+        }
+    }
+
+    async fn check_writes(&self, id: &RecordId) -> Result<(), StoreError> {
+        // If the check is interrupted, its record expires without ever looking abandoned.
+        let lease = Lease { term: Duration::from_secs(60), unsettled: Duration::ZERO };
+        let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease);
+        let response = StoredResponse::not_replayable(StatusCode::OK);
+        let _ = self.claim(id, &claim).await?;
+        let renewed = self.renew(id, claim.token, lease, None).await?;
+        let completed = self.complete(id, claim.token, &response, lease.term).await?;
+        self.query(redis::cmd("DEL").arg(record::name(&self.writes.prefix, id))).await.map_err(store_error)?;
+        if [renewed, completed].contains(&Fenced::Lost) {
+            return Err(StoreError::unavailable("the server lost a record that was just written"));
+        }
+        Ok(())
+    }
+
+    /// Returns the reply of each primary.
+    async fn query_primaries(&self, command: &Cmd) -> RedisResult<Vec<String>> {
+        let primaries = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
+        let reply = match &self.cluster {
+            Some(cluster) => cluster.route(command.clone(), primaries).await?,
+            None => self.query(command).await?,
+        };
+        match reply {
+            Value::Map(nodes) => nodes.into_iter().map(|(_, text)| Ok(from_redis_value(text)?)).collect(),
+            text => Ok(vec![from_redis_value(text)?]),
+        }
+    }
+}
+
+/// The lines of a reply to `INFO`.
+struct Info<'a>(&'a str);
+
+impl Info<'_> {
+    fn get(&self, field: &str) -> Option<&str> {
+        self.0.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::trim_end)
+    }
+
+    /// Returns `standalone`, `cluster` or `sentinel`. Valkey has its own name for this field.
+    fn mode(&self) -> Option<&str> {
+        self.get("redis_mode").or_else(|| self.get("server_mode"))
+    }
+
+    fn version(&self) -> Option<(u32, u32)> {
+        let mut numbers = self.get("redis_version")?.split('.');
+        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    }
+}
+
+fn examine(info: &Info<'_>, is_cluster: bool, wanted: u32) -> Result<Vec<RedisWarning>, String> {
+    let is_replica = info.get("role") == Some("slave");
+    match info.version() {
+        None => return Err("the server does not report its version; is it Redis or Valkey?".to_owned()),
+        Some(version) if version < OLDEST => {
+            return Err(format!("Redis {}.{} is too old; {}.{} is needed", version.0, version.1, OLDEST.0, OLDEST.1));
+        }
+        Some(_) => {}
+    }
+    match (is_cluster, info.mode()) {
+        (false, Some("cluster")) => {
+            return Err(
+                "the server belongs to a cluster; use RedisStore::connect_cluster or RedisStore::cluster".to_owned()
+            );
+        }
+        (false, Some("sentinel")) => {
+            return Err("the server is a sentinel; use RedisStore::connect_sentinel".to_owned());
+        }
+        (false, _) if is_replica => return Err("the server is a replica; connect to its primary".to_owned()),
+        // A cluster connection also asks replicas, which say nothing about writes.
+        (true, _) if is_replica => return Ok(Vec::new()),
+        _ => {}
+    }
+    let mut warnings = Vec::new();
+    let policy = info.get("maxmemory_policy").unwrap_or("noeviction");
+    if policy != "noeviction" && info.get("maxmemory") != Some("0") {
+        warnings.push(RedisWarning::MayEvict { policy: policy.to_owned() });
+    }
+    if info.get("aof_enabled") == Some("0") {
+        warnings.push(RedisWarning::NotPersistent);
+    }
+    let connected = info.get("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
+    if connected < wanted {
+        warnings.push(RedisWarning::MissingReplicas { wanted, connected });
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_cannot_serve_is_an_error() {
+        // Without a limit there is nothing to evict.
+        let good = "redis_version:7.0.15\r\nredis_mode:standalone\r\nrole:master\r\nmaxmemory:0\r\nmaxmemory_policy:allkeys-lru\r\n";
+        for (from, to, says) in [
+            ("7.0.15", "6.2.14", "6.2 is too old"),
+            ("redis_version", "version", "Redis or Valkey"),
+            ("standalone", "cluster", "RedisStore::cluster"),
+            ("standalone", "sentinel", "sentinel"),
+            ("master", "slave", "replica"),
+        ] {
+            let said = examine(&Info(&good.replace(from, to)), false, 0).unwrap_err();
+            assert!(said.contains(says), "{said}");
+        }
+        assert_eq!(examine(&Info(&good.replace("standalone", "cluster")), true, 0), Ok(vec![]));
+        let valkey = good.replace("redis_mode:standalone", "server_mode:cluster");
+        assert!(examine(&Info(&valkey), false, 0).unwrap_err().contains("RedisStore::cluster"));
+    }
+}

@@ -1,0 +1,115 @@
+//! The constructors of a store that opens its own connections.
+
+use std::{error::Error, io, sync::Arc};
+
+use futures_util::TryFutureExt;
+use redis::{IntoConnectionInfo, RedisError, cluster::ClusterClient};
+
+use super::{
+    Cluster, RedisStore,
+    managed::{ManagedRedis, ServerOrCluster},
+    sentinel,
+};
+use crate::store::StoreError;
+
+impl RedisStore<ManagedRedis> {
+    /// Connects to one server, such as `redis://user:password@host:6379`, and [again](ManagedRedis) when necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address is invalid, or if the server cannot be reached or rejects the password.
+    pub async fn connect(address: impl IntoConnectionInfo) -> Result<Self, StoreError> {
+        Self::managed(ManagedRedis::server(address.into_connection_info().map_err(StoreError::unavailable)?)).await
+    }
+
+    /// Connects to a cluster. Calls follow slots that move, and replicas that are promoted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no node can be reached, or if the nodes reject the password.
+    pub async fn connect_cluster(client: ClusterClient) -> Result<Self, StoreError> {
+        Self::connect_with(move || {
+            let client = client.clone();
+            async move { client.get_async_connection().await }
+        })
+        .await
+    }
+
+    /// Connects to the primary that Redis Sentinel names, and follows it through failovers.
+    ///
+    /// `primary` is the address of the servers, with the name under which the sentinels monitor them in place of the
+    /// host. The store asks each sentinel every 100 ms, and calls wait while a replica is being promoted. Without
+    /// [`wait_for_replicas`](Self::wait_for_replicas), a failover loses the writes that this replica did not receive.
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tower_idempotency::RedisStore;
+    ///
+    /// let sentinels = ["redis://sentinel-1:26379", "redis://sentinel-2:26379", "redis://sentinel-3:26379"];
+    /// let store = RedisStore::connect_sentinel(sentinels, "redis://shop:password@mymaster").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if an address is invalid, if no sentinel knows the name, or if the primary cannot be reached or rejects
+    /// the password.
+    pub async fn connect_sentinel(
+        sentinels: impl IntoIterator<Item: IntoConnectionInfo>,
+        primary: impl IntoConnectionInfo,
+    ) -> Result<Self, StoreError> {
+        let sentinels: Result<_, _> = sentinels.into_iter().map(IntoConnectionInfo::into_connection_info).collect();
+        let primary = primary.into_connection_info();
+        let connection = async { sentinel::follow(sentinels?, primary?).await };
+        Self::managed(connection.await.map_err(StoreError::unavailable)?).await
+    }
+
+    /// Calls `open` for each connection, now and later. Use it if passwords change, or to connect through a pool.
+    ///
+    /// `open` returns a new [`MultiplexedConnection`](redis::aio::MultiplexedConnection), whose response timeout the
+    /// store replaces, or a new [`ClusterConnection`](redis::cluster_async::ClusterConnection). For Sentinel use
+    /// [`connect_sentinel`](Self::connect_sentinel), because a connection does not notice a failover in time.
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tower_idempotency::RedisStore;
+    ///
+    /// let store = RedisStore::connect_with(async || {
+    ///     let url = std::fs::read_to_string("/run/secrets/redis-url")?;
+    ///     redis::Client::open(url.trim())?.get_multiplexed_async_connection().await
+    /// })
+    /// .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if the first call of `open` does.
+    pub async fn connect_with<F, C, E>(open: impl Fn() -> F + Send + Sync + 'static) -> Result<Self, StoreError>
+    where
+        F: Future<Output = Result<C, E>> + Send + 'static,
+        C: Into<ServerOrCluster>,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let open = move || open().map_err(|error| redis_error(error.into()));
+        Self::managed(ManagedRedis::new(open, Arc::default())).await
+    }
+
+    /// Returns another connection to the same place, for [`wait_for_replicas`](Self::wait_for_replicas). It connects
+    /// on first use.
+    #[must_use]
+    pub fn new_connection(&self) -> ManagedRedis {
+        self.connection.separate()
+    }
+
+    async fn managed(connection: ManagedRedis) -> Result<Self, StoreError> {
+        let is_cluster = connection.is_cluster().await.map_err(StoreError::unavailable)?;
+        Ok(Self::with(connection.clone(), is_cluster.then_some(Cluster::Managed(connection))))
+    }
+}
+
+fn redis_error(error: Box<dyn Error + Send + Sync>) -> RedisError {
+    error.downcast().map_or_else(|other| io::Error::other(other).into(), |error| *error)
+}

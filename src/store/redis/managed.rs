@@ -1,0 +1,334 @@
+//! A connection that replaces itself when it breaks, goes silent, or no longer leads to the primary.
+//!
+//! Nothing is sent twice here. A call whose connection was replaced fails as if it had broken, and the store decides
+//! whether to resend it.
+
+use std::{
+    fmt, io,
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use futures_util::future::{BoxFuture, FutureExt, Shared, select};
+use redis::{
+    AsyncConnectionConfig, Client, Cmd, ConnectionInfo, Pipeline, RedisError, RedisFuture, RedisResult, Value,
+    aio::{ConnectionLike, MultiplexedConnection},
+    cluster_async::ClusterConnection,
+    cluster_routing::RoutingInfo,
+};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+/// After this time without a reply, another connection is opened. It can be short, because calls keep waiting on the
+/// old connection until the new one works.
+const SILENCE: Duration = Duration::from_millis(500);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time limit of a command. A layer has a shorter one, and the store sets that of a pipeline.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The shortest time between two attempts to connect.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The connection that [`RedisStore::connect`](crate::RedisStore::connect) and its variants open. Clones share it.
+///
+/// It is replaced if it breaks, if its server is no longer the primary, or if it is silent for 500 ms while a new
+/// connection works. Connecting may take 5 s, and a command 30 s.
+///
+/// ```
+/// use tower_idempotency::{ManagedRedis, RedisStore};
+///
+/// struct AppState {
+///     /// The same type for one server, Sentinel and a cluster.
+///     store: RedisStore<ManagedRedis>,
+/// }
+/// ```
+#[derive(Clone)]
+pub struct ManagedRedis {
+    connector: Arc<Connector>,
+    state: Arc<Mutex<State>>,
+}
+
+/// A connection of redis-rs to one server or to a cluster.
+#[derive(Clone)]
+#[allow(missing_debug_implementations, reason = "users cannot name it")]
+pub enum ServerOrCluster {
+    Server(MultiplexedConnection),
+    Cluster(ClusterConnection),
+}
+
+struct Connector {
+    open: Box<dyn Fn() -> BoxFuture<'static, RedisResult<ServerOrCluster>> + Send + Sync>,
+    generation: Arc<AtomicU64>,
+}
+
+#[derive(Default)]
+struct State {
+    current: Option<Arc<Link>>,
+    /// The attempt to connect that all calls share. It is a task, so it outlives impatient callers.
+    connecting: Option<Connecting>,
+    next_attempt: Option<Instant>,
+}
+
+type Connecting = Shared<BoxFuture<'static, RedisResult<Arc<Link>>>>;
+
+/// An open connection, and what is known about its health.
+struct Link {
+    connection: ServerOrCluster,
+    generation: u64,
+    replies: AtomicU64,
+    is_probed: AtomicBool,
+    /// Calls before this time may be those that the last connection did not answer. They may only be slow, for example
+    /// because they are large, so they are not interrupted again.
+    resends_until: Instant,
+}
+
+impl ManagedRedis {
+    /// Connects with `open` on first use. Raising `generation` retires the connections that were opened before.
+    pub(super) fn new<C: Into<ServerOrCluster>, F: Future<Output = RedisResult<C>> + Send + 'static>(
+        open: impl Fn() -> F + Send + Sync + 'static,
+        generation: Arc<AtomicU64>,
+    ) -> Self {
+        let open = Box::new(move || open().map(|opened| opened.map(Into::into)).boxed());
+        Self { connector: Arc::new(Connector { open, generation }), state: Arc::default() }
+    }
+
+    /// Connects to one server on first use.
+    pub(super) fn server(address: ConnectionInfo) -> Self {
+        Self::new(move || open_server(address.clone()), Arc::default())
+    }
+
+    /// Returns another connection to the same place.
+    pub(super) fn separate(&self) -> Self {
+        Self { connector: Arc::clone(&self.connector), state: Arc::default() }
+    }
+
+    /// Connects if necessary, and returns whether the connection leads to a cluster.
+    pub(super) async fn is_cluster(&self) -> RedisResult<bool> {
+        Ok(matches!(self.link().await?.connection, ServerOrCluster::Cluster(_)))
+    }
+
+    /// Sends a command to these nodes of a cluster, or to the only server.
+    pub(super) async fn route(&self, command: Cmd, nodes: RoutingInfo) -> RedisResult<Value> {
+        let reply = self.send(|connection| async move {
+            match connection {
+                ServerOrCluster::Server(mut server) => server.req_packed_command(&command).await,
+                ServerOrCluster::Cluster(mut cluster) => cluster.route_command(command, nodes).await,
+            }
+        });
+        within(COMMAND_TIMEOUT, reply).await
+    }
+
+    /// Sends a request on the current connection, and watches what becomes of it.
+    async fn send<T, F>(&self, request: impl FnOnce(ServerOrCluster) -> F) -> RedisResult<T>
+    where
+        F: Future<Output = RedisResult<T>>,
+    {
+        let link = self.link().await?;
+        let mut unanswered = Unanswered(Some((self, &link)));
+        let replaced = self.replace_if_silent(&link).map(|()| Err(aborted("the connection went silent")));
+        let (reply, _) = select(pin!(request(link.connection.clone())), pin!(replaced)).await.factor_first();
+        unanswered.0 = None;
+        let is_server = matches!(link.connection, ServerOrCluster::Server(_));
+        match &reply {
+            _ if !self.is_up_to_date(&link) => return Err(aborted("the primary is being replaced")),
+            // In a cluster, the reply of one node says nothing about the others.
+            Ok(_) if is_server => _ = link.replies.fetch_add(1, SeqCst),
+            Err(_) if is_server => drop(self.state().current.take_if(|current| Arc::ptr_eq(current, &link))),
+            // The other nodes stay in use in the meantime.
+            Err(error) if error.is_io_error() || error.is_unrecoverable_error() => drop(self.replace(&link)),
+            _ => {}
+        }
+        reply
+    }
+
+    async fn link(&self) -> RedisResult<Arc<Link>> {
+        loop {
+            let connecting = {
+                let mut state = self.state();
+                match &state.current {
+                    Some(link) if self.is_up_to_date(link) => return Ok(Arc::clone(link)),
+                    _ => self.connect(&mut state),
+                }
+            };
+            let link = connecting.await?;
+            if self.is_up_to_date(&link) {
+                return Ok(link);
+            }
+        }
+    }
+
+    fn is_up_to_date(&self, link: &Link) -> bool {
+        link.generation == self.connector.generation.load(SeqCst)
+    }
+
+    /// Returns once `link` is silent and has a successor.
+    async fn replace_if_silent(&self, link: &Arc<Link>) {
+        let may_interrupt = Instant::now() >= link.resends_until;
+        loop {
+            let replies = link.replies.load(SeqCst);
+            let is_silent = || link.replies.load(SeqCst) == replies;
+            sleep(SILENCE).await;
+            if !is_silent() {
+                continue;
+            }
+            let is_replaced = match self.replace(link) {
+                Some(connecting) => connecting.await.is_ok(),
+                None => true,
+            };
+            if is_replaced && is_silent() && may_interrupt {
+                return;
+            }
+        }
+    }
+
+    /// Starts to open a successor for `link`, unless it has one.
+    fn replace(&self, link: &Arc<Link>) -> Option<Connecting> {
+        let mut state = self.state();
+        state.current.as_ref().is_none_or(|current| Arc::ptr_eq(current, link)).then(|| self.connect(&mut state))
+    }
+
+    /// Starts an attempt to connect, or joins the one that is under way.
+    fn connect(&self, state: &mut State) -> Connecting {
+        // A task that panicked or lost its runtime could not remove itself.
+        if let Some(connecting) = state.connecting.as_ref().filter(|connecting| connecting.peek().is_none()) {
+            return connecting.clone();
+        }
+        let start = state.next_attempt.map_or_else(Instant::now, |next| next.max(Instant::now()));
+        state.next_attempt = Some(start + RECONNECT_INTERVAL);
+        let grace = if state.current.is_some() { 2 * SILENCE } else { Duration::ZERO };
+        let managed = self.clone();
+        let task = tokio::spawn(async move {
+            sleep_until(start).await;
+            let opened = within(CONNECT_TIMEOUT, managed.connector.open(grace)).await;
+            let mut state = managed.state();
+            state.connecting = None;
+            opened.inspect(|link| state.current = Some(Arc::clone(link)))
+        });
+        let connecting = task.map(|ended| ended.unwrap_or_else(|_| Err(aborted("connecting was interrupted"))));
+        state.connecting.insert(connecting.boxed().shared()).clone()
+    }
+
+    // A panic cannot leave the state inconsistent.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connector {
+    async fn open(&self, grace: Duration) -> RedisResult<Arc<Link>> {
+        let generation = self.generation.load(SeqCst);
+        let mut connection = (self.open)().await?;
+        if let ServerOrCluster::Server(server) = &mut connection {
+            // A pool may hand out a dead connection. A user who may not `PING` gets a reply too.
+            check_usable(&server.req_packed_command(&redis::cmd("PING")).await?)?;
+            server.set_response_timeout(Duration::MAX);
+        }
+        let resends_until = Instant::now() + grace;
+        Ok(Arc::new(Link { connection, generation, replies: 0.into(), is_probed: false.into(), resends_until }))
+    }
+}
+
+/// Sends a `PING` in place of a call that was dropped. Callers with a short time limit would otherwise never wait long
+/// enough to notice silence.
+struct Unanswered<'a>(Option<(&'a ManagedRedis, &'a Arc<Link>)>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some((managed, link)) = self.0
+            && let Ok(runtime) = Handle::try_current()
+            && !link.is_probed.swap(true, SeqCst)
+        {
+            let (mut managed, link) = (managed.clone(), Arc::clone(link));
+            runtime.spawn(async move {
+                let _ = managed.req_packed_command(&redis::cmd("PING")).await;
+                link.is_probed.store(false, SeqCst);
+            });
+        }
+    }
+}
+
+impl ConnectionLike for ManagedRedis {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        let reply = self.send(move |mut connection| async move {
+            let reply = connection.driver().req_packed_command(command).await?;
+            check_usable(&reply).map(|()| reply)
+        });
+        within(COMMAND_TIMEOUT, reply).boxed()
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        pipeline: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        Box::pin(self.send(move |mut connection| async move {
+            let replies = connection.driver().req_packed_commands(pipeline, offset, count).await?;
+            replies.iter().try_for_each(check_usable).map(|()| replies)
+        }))
+    }
+
+    fn get_db(&self) -> i64 {
+        self.state().current.as_ref().map_or(0, |link| link.connection.clone().driver().get_db())
+    }
+}
+
+impl fmt::Debug for ManagedRedis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ManagedRedis").finish_non_exhaustive()
+    }
+}
+
+impl ServerOrCluster {
+    fn driver(&mut self) -> &mut (dyn ConnectionLike + Send) {
+        match self {
+            Self::Server(server) => server,
+            Self::Cluster(cluster) => cluster,
+        }
+    }
+}
+
+impl From<MultiplexedConnection> for ServerOrCluster {
+    fn from(server: MultiplexedConnection) -> Self {
+        Self::Server(server)
+    }
+}
+
+impl From<ClusterConnection> for ServerOrCluster {
+    fn from(cluster: ClusterConnection) -> Self {
+        Self::Cluster(cluster)
+    }
+}
+
+/// Opens a connection without time limits of its own.
+pub(super) async fn open_server(address: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
+    // When a silent connection is closed, the system must not deliver its writes later, after newer ones.
+    let tcp = address.tcp_settings().clone().set_linger_time(Duration::ZERO);
+    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    Client::open(address.set_tcp_settings(tcp))?.get_multiplexed_async_connection_with_config(&config).await
+}
+
+/// Fails if a reply says that only another connection can help.
+fn check_usable(reply: &Value) -> RedisResult<()> {
+    match reply {
+        Value::ServerError(error) if error.code() == "READONLY" => Err(aborted("the server is a read only replica")),
+        Value::ServerError(error) if error.code() == "NOAUTH" => Err(error.clone().into()),
+        _ => Ok(()),
+    }
+}
+
+async fn within<T>(limit: Duration, reply: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
+    timeout(limit, reply).await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "Redis did not reply in time"))?
+}
+
+fn aborted(reason: &'static str) -> RedisError {
+    io::Error::new(io::ErrorKind::ConnectionAborted, reason).into()
+}
