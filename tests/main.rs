@@ -160,6 +160,7 @@ mod cli {
     mod commands;
     mod manners;
     mod program;
+    mod safeguards;
 }
 
 /// The examples, as a user runs them.

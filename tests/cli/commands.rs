@@ -234,7 +234,8 @@ async fn settles(program: &Program, store: impl Store) {
 async fn releases(program: &Program, store: impl Store) {
     let service = Service::start(store).await;
     assert_eq!(service.charge("pay-2").await.status, StatusCode::GATEWAY_TIMEOUT);
-    let released = program.json(&["release", "pay-2", "--scope", SCOPE, "--yes"]);
+    program.refuses(&["release", "pay-2", "--scope", SCOPE, "--yes"], 3, "the finished steps reserve");
+    let released = program.json(&["release", "pay-2", "--scope", SCOPE, "--yes", "--erase-steps"]);
     assert_eq!(released, [json!({ "scope": SCOPE, "key": "pay-2", "outcome": "released" })]);
     assert_eq!(service.charge("pay-2").await.text(), "attempt 1");
     assert_eq!(service.runs.total(), 2);

@@ -49,7 +49,7 @@ async fn what_a_client_chose_cannot_drive_the_terminal() {
     let scope = "\x1b[2J\u{9b}31m\u{202e}\nabandoned";
     claimed(&store, &id(scope, "k"), Duration::ZERO).await;
     let table = program.says(&["list"]);
-    assert!(table.ends_with("\"\\u{1b}[2J\\u{9b}31m\\u{202e}\\nabandoned\"\n"), "{table:?}");
+    assert!(table.ends_with("$'\\033[2J\\302\\23331m\\342\\200\\256\\012abandoned'\n"), "{table:?}");
     assert_eq!(program.json(&["list"])[0]["scope"], scope);
     assert!(program.says(&["stats"]).lines().count() == 3);
 }

@@ -1,33 +1,25 @@
 //! Connects to a store by its URL. Errors say what to do and contain no password.
 
-use std::error::Error;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 use std::time::Duration;
 
-/// How long to wait for a server, both to connect and for each response.
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for a server.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Formats an error with its causes.
-pub(crate) fn told(error: &(dyn Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.ends_with(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    text
-}
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+const SQL_TLS: &str = "To get TLS, build with the feature sqlx/tls-rustls-ring-native-roots";
 
-/// Returns whether a URL parser finds the end of the password where the user put it. An unescaped `/`, `?` or `#` would
-/// end it before the `@`, and error messages would show the rest of it as the host or port.
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-fn is_clear(url: &str) -> bool {
-    let credentials = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
-    credentials.is_none_or(|(credentials, _)| !credentials.contains(['/', '?', '#']))
+/// Returns whether a URL parser finds the password where the user put it. Otherwise error messages would show it as a
+/// part of the host or the database. For example, an unescaped `/`, `?` or `#` ends it before the `@`.
+fn is_unambiguous(url: &str) -> bool {
+    const MAY_HAVE_AT: [&str; 8] =
+        ["application_name", "dbname", "host", "options", "password", "socket", "ssl", "user"];
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    let address = address.split_once(':').map_or(address, |(_, rest)| rest);
+    let (credentials, place) = address.rsplit_once('@').unwrap_or(("//", address));
+    let is_parameter = |pair: &str| pair.contains('=') && MAY_HAVE_AT.iter().any(|name| pair.starts_with(name));
+    credentials.strip_prefix("//").is_some_and(|credentials| !credentials.contains(['/', '#']))
+        && !["password=", "pwd="].iter().any(|name| place.to_ascii_lowercase().contains(name))
+        && query.split('&').all(|pair| pair.split_once('@').is_none_or(|(before, _)| is_parameter(before)))
 }
 
 /// The options of a connection to a database.
@@ -37,7 +29,7 @@ type Options<DB> = <<DB as sqlx::Database>::Connection as sqlx::Connection>::Opt
 /// Parses the URL of a database. The error of the driver is dropped, because it may quote the URL.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 fn read<O: std::str::FromStr>(url: &str, scheme: &str) -> Result<O, String> {
-    url.parse().ok().filter(|_| is_clear(url)).ok_or_else(|| {
+    url.parse().ok().filter(|_| is_unambiguous(url)).ok_or_else(|| {
         format!(
             "the address of the database cannot be read; write {scheme}://USER:PASSWORD@HOST:PORT/DATABASE, and escape \
              special characters in the password as %XX"
@@ -49,30 +41,28 @@ fn read<O: std::str::FromStr>(url: &str, scheme: &str) -> Result<O, String> {
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 async fn pool<DB: sqlx::Database>(
     options: Options<DB>,
-    most: u32,
+    max_connections: u32,
     server: &str,
     refusal: impl Fn(&sqlx::Error) -> Option<String>,
 ) -> Result<sqlx::Pool<DB>, String> {
     use sqlx::{ConnectOptions, Connection};
 
     // The pool would retry until its timeout, and then report only the timeout.
-    match tokio::time::timeout(PATIENCE, options.connect()).await {
+    match tokio::time::timeout(TIMEOUT, options.connect()).await {
         Ok(Ok(connection)) => drop(connection.close().await),
         Ok(Err(error)) => {
             return Err(refusal(&error).unwrap_or_else(|| match error {
                 sqlx::Error::Database(_) => format!("{server} refused the connection: {error}"),
-                sqlx::Error::Tls(_) => format!(
-                    "cannot use TLS with {server}: {error}. To get TLS, build with the feature \
-                     sqlx/tls-rustls-ring-native-roots"
-                ),
+                sqlx::Error::Tls(_) => format!("cannot use TLS with {server}: {error}. {SQL_TLS}"),
+                sqlx::Error::Configuration(_) => format!("cannot connect to {server}: {error}"),
                 error => format!("cannot reach {server}: {error}; is it running?"),
             }));
         }
-        Err(_) => return Err(format!("{server} did not respond within {} s", PATIENCE.as_secs())),
+        Err(_) => return Err(format!("{server} did not respond within {} s", TIMEOUT.as_secs())),
     }
     // Statements can contain keys and responses.
     let options = options.disable_statement_logging();
-    let pool = sqlx::pool::PoolOptions::new().max_connections(most).acquire_timeout(PATIENCE);
+    let pool = sqlx::pool::PoolOptions::new().max_connections(max_connections).acquire_timeout(TIMEOUT);
     Ok(pool.connect_lazy_with(options))
 }
 
@@ -85,9 +75,10 @@ pub(crate) mod mysql {
 
     const ACCESS_DENIED: u16 = 1045;
     const UNKNOWN_DATABASE: u16 = 1049;
+    const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
 
     /// Opens a pool. Errors contain no password.
-    pub(crate) async fn connect(url: &str, most: u32) -> Result<MySqlPool, String> {
+    pub(crate) async fn connect(url: &str, max_connections: u32) -> Result<MySqlPool, String> {
         let options: MySqlConnectOptions = super::read(url, "mysql")?;
         let Some(database) = options.get_database().filter(|name| !name.is_empty()).map(str::to_owned) else {
             return Err("the address names no database; write mysql://USER:PASSWORD@HOST:PORT/DATABASE".to_owned());
@@ -96,13 +87,17 @@ pub(crate) mod mysql {
         let user = options.get_username().to_owned();
         let refusal =
             |error: &sqlx::Error| match error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>()?.number() {
-                ACCESS_DENIED => Some(format!("{server} rejected the password of the user {user}")),
+                ACCESS_DENIED => Some(format!("{server} rejected the password of the user {user}, or requires TLS")),
+                SECURE_TRANSPORT_REQUIRED => Some(format!("{server} requires TLS. {}", super::SQL_TLS)),
+                UNKNOWN_DATABASE if !database.chars().all(|it| it.is_alphanumeric() || it == '_') => {
+                    Some(format!("{server} has no database {}", crate::quote::word(&database)))
+                }
                 UNKNOWN_DATABASE => {
                     Some(format!("{server} has no database {database}; create it with `create database {database}`"))
                 }
                 _ => None,
             };
-        super::pool(options, most, &server, refusal).await
+        super::pool(options, max_connections, &server, refusal).await
     }
 }
 
@@ -111,81 +106,77 @@ pub(crate) mod postgres {
     use sqlx::{PgPool, postgres::PgConnectOptions};
 
     /// Opens a pool. Errors contain no password.
-    pub(crate) async fn connect(url: &str, most: u32) -> Result<PgPool, String> {
+    pub(crate) async fn connect(url: &str, max_connections: u32) -> Result<PgPool, String> {
         let options: PgConnectOptions = super::read(url, "postgres")?;
         let server = match options.get_socket() {
             Some(folder) => format!("PostgreSQL at the socket in {}", folder.display()),
             None => format!("PostgreSQL at {}:{}", options.get_host(), options.get_port()),
         };
         let user = options.get_username().to_owned();
-        let database = options.get_database().unwrap_or(&user).to_owned();
+        let database = crate::quote::word(options.get_database().unwrap_or(&user));
         let refusal = |error: &sqlx::Error| match &*error.as_database_error()?.code()? {
             "28P01" => Some(format!("{server} rejected the password of the user {user}")),
+            "28000" if ["no encryption", "SSL off"].iter().any(|words| error.to_string().contains(words)) => {
+                Some(format!("{server} rejected the user {user} without TLS: {error}. {}", super::SQL_TLS))
+            }
             "28000" => Some(format!("{server} rejected the user {user}: {error}")),
             "3D000" => Some(format!("{server} has no database {database}; create it with `createdb {database}`")),
             _ => None,
         };
-        super::pool(options, most, &server, refusal).await
+        super::pool(options, max_connections, &server, refusal).await
     }
 }
 
 #[cfg(feature = "redis")]
 pub(crate) mod redis {
-    use std::time::Duration;
+    use std::error::Error;
 
-    use redis::{
-        Client, ConnectionInfo, IntoConnectionInfo, RedisError,
-        aio::{ConnectionManager, ConnectionManagerConfig},
-        cluster::ClusterClient,
-        cluster_async::ClusterConnection,
-    };
+    use redis::{ConnectionInfo, IntoConnectionInfo, RedisError, cluster::ClusterClient};
+    use tower_idempotency::{ManagedRedis, RedisStore, store::StoreError};
 
-    use super::{PATIENCE, is_clear};
+    const MALFORMED: &str = "the address of Redis cannot be read; write redis://USER:PASSWORD@HOST:PORT, and escape \
+        special characters in the password as %XX";
 
-    const HOW: &str = "the address of Redis cannot be read; write redis://USER:PASSWORD@HOST:PORT, and escape special \
-        characters in the password as %XX";
+    const NO_TLS: &str = "this build has no TLS for Redis; build with the feature redis/tokio-native-tls-comp";
 
-    const WITH_TLS: &str = "the address of Redis cannot be read; write rediss://USER:PASSWORD@HOST:PORT, and \
-        use a build with the feature redis/tokio-native-tls-comp for TLS";
-
-    /// Connects to one server, and returns the connection and a name for the server. Errors contain no password.
-    pub(crate) async fn connect(url: &str) -> Result<(ConnectionManager, String), String> {
-        let info = read(url)?;
-        let server = format!("Redis at {}", info.addr());
-        let client = Client::open(info).map_err(|_| HOW.to_owned())?;
-        let config = ConnectionManagerConfig::new()
-            .set_number_of_retries(1)
-            .set_max_delay(Duration::from_secs(1))
-            .set_connection_timeout(Some(PATIENCE))
-            .set_response_timeout(Some(PATIENCE));
-        let connection =
-            ConnectionManager::new_with_config(client, config).await.map_err(|error| explain(&server, &error))?;
-        Ok((connection, server))
-    }
-
-    /// Connects to a cluster. The credentials stand before its first node.
-    pub(crate) async fn connect_to_cluster(address: &str) -> Result<(ClusterConnection, String), String> {
-        let (credentials, nodes) = address.rsplit_once('@').map_or(("", address), |(before, after)| (before, after));
-        let at = if credentials.is_empty() { "" } else { "@" };
+    /// Connects to a server or a cluster. Errors contain no password.
+    pub(crate) async fn connect(url: &str) -> Result<RedisStore<ManagedRedis>, String> {
+        let (scheme, address) = url.split_once(':').ok_or(MALFORMED)?;
+        let (scheme, address) = (scheme.to_ascii_lowercase(), address.trim_start_matches("//"));
+        let Some(scheme) = scheme.strip_suffix("+cluster") else {
+            let server = parse(&scheme, address)?;
+            let name = format!("Redis at {}", server.addr());
+            return RedisStore::connect(server).await.map_err(|error| explain(&name, &scheme, &error));
+        };
+        // The credentials stand before the first node.
+        let (credentials, nodes) = address.split_at(address.rfind('@').map_or(0, |at| at + 1));
         let nodes: Vec<_> =
-            nodes.split(',').map(|node| read(&format!("redis://{credentials}{at}{node}"))).collect::<Result<_, _>>()?;
-        let server = format!("the Redis cluster at {}", nodes[0].addr());
-        let client = ClusterClient::builder(nodes).connection_timeout(PATIENCE).response_timeout(PATIENCE).build();
-        let client = client.map_err(|error| explain(&server, &error))?;
-        let connection = client.get_async_connection().await.map_err(|error| explain(&server, &error))?;
-        Ok((connection, server))
+            nodes.split(',').map(|node| parse(scheme, &format!("{credentials}{node}"))).collect::<Result<_, _>>()?;
+        let name = format!("the Redis cluster at {}", nodes[0].addr());
+        let client = ClusterClient::builder(nodes).connection_timeout(super::TIMEOUT / 2).build();
+        let client = client.map_err(|error| format!("cannot use {name}: {error}"))?;
+        RedisStore::connect_cluster(client).await.map_err(|error| explain(&name, scheme, &error))
     }
 
-    /// The error of the client is dropped, because it may quote the URL.
-    fn read(url: &str) -> Result<ConnectionInfo, String> {
-        let info = url.into_connection_info().ok().filter(|_| is_clear(url));
-        info.ok_or_else(|| if url.starts_with("rediss:") { WITH_TLS } else { HOW }.to_owned())
+    /// The error of the driver is dropped, because it may quote the URL.
+    fn parse(scheme: &str, address: &str) -> Result<ConnectionInfo, &'static str> {
+        // The driver parses a scheme with TLS only if it was built with TLS.
+        format!("{scheme}://host").into_connection_info().map_err(|_| NO_TLS)?;
+        let url = format!("{scheme}://{address}");
+        url.as_str().into_connection_info().ok().filter(|_| super::is_unambiguous(&url)).ok_or(MALFORMED)
     }
 
-    fn explain(server: &str, error: &RedisError) -> String {
-        if error.is_connection_refusal() || error.is_io_error() || error.is_timeout() {
-            return format!("cannot reach {server}: {error}; is it running?");
+    fn explain(server: &str, scheme: &str, error: &StoreError) -> String {
+        match error.source().and_then(|cause| cause.downcast_ref::<RedisError>()) {
+            // A server that expects TLS ends the connection, or does not reply.
+            Some(error)
+                if error.is_io_error() && !error.is_connection_refusal() && ["redis", "valkey"].contains(&scheme) =>
+            {
+                format!("cannot reach {server}: {error}; is it running? If it needs TLS, write {scheme}s for {scheme}")
+            }
+            Some(error) if error.is_io_error() => format!("cannot reach {server}: {error}; is it running?"),
+            Some(error) => format!("{server} refused the connection: {error}"),
+            None => format!("cannot use {server}: {error}"),
         }
-        format!("{server} refused the connection: {error}")
     }
 }

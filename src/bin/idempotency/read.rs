@@ -9,26 +9,25 @@ use tower_idempotency::{
 };
 
 use crate::{
-    Failure, Options, Shown, Status, Wanted,
-    output::{self, Output, complain, scope, seconds, shown, span, visible, word},
+    failure::Failure,
+    options::{Options, Selection, Show, Status},
+    output::{self, Output, format_duration, print_error, seconds},
+    quote::{self, scope, word},
     store,
 };
 
-/// The number of records that one call reads.
-const PAGE: usize = 1000;
-
 /// Prints records one page at a time.
-pub(crate) async fn list(options: &Options, wanted: &Wanted, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn list(options: &Options, selection: &Selection, output: &mut Output) -> Result<(), Failure> {
     let backend = store::open(options).await?;
-    let filter = filter(wanted, backend.is_sql)?;
+    let filter = filter(selection, backend.is_sql)?;
     let (mut after, mut found, mut unreadable) = (None, 0, 0);
     loop {
-        let page = backend.store.list(&filter, after.as_ref(), PAGE).await?;
+        let page = backend.store.list(&filter, after.as_ref(), store::PAGE).await?;
         if found == 0 && !page.records.is_empty() && !output.is_json {
             output.line(&output::heading())?;
         }
         for summary in &page.records {
-            output.say(&output::row(summary), &output::record(summary))?;
+            output.print(&output::row(summary), &output::record(summary))?;
         }
         // The reader gets each page at once, and a closed pipe ends the list here.
         output.flush()?;
@@ -40,28 +39,28 @@ pub(crate) async fn list(options: &Options, wanted: &Wanted, output: &mut Output
         }
     }
     if found == 0 && !output.is_json {
-        complain("no records");
+        print_error("no records");
     }
     if unreadable > 0 {
-        complain(format_args!("warning: {unreadable} records cannot be read"));
+        print_error(format_args!("warning: {unreadable} records cannot be read"));
     }
     Ok(())
 }
 
-fn filter(wanted: &Wanted, keeps_age: bool) -> Result<Filter, Failure> {
+fn filter(selection: &Selection, keeps_age: bool) -> Result<Filter, Failure> {
     let mut filter = Filter::new();
-    if let Some(scope) = &wanted.scope {
+    if let Some(scope) = &selection.scope {
         filter = filter.scope(Scope::new(scope.as_str()));
     }
-    for status in &wanted.status {
+    for status in &selection.status {
         filter = match status {
             Status::InFlight => filter.in_flight(),
             Status::Abandoned => filter.abandoned(),
             Status::Completed => filter.completed(),
         };
     }
-    let Some(age) = wanted.older_than else { return Ok(filter) };
-    if !keeps_age && wanted.status != [Status::Abandoned] {
+    let Some(age) = selection.older_than else { return Ok(filter) };
+    if !keeps_age && selection.status != [Status::Abandoned] {
         let message = "Redis does not store when a record was created, only when it was abandoned; add \
             `--status abandoned`";
         return Err(Failure::Usage(message.to_owned()));
@@ -70,9 +69,9 @@ fn filter(wanted: &Wanted, keeps_age: bool) -> Result<Filter, Failure> {
 }
 
 /// Prints the number of records, and the oldest ones that are in flight or abandoned.
-pub(crate) async fn stats(options: &Options, wanted: &Wanted, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn stats(options: &Options, selection: &Selection, output: &mut Output) -> Result<(), Failure> {
     let backend = store::open(options).await?;
-    let stats = Stats::of(&backend.store, &filter(wanted, backend.is_sql)?).await?;
+    let stats = Stats::of(&backend.store, &filter(selection, backend.is_sql)?).await?;
     if output.is_json {
         return Ok(output.document(&counts(&stats))?);
     }
@@ -93,8 +92,8 @@ pub(crate) async fn stats(options: &Options, wanted: &Wanted, output: &mut Outpu
 
 fn oldest(record: Option<&Summary>) -> String {
     let Some(record) = record else { return String::new() };
-    let age = record.known_age().map_or(String::new(), |age| format!(", {} old", span(age)));
-    format!("oldest: {} in scope {}{age}", shown(&record.key), scope(record.scope.as_ref()))
+    let age = record.known_age().map_or(String::new(), |age| format!(", {} old", format_duration(age)));
+    format!("oldest: {} in scope {}{age}", quote::key(&record.key), scope(record.scope.as_ref()))
 }
 
 fn counts(stats: &Stats) -> Value {
@@ -111,14 +110,14 @@ fn counts(stats: &Stats) -> Value {
 }
 
 /// Prints one record, and its response body if requested.
-pub(crate) async fn show(options: &Options, wanted: &Shown, output: &mut Output) -> Result<(), Failure> {
-    let id = wanted.id.record();
+pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Output) -> Result<(), Failure> {
+    let id = selection.id.record();
     let store = store::open(options).await?.store;
     let Some(found) = store.lookup(&id).await? else { return Err(absent(&id)) };
     if output.is_json {
-        return Ok(output.document(&record(&id, &found, wanted.body))?);
+        return Ok(output.document(&record(&id, &found, selection.body))?);
     }
-    if wanted.body {
+    if selection.body {
         let response = match &found.state {
             State::Completed(response) => response.to_response(),
             State::InFlight { .. } | State::Abandoned { .. } => None,
@@ -126,41 +125,45 @@ pub(crate) async fn show(options: &Options, wanted: &Shown, output: &mut Output)
         let Some(response) = response else {
             return Err(Failure::Unchanged("the record has no response with a readable body".to_owned()));
         };
-        return Ok(output.raw(response.body())?);
+        return Ok(output.body(response.body())?);
     }
     let mut line = |name: &str, value: &str| output.line(&format!("{name:<9} {value}"));
-    line("key", &shown(id.key()))?;
+    line("key", &quote::key(id.key()))?;
     line("scope", &scope(Some(id.scope())))?;
     line("logged as", &format!("{} (idempotency.key_hash)", id.key_hash()))?;
     line("attempt", &found.attempt.to_string())?;
     let status = match &found.state {
         State::InFlight { lease_left } => {
-            format!("in-flight: the request is running; if its process died, its lease ends in {}", span(*lease_left))
+            format!(
+                "in-flight: the request is running; if its process died, its lease ends in {}",
+                format_duration(*lease_left)
+            )
         }
         State::Abandoned { since } => {
-            format!("abandoned {} ago: the run was interrupted and may have taken effect", span(*since))
+            format!("abandoned {} ago: the run was interrupted and may have taken effect", format_duration(*since))
         }
         State::Completed(_) => "completed".to_owned(),
     };
     line("status", &status)?;
     if let Some(stored) = &found.steps {
-        match steps(stored) {
-            Some(steps) => {
+        match found.decode_steps() {
+            Ok(steps) => {
                 for step in steps {
-                    let progress = if step.is_finished { "finished" } else { "may have taken effect" };
-                    line("step", &format!("{}: {progress}", visible(&step.name)))?;
+                    let progress = if step.is_finished() { "finished" } else { "may have taken effect" };
+                    line("step", &format!("{}: {progress}", word(step.name())))?;
                 }
                 // A step that begins is written only with the next one that finishes.
                 line("step", "others may have begun later, and may have taken effect")?;
             }
-            None => line("steps", "encrypted (--encryption-key decrypts them)")?,
+            Err(_) if stored.is_sealed() => line("steps", "encrypted (the right --encryption-key decrypts them)")?,
+            Err(_) => line("steps", "damaged")?,
         }
     }
     let State::Completed(stored) = &found.state else { return Ok(()) };
     line("response", &format!("{}{}", stored.status(), kind(stored)))?;
     let Some(response) = stored.to_response() else { return Ok(()) };
     for (name, value) in response.headers() {
-        line("header", &format!("{name}: {}", visible(&text(value))))?;
+        line("header", &format!("{}: {}", word(name.as_str()), word(&text(value))))?;
     }
     Ok(line("body", &format!("{} bytes (--body prints them)", response.body().len()))?)
 }
@@ -171,7 +174,7 @@ pub(crate) fn absent(id: &RecordId) -> Failure {
         "-" => "in the scope \"-\"; if `list` shows the scope as -, leave --scope out".to_owned(),
         scope => format!("in the scope {}", word(scope)),
     };
-    Failure::Unchanged(format!("there is no record of the key {} {place}", shown(id.key())))
+    Failure::Unchanged(format!("there is no record of the key {} {place}", quote::key(id.key())))
 }
 
 fn kind(response: &StoredResponse) -> &'static str {
@@ -184,26 +187,6 @@ fn kind(response: &StoredResponse) -> &'static str {
 
 fn text(value: &HeaderValue) -> String {
     if value.is_sensitive() { "(sensitive)".to_owned() } else { String::from_utf8_lossy(value.as_bytes()).into_owned() }
-}
-
-/// A step of a run that has no response yet.
-struct Step {
-    name: String,
-    is_finished: bool,
-    /// As JSON.
-    result: Option<Value>,
-}
-
-/// Returns the steps of a run in the order in which they began, or `None` if they are encrypted.
-fn steps(stored: &StoredResponse) -> Option<Vec<Step>> {
-    let response = stored.to_response()?;
-    // Each line has the name of a step, and if it has finished, its place in that order and its result.
-    let lines = str::from_utf8(response.body()).unwrap_or_default().lines().filter_map(|line| {
-        let mut values = serde_json::Deserializer::from_str(line).into_iter::<Value>().map_while(Result::ok);
-        let name = values.next()?.as_str()?.to_owned();
-        Some(Step { name, is_finished: values.next().is_some(), result: values.next() })
-    });
-    Some(lines.collect())
 }
 
 fn record(id: &RecordId, record: &Record, with_body: bool) -> Value {
@@ -227,14 +210,16 @@ fn record(id: &RecordId, record: &Record, with_body: bool) -> Value {
             document["response"] = described(response, with_body);
         }
     }
-    if let Some(stored) = &record.steps {
-        document["steps"] = steps(stored).map_or(Value::Null, |steps| {
+    if record.steps.is_some() {
+        document["steps"] = record.decode_steps().map_or(Value::Null, |steps| {
             steps
                 .iter()
                 .map(|step| {
-                    let mut document = json!({ "name": step.name, "is_finished": step.is_finished });
-                    if let (true, Some(result)) = (with_body, &step.result) {
-                        document["result"] = result.clone();
+                    let mut document = json!({ "name": step.name(), "is_finished": step.is_finished() });
+                    if let (true, Some(result)) =
+                        (with_body, step.result().and_then(|json| serde_json::from_str(json).ok()))
+                    {
+                        document["result"] = result;
                     }
                     document
                 })

@@ -4,8 +4,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-#[cfg(feature = "redis")]
-use redis::cluster_async::ClusterConnection;
 #[cfg(feature = "mysql")]
 use tower_idempotency::MySqlStore;
 #[cfg(feature = "postgres")]
@@ -14,17 +12,24 @@ use tower_idempotency::PostgresStore;
 use tower_idempotency::SqliteStore;
 use tower_idempotency::store::Inspect;
 #[cfg(feature = "redis")]
-use tower_idempotency::{RedisConnection, RedisStore};
+use tower_idempotency::{ManagedRedis, RedisStore};
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 use crate::connect;
+#[cfg(feature = "encryption")]
+use crate::encryption;
 #[cfg(feature = "redis")]
-use crate::output::complain;
-use crate::{Failure, Options};
+use crate::output::print_error;
+#[cfg(feature = "sqlite")]
+use crate::quote::word;
+use crate::{failure::Failure, options::Options};
 
 /// One connection for the command, and one more because a purge may wait for its connection to be closed.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 const CONNECTIONS: u32 = 2;
+
+/// The number of records that one call reads.
+pub(crate) const PAGE: usize = 1000;
 
 const SUPPORTED: &str = "postgres://…, mysql://…, sqlite:FILE, redis://… or redis+cluster://…";
 
@@ -56,13 +61,14 @@ async fn connect(options: &Options) -> Result<Arc<dyn Inspect>, Failure> {
         Target::Postgres(url) => Ok(Arc::new(postgres(options, Some(url)).await?)),
         #[cfg(feature = "redis")]
         Target::Redis(url) => Ok(Arc::new(redis(options, url).await?)),
-        #[cfg(feature = "redis")]
-        Target::RedisCluster(address) => Ok(Arc::new(redis_cluster(options, address).await?)),
         #[cfg(feature = "sqlite")]
         Target::Sqlite(file) => {
             // A mistyped name must not create a new file.
             if !named_file(file)?.exists() {
-                return Err(Failure::Store(format!("there is no file {file:?}; `idempotency migrate` creates it")));
+                return Err(Failure::Store(format!(
+                    "there is no file {}; `idempotency migrate` creates it",
+                    word(file)
+                )));
             }
             Ok(Arc::new(sqlite(options, file)?))
         }
@@ -86,13 +92,11 @@ pub(crate) async fn migrate(options: &Options) -> Result<String, Failure> {
         }
         #[cfg(feature = "redis")]
         Target::Redis(url) => checked(&redis(options, url).await?).await,
-        #[cfg(feature = "redis")]
-        Target::RedisCluster(address) => checked(&redis_cluster(options, address).await?).await,
         #[cfg(feature = "sqlite")]
         Target::Sqlite(file) => {
             named_file(file)?;
             sqlite(options, file)?.migrate().await?;
-            Ok(format!("the file {file:?} is in WAL mode, and the table, its index and its view exist"))
+            Ok(format!("the file {} is in WAL mode, and the table, its index and its view exist", word(file)))
         }
         #[allow(unreachable_patterns, reason = "a build has the stores that it was asked for")]
         other => Err(other.missing()),
@@ -107,7 +111,7 @@ pub(crate) async fn schema(options: &Options) -> Result<String, Failure> {
         #[cfg(feature = "postgres")]
         Target::Postgres(_) => Ok(postgres(options, None).await?.ddl()),
         #[cfg(feature = "redis")]
-        Target::Redis(_) | Target::RedisCluster(_) => Err(Failure::Usage(
+        Target::Redis(_) => Err(Failure::Usage(
             "Redis has no schema; each record is a key, and nothing has to be created before".to_owned(),
         )),
         #[cfg(feature = "sqlite")]
@@ -126,26 +130,24 @@ enum Target<'a> {
     MySql(&'a str),
     Postgres(&'a str),
     Redis(&'a str),
-    /// The part after `redis+cluster://`.
-    RedisCluster(&'a str),
     Sqlite(&'a str),
 }
 
 impl Target<'_> {
     fn is_sql(&self) -> bool {
-        !matches!(self, Self::Redis(_) | Self::RedisCluster(_))
+        !matches!(self, Self::Redis(_))
     }
 
     fn missing(&self) -> Failure {
         let (name, feature) = match self {
             Self::MySql(_) => ("MySQL", "mysql"),
             Self::Postgres(_) => ("PostgreSQL", "postgres"),
-            Self::Redis(_) | Self::RedisCluster(_) => ("Redis", "redis"),
+            Self::Redis(_) => ("Redis", "redis"),
             Self::Sqlite(_) => ("SQLite", "sqlite"),
         };
         Failure::Usage(format!(
-            "this build does not support {name}; install one that does: \
-             cargo install tower-idempotency --features cli,{feature}"
+            "this build does not support {name}; install one that does from the repository: \
+             cargo install --path . --features cli,{feature}"
         ))
     }
 }
@@ -160,12 +162,15 @@ fn target(options: &Options) -> Result<Target<'_>, Failure> {
     let target = match scheme.to_ascii_lowercase().as_str() {
         "mysql" | "mariadb" => Target::MySql(url),
         "postgres" | "postgresql" => Target::Postgres(url),
-        "redis" | "rediss" => Target::Redis(url),
-        "redis+cluster" => Target::RedisCluster(rest.trim_start_matches("//")),
+        "redis" | "rediss" | "valkey" | "valkeys" => Target::Redis(url),
+        "redis+cluster" | "rediss+cluster" | "valkey+cluster" | "valkeys+cluster" => Target::Redis(url),
         "sqlite" => Target::Sqlite(rest.strip_prefix("//").unwrap_or(rest)),
         "memory" => return usage("a store in memory cannot be reached from outside of its process".to_owned()),
-        "" => return usage(format!("the store is not a URL; write {SUPPORTED}")),
-        other => return usage(format!("{other}: URLs are not supported; write {SUPPORTED}")),
+        other if rest.starts_with("//") && other.chars().all(|it| it.is_ascii_alphanumeric() || it == '+') => {
+            return usage(format!("{other}: URLs are not supported; write {SUPPORTED}"));
+        }
+        // Anything else before a colon may be a password.
+        _ => return usage(format!("the store is not a URL; write {SUPPORTED}")),
     };
     let foreign = [
         ("--table", options.table.is_some() && !target.is_sql()),
@@ -216,30 +221,19 @@ async fn postgres(options: &Options, url: Option<&str>) -> Result<PostgresStore,
 }
 
 #[cfg(feature = "redis")]
-async fn redis(options: &Options, url: &str) -> Result<RedisStore, Failure> {
-    let (connection, _) = connect::redis::connect(url).await.map_err(Failure::Store)?;
-    Ok(prefixed(options, RedisStore::new(connection)))
-}
-
-#[cfg(feature = "redis")]
-async fn redis_cluster(options: &Options, address: &str) -> Result<RedisStore<ClusterConnection>, Failure> {
-    let (connection, _) = connect::redis::connect_to_cluster(address).await.map_err(Failure::Store)?;
-    Ok(prefixed(options, RedisStore::cluster(connection)))
-}
-
-#[cfg(feature = "redis")]
-fn prefixed<C: RedisConnection>(options: &Options, store: RedisStore<C>) -> RedisStore<C> {
-    match &options.prefix {
+async fn redis(options: &Options, url: &str) -> Result<RedisStore<ManagedRedis>, Failure> {
+    let store = connect::redis::connect(url).await.map_err(Failure::Store)?;
+    Ok(match &options.prefix {
         Some(prefix) => store.prefix(prefix.as_str()),
         None => store,
-    }
+    })
 }
 
 /// Checks whether the server is suitable, because there is nothing to create.
 #[cfg(feature = "redis")]
-async fn checked<C: RedisConnection>(store: &RedisStore<C>) -> Result<String, Failure> {
+async fn checked(store: &RedisStore<ManagedRedis>) -> Result<String, Failure> {
     for warning in store.check().await? {
-        complain(format_args!("warning: {warning}"));
+        print_error(format_args!("warning: {warning}"));
     }
     Ok("nothing to create: Redis has no tables; the server was checked".to_owned())
 }
@@ -258,64 +252,9 @@ fn named_file(file: &str) -> Result<&Path, Failure> {
         // URLs of sqlx can have parameters. If they counted as part of the name, `migrate` would create another file
         // than that of the service.
         path if file.contains('?') && !path.exists() => {
-            Err(Failure::Usage(format!("there is no file {file:?}; write sqlite:FILE, without parameters")))
+            Err(Failure::Usage("there is no such file; write sqlite:FILE, without parameters".to_owned()))
         }
-        path if path.is_dir() => Err(Failure::Usage(format!("{file:?} is a directory; write sqlite:FILE"))),
+        path if path.is_dir() => Err(Failure::Usage(format!("{} is a directory; write sqlite:FILE", word(file)))),
         path => Ok(path),
-    }
-}
-
-/// The keys that the application uses to encrypt its responses.
-#[cfg(feature = "encryption")]
-mod encryption {
-    use std::{collections::BTreeSet, fs, sync::Arc};
-
-    use tower_idempotency::{EncryptedStore, EncryptionKeys, store::Inspect};
-
-    use crate::{Failure, Options};
-
-    /// Wraps a store so that responses are encrypted and decrypted.
-    pub(crate) fn wrap(store: Arc<dyn Inspect>, keys: EncryptionKeys) -> Arc<dyn Inspect> {
-        Arc::new(EncryptedStore::new(store, keys).accept_plain())
-    }
-
-    /// Reads the keys from the options.
-    pub(crate) fn keys(options: &Options) -> Result<Option<EncryptionKeys>, Failure> {
-        let (mut keys, mut numbers) = (None, BTreeSet::new());
-        for text in &options.encryption_key {
-            let (number, key) = read(text).map_err(Failure::Usage)?;
-            if !numbers.insert(number) {
-                return Err(Failure::Usage(format!("there are two encryption keys with the number {number}")));
-            }
-            keys = Some(match keys {
-                None => EncryptionKeys::new(number, key),
-                Some(keys) => EncryptionKeys::also_read(keys, number, key),
-            });
-        }
-        Ok(keys)
-    }
-
-    fn read(text: &str) -> Result<(u32, [u8; 32]), String> {
-        let (number, file) = text.split_once(':').unwrap_or_default();
-        let number = number.parse().map_err(|_| "--encryption-key must have the form NUMBER:FILE")?;
-        if hexadecimal(file.as_bytes()).is_some() {
-            return Err("--encryption-key takes the name of a file, not the key itself, because other users can read \
-                        the command line"
-                .to_owned());
-        }
-        let content = fs::read(file).map_err(|error| format!("cannot read {file}: {error}"))?;
-        let key = <[u8; 32]>::try_from(&content[..]).ok().or_else(|| hexadecimal(content.trim_ascii()));
-        Ok((number, key.ok_or_else(|| format!("{file} must contain 32 bytes or 64 hexadecimal digits"))?))
-    }
-
-    fn hexadecimal(digits: &[u8]) -> Option<[u8; 32]> {
-        let mut key = [0; 32];
-        if digits.len() != 64 || !digits.iter().all(u8::is_ascii_hexdigit) {
-            return None;
-        }
-        for (byte, pair) in key.iter_mut().zip(digits.chunks(2)) {
-            *byte = u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()?;
-        }
-        Some(key)
     }
 }

@@ -1,0 +1,43 @@
+//! Reads the keys that the application uses to encrypt its responses.
+
+use std::{collections::BTreeSet, fs, sync::Arc};
+
+use hex::FromHex;
+use tower_idempotency::{EncryptedStore, EncryptionKeys, store::Inspect};
+
+use crate::{failure::Failure, options::Options, quote::word};
+
+/// Wraps a store so that responses are encrypted and decrypted.
+pub(crate) fn wrap(store: Arc<dyn Inspect>, keys: EncryptionKeys) -> Arc<dyn Inspect> {
+    Arc::new(EncryptedStore::new(store, keys).accept_plain())
+}
+
+/// Reads the keys from the options.
+pub(crate) fn keys(options: &Options) -> Result<Option<EncryptionKeys>, Failure> {
+    let (mut keys, mut numbers) = (None, BTreeSet::new());
+    for text in &options.encryption_key {
+        let (number, key) = read(text).map_err(Failure::Usage)?;
+        if !numbers.insert(number) {
+            return Err(Failure::Usage(format!("there are two encryption keys with the number {number}")));
+        }
+        keys = Some(match keys {
+            None => EncryptionKeys::new(number, key),
+            Some(keys) => EncryptionKeys::also_read(keys, number, key),
+        });
+    }
+    Ok(keys)
+}
+
+fn read(text: &str) -> Result<(u32, [u8; 32]), String> {
+    let (number, file) = text.split_once(':').unwrap_or_default();
+    let number = number.parse().map_err(|_| "--encryption-key must have the form NUMBER:FILE")?;
+    if <[u8; 32]>::from_hex(file).is_ok() {
+        return Err("--encryption-key takes the name of a file, not the key itself, because other users can read \
+                    the command line"
+            .to_owned());
+    }
+    // The error omits the name, which may be the key in another encoding.
+    let content = fs::read(file).map_err(|error| format!("cannot read the file of the key {number}: {error}"))?;
+    let key = <[u8; 32]>::try_from(&content[..]).ok().or_else(|| FromHex::from_hex(content.trim_ascii()).ok());
+    Ok((number, key.ok_or_else(|| format!("{} must contain 32 bytes or 64 hexadecimal digits", word(file)))?))
+}

@@ -1,0 +1,213 @@
+//! The command line, whose help text is the reference for users.
+
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use http::{HeaderName, HeaderValue, StatusCode};
+use tower_idempotency::{IdempotencyKey, Scope, store::RecordId};
+
+use crate::quote;
+
+const AFTER: &str = "\
+Set the store with the variable IDEMPOTENCY_STORE, which other users of the machine cannot read, or with --store:
+  postgres://USER:PASSWORD@HOST:PORT/DATABASE     mysql://USER:PASSWORD@HOST:PORT/DATABASE     sqlite:FILE
+  redis://USER:PASSWORD@HOST:PORT                 redis+cluster://USER:PASSWORD@HOST:PORT,HOST:PORT
+For TLS write rediss:// or rediss+cluster://. You can write valkey in place of redis.
+
+Keys and scopes are printed in the form in which you can paste them into a shell.
+
+Do not publish the output of `list`. If the application sets no scope, anyone who has a key may be able to get its
+response.
+
+With --json, each command prints one JSON document, and `list` prints one per line. Times are in seconds. A lease or
+expiry of null means forever; any other null means unknown.
+
+Exit codes:
+  0    success
+  1    the store failed or cannot be reached
+  2    wrong usage, or there is no terminal to ask for confirmation (add --yes)
+  3    nothing was changed, because of the state of the record or because you declined
+  130  interrupted";
+
+/// Lists, settles, releases and purges the idempotency records of a service.
+#[derive(Debug, Parser)]
+#[command(name = "idempotency", version, after_help = AFTER)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+
+    /// The URL of the store, such as sqlite:shop.db. `idempotency help` lists the other forms.
+    #[arg(long, global = true, value_name = "URL", env = "IDEMPOTENCY_STORE", hide_env_values = true)]
+    pub(crate) store: Option<String>,
+
+    /// The name of the table in a SQL database [default: idempotency_keys].
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) table: Option<String>,
+
+    /// The schema of the table on PostgreSQL, or its database on MySQL [default: that of the connection].
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) schema: Option<String>,
+
+    /// The prefix of all records on Redis [default: idempotency:].
+    #[arg(long, global = true, value_name = "TEXT")]
+    pub(crate) prefix: Option<String>,
+
+    /// A key that the application uses to encrypt responses: its number, and a file with 32 bytes or 64 hexadecimal
+    /// digits. Can be repeated. The first key encrypts, and all of them decrypt.
+    #[cfg(feature = "encryption")]
+    #[arg(long, global = true, value_name = "NUMBER:FILE")]
+    pub(crate) encryption_key: Vec<String>,
+
+    /// Print JSON.
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+
+    /// Do not ask for confirmation before changing or removing records.
+    #[arg(long, short, global = true)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create what the store needs if it does not exist: the table, its index and, on SQLite, the file. Redis needs
+    /// nothing, so only the server is checked.
+    Migrate,
+    /// Print the statements that `migrate` runs, for your own migrations. Does not connect to the store.
+    Schema,
+    /// List records, without their responses.
+    ///
+    /// LEASE shows how long a running request keeps its key if its process has died. A negative value shows how long
+    /// ago an interrupted request lost its key. The scope `-` means that the service sets no scope.
+    List(Selection),
+    /// Count the records, and show the oldest ones that are in flight or abandoned.
+    Stats(Selection),
+    /// Show one record.
+    Show(Show),
+    /// Store the response of an interrupted request, after you found out what it did. Retries get this response.
+    ///
+    /// You can settle a key only if its run was interrupted. A running request is refused, and an existing response is
+    /// never changed.
+    Settle(Settlement),
+    /// Free the key of an interrupted request, after you found out that it did nothing. The next retry runs as attempt
+    /// 1.
+    ///
+    /// You can release a key only if its run was interrupted. A running request is refused. So is a key that has a
+    /// response, because its retries would run again. A key with finished steps needs --erase-steps.
+    Release(Release),
+    /// Remove expired records. Redis does this by itself.
+    Purge,
+}
+
+/// Selects records.
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    /// Include only records with this status. Can be repeated.
+    #[arg(long, value_name = "STATUS")]
+    pub(crate) status: Vec<Status>,
+
+    /// Include only records created at least this long ago, such as `90s`, `15m` or `2h 30m`. On Redis, which does not
+    /// store that time, include only those abandoned at least this long ago.
+    #[arg(long, value_name = "AGE", value_parser = duration)]
+    pub(crate) older_than: Option<Duration>,
+
+    /// Include only records of this scope. Use an empty scope if the service sets none.
+    #[arg(long, value_name = "SCOPE", allow_hyphen_values = true)]
+    pub(crate) scope: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Status {
+    /// The request is running.
+    InFlight,
+    /// The run was interrupted, and its outcome is unknown.
+    Abandoned,
+    /// The request has a response.
+    Completed,
+}
+
+/// One record.
+#[derive(Debug, Args)]
+pub(crate) struct Id {
+    /// The key, as the client sent it.
+    #[arg(value_name = "KEY", value_parser = quote::parse_key)]
+    key: IdempotencyKey,
+
+    /// The scope of the key: the tenant, account or user, as the service names it.
+    #[arg(long, value_name = "SCOPE", allow_hyphen_values = true, default_value = "", hide_default_value = true)]
+    scope: String,
+}
+
+impl Id {
+    pub(crate) fn record(&self) -> RecordId {
+        RecordId::new(Scope::new(self.scope.as_str()), self.key.clone())
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    pub(crate) id: Id,
+
+    /// Print the body of the response. Without --json, print nothing else. With --json, this also prints the results of
+    /// finished steps. All of it may contain personal data. At a terminal, control characters are escaped.
+    #[arg(long)]
+    pub(crate) body: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Settlement {
+    #[command(flatten)]
+    pub(crate) id: Id,
+
+    /// The status code of the response, from 200 to 599.
+    #[arg(long, value_name = "CODE", value_parser = status, required_unless_present = "result")]
+    pub(crate) status: Option<StatusCode>,
+
+    /// A header of the response, such as `content-type: application/json`. Can be repeated.
+    #[arg(long, value_name = "NAME: VALUE", value_parser = header)]
+    pub(crate) header: Vec<(HeaderName, HeaderValue)>,
+
+    /// The body of the response: text, `@FILE`, or `-` for standard input.
+    #[arg(long, value_name = "BODY", default_value = "", hide_default_value = true, allow_hyphen_values = true)]
+    pub(crate) body: String,
+
+    /// The result of work that runs under `Once`, in place of a response: JSON, `@FILE`, or `-` for standard input.
+    #[arg(long, value_name = "JSON", allow_hyphen_values = true, conflicts_with_all = ["status", "header", "body"])]
+    pub(crate) result: Option<String>,
+
+    /// How long to keep the response, at least 1s. Use the retention of the service [default: as long as the service
+    /// keeps the interrupted record, and at least 24h. That is forever if it waits to be settled].
+    #[arg(long, value_name = "TIME", value_parser = retention)]
+    pub(crate) retention: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Release {
+    #[command(flatten)]
+    pub(crate) id: Id,
+
+    /// Also erase the steps that have finished, so the next retry runs them again. Undo their effects first.
+    #[arg(long)]
+    pub(crate) erase_steps: bool,
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text).map_err(|error| format!("{error}; write it like 90s, 15m or 2h"))
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    let retention = duration(text)?;
+    if retention < Duration::from_secs(1) { Err("must be at least 1s".to_owned()) } else { Ok(retention) }
+}
+
+fn status(text: &str) -> Result<StatusCode, String> {
+    let status = text.parse::<StatusCode>().ok().filter(|status| (200..600).contains(&status.as_u16()));
+    status.ok_or_else(|| "must be a response status from 200 to 599".to_owned())
+}
+
+fn header(text: &str) -> Result<(HeaderName, HeaderValue), String> {
+    let (name, value) = text.split_once(':').ok_or("must have the form `name: value`")?;
+    let name: HeaderName = name.trim().parse().map_err(|_| "the name is not a valid header name")?;
+    let value = value.trim().parse().map_err(|_| "the value contains characters that a header cannot contain")?;
+    Ok((name, value))
+}

@@ -1,0 +1,157 @@
+//! Builds the response that `settle` stores, and checks that the service can read it. It can never be corrected.
+
+use std::{
+    fs,
+    io::{self, Read},
+    path::Path,
+};
+
+use bytes::Bytes;
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{CONTENT_ENCODING, CONTENT_TYPE},
+};
+use tower_idempotency::{
+    StoredResponse,
+    store::{Filter, Inspect, Record, RecordId, State},
+};
+
+use crate::{
+    failure::Failure,
+    options::Settlement,
+    quote::word,
+    store::{Backend, PAGE},
+};
+
+/// How many stored responses are read to find out what the service writes.
+const SAMPLE: usize = 100;
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+pub(crate) fn response(settlement: &Settlement) -> Result<Response<Bytes>, Failure> {
+    let body = read_body(settlement.result.as_ref().unwrap_or(&settlement.body))?;
+    let mut response = Response::new(Bytes::from(body));
+    *response.status_mut() = settlement.status.unwrap_or(StatusCode::OK);
+    response.headers_mut().extend(settlement.header.iter().cloned());
+    if settlement.result.is_some() {
+        expect_json(response.body(), "Once reads a result as JSON")?;
+        response.headers_mut().insert(CONTENT_TYPE, JSON);
+    }
+    Ok(response)
+}
+
+fn read_body(argument: &str) -> Result<Vec<u8>, Failure> {
+    if argument == "-" {
+        let mut body = Vec::new();
+        io::stdin().read_to_end(&mut body)?;
+        return Ok(body);
+    }
+    if let Some(file) = argument.strip_prefix('@') {
+        return fs::read(file).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", word(file))));
+    }
+    if Path::new(argument).is_file() || argument.ends_with(".json") && !argument.contains([' ', ':']) {
+        return Err(Failure::Usage(format!(
+            "the body looks like the name of a file; write {} for its content, or - to give this text on standard input",
+            word(&format!("@{argument}"))
+        )));
+    }
+    Ok(argument.into())
+}
+
+/// Refuses a body that has to be JSON and is not. Returns a warning if the store does not show whether it has to be.
+pub(crate) async fn check_json(
+    store: &dyn Inspect,
+    id: &RecordId,
+    record: &Record,
+    response: &Response<Bytes>,
+) -> Result<Option<&'static str>, Failure> {
+    let (headers, body) = (response.headers(), response.body());
+    let reason = match headers.get(CONTENT_TYPE) {
+        _ if parse_json(body).is_ok() => return Ok(None),
+        // With an input, the fingerprint of `Once` looks like that of a request.
+        _ if record.fingerprint.as_bytes() == &[0; 32] => "the key belongs to Once",
+        Some(kind) if kind == JSON && !body.is_empty() && !headers.contains_key(CONTENT_ENCODING) => {
+            "the content-type is JSON"
+        }
+        None if response.status() == StatusCode::OK => {
+            let others = sample(store, Filter::new().scope(id.scope().clone())).await?;
+            if others.is_empty() || !others.iter().all(|(_, stored)| is_result(stored)) {
+                return Ok(Some("the body is not JSON, so Once could not read it as a result"));
+            }
+            "the other keys of this scope look like those of Once (if they are not, add a content-type with --header)"
+        }
+        _ => return Ok(None),
+    };
+    expect_json(body, reason).map(|()| None)
+}
+
+/// Returns whether a response has the form in which `Once` stores a result.
+fn is_result(stored: &StoredResponse) -> bool {
+    let has_only_type = |headers: &http::HeaderMap| {
+        headers.iter().filter(|(name, _)| *name != http::header::CONTENT_LENGTH).all(|(_, value)| value == JSON)
+    };
+    stored.status() == StatusCode::OK
+        && stored
+            .to_response()
+            .is_some_and(|response| has_only_type(response.headers()) && parse_json(response.body()).is_ok())
+}
+
+fn parse_json(body: &[u8]) -> serde_json::Result<serde_json::Value> {
+    serde_json::from_slice(body)
+}
+
+fn expect_json(body: &[u8], reason: &str) -> Result<(), Failure> {
+    parse_json(body).map(drop).map_err(|error| {
+        Failure::Usage(format!(
+            "{reason}, but this is not JSON: {error}. Write a text as '\"text\"', and no value as null"
+        ))
+    })
+}
+
+/// Refuses to store a response that the service could not read, because only one of the two encrypts, or because their
+/// keys differ. While the service turns encryption on or rotates its keys, the store has several kinds of responses.
+pub(crate) async fn check_encryption(backend: &Backend, record: &Record) -> Result<(), Failure> {
+    let usage = |message: &str| Err(Failure::Usage(message.to_owned()));
+    let stored = sample(backend.without_keys.as_ref().unwrap_or(&backend.store), Filter::new()).await?;
+    let (sealed, plain): (Vec<_>, Vec<_>) = stored.iter().partition(|(_, response)| response.is_sealed());
+    if backend.without_keys.is_none() {
+        if !sealed.is_empty() || plain.is_empty() && record.steps.as_ref().is_some_and(StoredResponse::is_sealed) {
+            return usage("the service encrypts its responses and cannot read a plain one; add --encryption-key");
+        }
+        return Ok(());
+    }
+    if sealed.is_empty() && !plain.is_empty() {
+        return usage(
+            "the service does not encrypt its responses and cannot read an encrypted one; leave out --encryption-key",
+        );
+    }
+    let mut outcome = Ok(());
+    for (id, _) in sealed {
+        match backend.store.lookup(id).await {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => {}
+            Err(error) => outcome = Err(error.into()),
+        }
+    }
+    outcome
+}
+
+/// Returns some of the stored responses that can be read.
+async fn sample(store: &dyn Inspect, filter: Filter) -> Result<Vec<(RecordId, StoredResponse)>, Failure> {
+    let (filter, mut after, mut found) = (filter.completed(), None, Vec::new());
+    loop {
+        let page = store.list(&filter, after.as_ref(), PAGE).await?;
+        let ids = page.records.into_iter().filter_map(|record| Some(RecordId::new(record.scope?, record.key)));
+        for id in ids.take(SAMPLE - found.len()) {
+            match store.lookup(&id).await {
+                Ok(Some(Record { state: State::Completed(response), .. })) => found.push((id, response)),
+                Err(error) if !error.is_damaged() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        after = page.next;
+        if found.len() == SAMPLE || after.is_none() {
+            return Ok(found);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The commands that decide about an interrupted run: `settle` and `release`.
+
+use std::{sync::Arc, time::Duration};
+
+use serde_json::json;
+use tower_idempotency::{
+    IdempotencyLayer, Settled,
+    store::{Filter, Inspect, Phase, Record, RecordId, State},
+};
+
+use crate::{
+    confirm::confirm,
+    failure::Failure,
+    options::{Options, Release, Settlement},
+    outcome,
+    output::{Output, format_duration, print_error},
+    quote,
+    read::absent,
+    store,
+};
+
+/// The shortest retention that `settle` chooses by itself.
+const MIN_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &mut Output) -> Result<(), Failure> {
+    let id = settlement.id.record();
+    let backend = store::open(options).await?;
+    let record = abandoned(&backend.store, &id).await?;
+    outcome::check_encryption(&backend, &record).await?;
+    let store = backend.store;
+    let response = outcome::response(settlement)?;
+    let warning = outcome::check_json(&*store, &id, &record, &response).await?;
+    let retention = match settlement.retention {
+        Some(retention) => retention,
+        None => retention(&*store, &id).await?,
+    };
+    let (key, status) = (quote::key(id.key()), response.status());
+    let question = format!(
+        "Retries with the key {key} will get {status} with a body of {} bytes (--retention: {}). {}Is this the true \
+         outcome of the request?",
+        response.body().len(),
+        format_duration(retention),
+        warning.map_or(String::new(), |warning| format!("Warning: {warning}. ")),
+    );
+    confirm(options, &question)?;
+    expect_same(&store, &id, &record).await?;
+    expect_done(&id, IdempotencyLayer::new(store).retention(retention).settle(&id, &response).await?)?;
+    if let Some(warning) = warning.filter(|_| options.yes) {
+        print_error(format_args!("warning: {warning}"));
+    }
+    let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "settled" });
+    Ok(output.print(&format!("settled: retries of {key} get {status}"), &document)?)
+}
+
+pub(crate) async fn release(options: &Options, release: &Release, output: &mut Output) -> Result<(), Failure> {
+    let id = release.id.record();
+    let store = store::open(options).await?.store;
+    let record = abandoned(&store, &id).await?;
+    let key = quote::key(id.key());
+    let (repeats, doubt) = match finished_steps(&record) {
+        None => (String::new(), "the interrupted request did nothing"),
+        Some(steps) if release.erase_steps => (format!(" and repeats {steps}"), "their effects were undone"),
+        Some(steps) => {
+            return Err(Failure::Unchanged(format!(
+                "a retry with the key {key} would repeat {steps}; nothing was changed. Settle the key, or undo their \
+                 effects and add --erase-steps"
+            )));
+        }
+    };
+    let effect = format!("next request with {key} runs as attempt 1{repeats}");
+    confirm(options, &format!("The {effect}. Are you sure that {doubt}?"))?;
+    expect_same(&store, &id, &record).await?;
+    // Releases only that run. If a retry takes the key over at this moment, the retry keeps it.
+    expect_done(&id, store.release(&id, record.token).await?.into())?;
+    let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "released" });
+    Ok(output.print(&format!("released: the {effect}"), &document)?)
+}
+
+/// Describes the finished steps of a record, if it may have any.
+fn finished_steps(record: &Record) -> Option<String> {
+    let Ok(steps) = record.decode_steps() else { return Some("finished steps that cannot be read".to_owned()) };
+    let names: Vec<_> = steps.iter().filter(|step| step.is_finished()).map(|step| quote::word(step.name())).collect();
+    (!names.is_empty()).then(|| format!("the finished steps {}", names.join(", ")))
+}
+
+/// Returns how long the service keeps this interrupted record, which is at least its retention. Only a list tells that.
+async fn retention(store: &dyn Inspect, id: &RecordId) -> Result<Duration, Failure> {
+    let (filter, mut after) = (Filter::new().scope(id.scope().clone()).abandoned(), None);
+    loop {
+        let page = store.list(&filter, after.as_ref(), store::PAGE).await?;
+        if let Some(record) = page.records.iter().find(|record| record.key == *id.key())
+            && let Phase::Abandoned { since } = record.phase
+        {
+            return Ok(record.expires_in.saturating_add(since).max(MIN_RETENTION));
+        }
+        let missing = || Failure::Unchanged("the record has just changed; try again, or add --retention".to_owned());
+        after = Some(page.next.ok_or_else(missing)?);
+    }
+}
+
+/// Returns the record of the interrupted run. If there is none, this fails before the operator is asked anything.
+async fn abandoned(store: &Arc<dyn Inspect>, id: &RecordId) -> Result<Record, Failure> {
+    Err(match store.lookup(id).await? {
+        Some(record @ Record { state: State::Abandoned { .. }, .. }) => return Ok(record),
+        Some(Record { state: State::Completed(_), .. }) => unchanged(id, Settled::Completed),
+        Some(_) => unchanged(id, Settled::InFlight),
+        None => unchanged(id, Settled::Absent),
+    })
+}
+
+/// Refuses if a retry ran and was interrupted while the question was open, because nobody has checked what that retry
+/// did.
+async fn expect_same(store: &Arc<dyn Inspect>, id: &RecordId, before: &Record) -> Result<(), Failure> {
+    let now = abandoned(store, id).await?;
+    if now.token == before.token && finished_steps(&now) == finished_steps(before) {
+        return Ok(());
+    }
+    Err(Failure::Unchanged(format!(
+        "a retry with the key {} was interrupted in the meantime and may have taken effect; nothing was changed",
+        quote::key(id.key())
+    )))
+}
+
+fn expect_done(id: &RecordId, outcome: Settled) -> Result<(), Failure> {
+    if outcome == Settled::Done { Ok(()) } else { Err(unchanged(id, outcome)) }
+}
+
+fn unchanged(id: &RecordId, outcome: Settled) -> Failure {
+    let key = quote::key(id.key());
+    match outcome {
+        Settled::Absent => absent(id),
+        Settled::Completed => Failure::Unchanged(format!(
+            "the key {key} already has a response; nothing was changed. A completed record cannot be settled or \
+             released. To run the request again, the client has to send a new key"
+        )),
+        _ => Failure::Unchanged(format!(
+            "a request with the key {key} is still running; nothing was changed. If its process died, its lease ends \
+             soon; `idempotency show` tells you when"
+        )),
+    }
+}
