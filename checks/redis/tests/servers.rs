@@ -1,0 +1,69 @@
+//! Runs the recipes and the program against real servers.
+
+#[allow(dead_code, reason = "the tests of the crate use the rest")]
+#[path = "../../../tests/support"]
+mod support {
+    pub(crate) mod calls;
+    pub(crate) mod proxy;
+    pub(crate) mod redis_server;
+    pub(crate) mod servers;
+}
+
+use std::{env, fs, os::unix::fs::PermissionsExt, process::Command};
+
+use bb8_redis::{RedisConnectionManager, bb8};
+use redis_check::{with_bb8, with_deadpool};
+use support::{
+    calls::{answer, claimed, completed, kept},
+    proxy::Proxy,
+    redis_server::Server,
+    servers::{free_port, wait_until},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_recipes_survive_broken_and_silent_connections_while_their_pools_are_exhausted() {
+    let server = Server::start(&[]).unwrap();
+    let proxy = Proxy::before(server.address()).await;
+    let url = format!("redis://127.0.0.1:{}", proxy.port());
+    let deadpool = deadpool_redis::Config::from_url(&url).builder().unwrap().max_size(1).build().unwrap();
+    let bb8 = bb8::Pool::builder().max_size(1).build(RedisConnectionManager::new(url).unwrap()).await.unwrap();
+    let _held = (deadpool.get().await.unwrap(), bb8.get_owned().await.unwrap());
+    for (key, store) in [("deadpool", with_deadpool(deadpool).await.unwrap()), ("bb8", with_bb8(bb8).await.unwrap())] {
+        proxy.cut();
+        let token = claimed(&store, key).await;
+        proxy.silence_open();
+        completed(&store, key, token, "{}").await;
+        assert_eq!(kept(&store, key).await, Some(answer("{}")));
+    }
+}
+
+#[test]
+fn the_program_reaches_a_cluster_over_tls_and_says_when_an_address_lacks_it() {
+    let file = env::temp_dir().join(format!("{}.pem", uuid::Uuid::new_v4()));
+    let pem = file.to_str().unwrap();
+    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -keyout -";
+    fs::write(pem, Command::new("openssl").args(request.split(' ')).output().unwrap().stdout).unwrap();
+    // The server may run as another user.
+    fs::set_permissions(pem, PermissionsExt::from_mode(0o644)).unwrap();
+    let (port, bus) = (free_port(), free_port());
+    let settings = format!(
+        "--tls-port {port} --tls-cert-file {pem} --tls-key-file {pem} --tls-ca-cert-file {pem} --tls-auth-clients no \
+         --tls-cluster yes --cluster-enabled yes --cluster-port {bus} --cluster-announce-ip 127.0.0.1"
+    );
+    let node = Server::start(&settings.split(' ').collect::<Vec<_>>()).unwrap();
+    node.command::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    wait_until("the cluster is up", || node.command::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok"));
+    for (scheme, command, says) in [
+        ("rediss+cluster", "migrate", "the server was checked"),
+        ("valkeys+cluster", "list", "no records"),
+        ("rediss", "migrate", "belongs to a cluster"),
+        ("redis", "list", "If it needs TLS"),
+        ("redis+cluster", "list", "If it needs TLS"),
+    ] {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+        program.env("SSL_CERT_FILE", pem).env("IDEMPOTENCY_STORE", format!("{scheme}://127.0.0.1:{port}"));
+        let output = format!("{:?}", program.arg(command).output().unwrap());
+        assert!(output.contains(says), "{scheme}: {output}");
+    }
+    fs::remove_file(pem).unwrap();
+}
