@@ -30,6 +30,7 @@ mod adapter;
 mod check;
 mod claims;
 mod connect;
+mod driver;
 mod listing;
 mod managed;
 mod record;

@@ -12,6 +12,7 @@ use tokio::{sync::Mutex, time::timeout};
 use super::{
     RedisConnection, RedisStore,
     claims::Claims,
+    managed::interruptible,
     record::{self, completed, expires, is_started, millis, outcome, started, started_by, unsettled},
     scripts::{SCRIPTS, Script},
 };
@@ -76,7 +77,7 @@ impl<C: RedisConnection> RedisStore<C> {
     /// Sends a command that is safe to repeat, and resends it once if its connection broke.
     pub(super) async fn query(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
-        let reply = match connection.req_packed_command(command).await {
+        let reply = match interruptible(true, connection.req_packed_command(command)).await {
             Err(error) if error.is_connection_dropped() => connection.req_packed_command(command).await,
             reply => reply,
         };
@@ -260,7 +261,7 @@ impl<C: RedisConnection> Writes<C> {
 
     /// Sends one call, and returns its reply.
     async fn reply(&self, connection: &mut C, call: &Call) -> Result<RedisResult<Value>, StoreError> {
-        match connection.req_packed_command(&self.command(call)).await {
+        match interruptible(!call.is_resent, connection.req_packed_command(&self.command(call))).await {
             Ok(reply) => Ok(reply.extract_error()),
             Err(error) => Err(disconnected(error)),
         }
@@ -279,9 +280,9 @@ impl<C: RedisConnection> Writes<C> {
             pipeline.cmd("WAIT").arg(replicas).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
             time_limit += timeout;
         }
-        let replies: RedisResult<Vec<RedisResult<Value>>> = timeout(time_limit, pipeline.query_async(connection))
-            .await
-            .map_err(|_| StoreError::unavailable("Redis did not reply in time"))?;
+        let sent = interruptible(!calls.iter().any(|call| call.is_resent), pipeline.query_async(connection));
+        let replies: RedisResult<Vec<RedisResult<Value>>> =
+            timeout(time_limit, sent).await.map_err(|_| StoreError::unavailable("Redis did not reply in time"))?;
         let mut replies = replies.map_err(disconnected)?;
         let replicas = match self.wait.and_then(|_| replies.pop()) {
             Some(Ok(Value::Int(replicas))) => u32::try_from(replicas).unwrap_or(0),

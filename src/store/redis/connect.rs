@@ -5,11 +5,7 @@ use std::{error::Error, io, sync::Arc};
 use futures_util::TryFutureExt;
 use redis::{IntoConnectionInfo, RedisError, cluster::ClusterClient};
 
-use super::{
-    Cluster, RedisStore,
-    managed::{ManagedRedis, ServerOrCluster},
-    sentinel,
-};
+use super::{Cluster, RedisStore, driver::ServerOrCluster, managed::ManagedRedis, sentinel};
 use crate::store::StoreError;
 
 impl RedisStore<ManagedRedis> {

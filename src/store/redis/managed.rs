@@ -15,15 +15,15 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt, Shared, select};
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionInfo, Pipeline, RedisError, RedisFuture, RedisResult, Value,
-    aio::{ConnectionLike, MultiplexedConnection},
-    cluster_async::ClusterConnection,
+    Cmd, ConnectionInfo, Pipeline, RedisError, RedisFuture, RedisResult, Value, aio::ConnectionLike,
     cluster_routing::RoutingInfo,
 };
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep, sleep_until, timeout},
 };
+
+use super::driver::{ServerOrCluster, open_server};
 
 /// After this time without a reply, another connection is opened. It can be short, because calls keep waiting on the
 /// old connection until the new one works.
@@ -56,14 +56,6 @@ pub struct ManagedRedis {
     state: Arc<Mutex<State>>,
 }
 
-/// A connection of redis-rs to one server or to a cluster.
-#[derive(Clone)]
-#[allow(missing_debug_implementations, reason = "users cannot name it")]
-pub enum ServerOrCluster {
-    Server(MultiplexedConnection),
-    Cluster(ClusterConnection),
-}
-
 struct Connector {
     open: Box<dyn Fn() -> BoxFuture<'static, RedisResult<ServerOrCluster>> + Send + Sync>,
     generation: Arc<AtomicU64>,
@@ -85,9 +77,6 @@ struct Link {
     generation: u64,
     replies: AtomicU64,
     is_probed: AtomicBool,
-    /// Calls before this time may be those that the last connection did not answer. They may only be slow, for example
-    /// because they are large, so they are not interrupted again.
-    resends_until: Instant,
 }
 
 impl ManagedRedis {
@@ -169,9 +158,9 @@ impl ManagedRedis {
         link.generation == self.connector.generation.load(SeqCst)
     }
 
-    /// Returns once `link` is silent and has a successor.
+    /// Replaces `link` if it is silent. Then returns, if the call is [`interruptible`].
     async fn replace_if_silent(&self, link: &Arc<Link>) {
-        let may_interrupt = Instant::now() >= link.resends_until;
+        let may_interrupt = MAY_INTERRUPT.try_with(|may| *may).unwrap_or(false);
         loop {
             let replies = link.replies.load(SeqCst);
             let is_silent = || link.replies.load(SeqCst) == replies;
@@ -203,11 +192,10 @@ impl ManagedRedis {
         }
         let start = state.next_attempt.map_or_else(Instant::now, |next| next.max(Instant::now()));
         state.next_attempt = Some(start + RECONNECT_INTERVAL);
-        let grace = if state.current.is_some() { 2 * SILENCE } else { Duration::ZERO };
         let managed = self.clone();
         let task = tokio::spawn(async move {
             sleep_until(start).await;
-            let opened = within(CONNECT_TIMEOUT, managed.connector.open(grace)).await;
+            let opened = within(CONNECT_TIMEOUT, managed.connector.open()).await;
             let mut state = managed.state();
             state.connecting = None;
             opened.inspect(|link| state.current = Some(Arc::clone(link)))
@@ -223,7 +211,7 @@ impl ManagedRedis {
 }
 
 impl Connector {
-    async fn open(&self, grace: Duration) -> RedisResult<Arc<Link>> {
+    async fn open(&self) -> RedisResult<Arc<Link>> {
         let generation = self.generation.load(SeqCst);
         let mut connection = (self.open)().await?;
         if let ServerOrCluster::Server(server) = &mut connection {
@@ -231,8 +219,7 @@ impl Connector {
             check_usable(&server.req_packed_command(&redis::cmd("PING")).await?)?;
             server.set_response_timeout(Duration::MAX);
         }
-        let resends_until = Instant::now() + grace;
-        Ok(Arc::new(Link { connection, generation, replies: 0.into(), is_probed: false.into(), resends_until }))
+        Ok(Arc::new(Link { connection, generation, replies: 0.into(), is_probed: false.into() }))
     }
 }
 
@@ -248,7 +235,7 @@ impl Drop for Unanswered<'_> {
         {
             let (mut managed, link) = (managed.clone(), Arc::clone(link));
             runtime.spawn(async move {
-                let _ = managed.req_packed_command(&redis::cmd("PING")).await;
+                let _ = interruptible(true, managed.req_packed_command(&redis::cmd("PING"))).await;
                 link.is_probed.store(false, SeqCst);
             });
         }
@@ -287,33 +274,15 @@ impl fmt::Debug for ManagedRedis {
     }
 }
 
-impl ServerOrCluster {
-    fn driver(&mut self) -> &mut (dyn ConnectionLike + Send) {
-        match self {
-            Self::Server(server) => server,
-            Self::Cluster(cluster) => cluster,
-        }
-    }
+tokio::task_local! {
+    // The store knows its connection only as a `ConnectionLike`, which has no argument for this.
+    static MAY_INTERRUPT: bool;
 }
 
-impl From<MultiplexedConnection> for ServerOrCluster {
-    fn from(server: MultiplexedConnection) -> Self {
-        Self::Server(server)
-    }
-}
-
-impl From<ClusterConnection> for ServerOrCluster {
-    fn from(cluster: ClusterConnection) -> Self {
-        Self::Cluster(cluster)
-    }
-}
-
-/// Opens a connection without time limits of its own.
-pub(super) async fn open_server(address: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
-    // When a silent connection is closed, the system must not deliver its writes later, after newer ones.
-    let tcp = address.tcp_settings().clone().set_linger_time(Duration::ZERO);
-    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-    Client::open(address.set_tcp_settings(tcp))?.get_multiplexed_async_connection_with_config(&config).await
+/// Lets a call fail as soon as its silent connection has a successor. This is for calls that will be resent. Others keep
+/// waiting, because they may only be slow, for example with a large response.
+pub(super) fn interruptible<F: Future>(may_interrupt: bool, call: F) -> impl Future<Output = F::Output> {
+    MAY_INTERRUPT.scope(may_interrupt, call)
 }
 
 /// Fails if a reply says that only another connection can help.

@@ -20,7 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::managed::{ManagedRedis, open_server};
+use super::{driver::open_server, managed::ManagedRedis};
 
 /// A sentinel takes one step of a failover about this often, and two steps come before the promotion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
