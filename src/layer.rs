@@ -110,9 +110,9 @@ impl<S: Store> IdempotencyLayer<S> {
     /// error status or a gRPC error too, add [`Outcome::Done`] to the extensions of the response.
     ///
     /// If the commit fails, all writes are rolled back, and the client gets
-    /// [`NotCommitted`](crate::Rejection::NotCommitted) (503) instead of the response. A retry runs the handler as if
-    /// this run had never happened. So anything that the handler does outside of the transaction, such as calling a
-    /// payment gateway, needs its own idempotency key there. If it is not known whether the commit failed, the store
+    /// [`NotCommitted`](crate::Rejection::NotCommitted) (503) instead of the response. The run counts as interrupted,
+    /// because the handler may have called another service. The extensions of the 503 contain the cause as a
+    /// [`StoreError`](crate::store::StoreError), for your log. If it is not known whether the commit failed, the store
     /// finds out, and a retry gets the response or runs again.
     ///
     /// A run without a record ([`OnOutage::Proceed`](crate::OnOutage::Proceed)) has no transaction.
@@ -308,8 +308,6 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// A lease below 30 s also shortens the default [`response_time`](Self::response_time).
     ///
-    /// Set the lease before you clone the layer. Earlier clones keep their own lease and have to be drained separately.
-    ///
     /// # Panics
     ///
     /// Panics if the lease is below 100 ms or above 24 h.
@@ -317,8 +315,37 @@ impl<S> IdempotencyLayer<S> {
     #[track_caller]
     pub fn lease(mut self, term: Duration) -> Self {
         self.engine_mut().policy.set_lease(term);
-        // Runs under another term are renewed and drained apart.
-        self.engine_mut().executions = Arc::default();
+        self
+    }
+
+    /// Stops work that runs for longer than this, for example because it waits on a dead socket. Default: no limit.
+    ///
+    /// The future of the work is dropped, the run counts as interrupted, and the caller gets
+    /// [`TimedOut`](crate::Rejection::TimedOut). The time includes a streamed response. Tasks that the work has spawned
+    /// continue, but can begin no step.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn run_timeout(mut self, longest: Duration) -> Self {
+        self.engine_mut().policy.set_run_timeout(longest);
+        self
+    }
+
+    /// Limits the [steps](crate::Attempt::step) of one key. A further step is refused before it runs. Default: 1000.
+    ///
+    /// Each step writes all earlier ones again, so twice the steps write four times as much. For long lists, give each
+    /// item a key of its own with `Once`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is 0.
+    #[must_use]
+    #[track_caller]
+    pub fn max_steps(mut self, steps: usize) -> Self {
+        self.engine_mut().policy.set_max_steps(steps);
         self
     }
 

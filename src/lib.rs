@@ -117,7 +117,7 @@ pub use layer::{
     run_to_end::{RunToEnd, RunToEndLayer},
     service::{Idempotency, ResponseFuture},
 };
-pub use once::{Once, OnceError, OnceFuture, OnceKey, Ran};
+pub use once::{DetailedError, Once, OnceError, OnceFuture, OnceKey, Ran};
 pub use purge::{Purge, PurgeHandle, PurgeStatus};
 pub use reject::Rejection;
 pub use response::{DamagedResponse, StoredResponse};

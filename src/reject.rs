@@ -17,8 +17,8 @@ const PROBLEM_TYPES: &str = "urn:tower-idempotency:problem:";
 /// The reason why the layer sent a response of its own instead of one from the handler.
 ///
 /// With most rejections, the handler did not run for this request. It did run with
-/// [`NotCommitted`](Self::NotCommitted), and in two rare cases: another run took over the key in the meantime, or the
-/// result of a commit arrived late.
+/// [`NotCommitted`](Self::NotCommitted) and [`TimedOut`](Self::TimedOut), and in two rare cases: another run took over
+/// the key in the meantime, or the result of a commit arrived late.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -71,12 +71,15 @@ pub enum Rejection {
     NotCommitted,
     /// The record of this key cannot be read, so the handler did not run. 500.
     RecordDamaged,
+    /// The handler ran for longer than the [`run_timeout`](crate::IdempotencyLayer::run_timeout) and was stopped. Its
+    /// run counts as interrupted. 503.
+    TimedOut,
 }
 
 impl Rejection {
     /// One example of each kind of rejection.
     #[cfg(any(feature = "metrics", feature = "utoipa"))]
-    pub(crate) fn examples(limit: usize) -> [Self; 14] {
+    pub(crate) fn examples(limit: usize) -> [Self; 15] {
         [
             Self::KeyMissing,
             Self::KeyMalformed(KeyError::Repeated),
@@ -92,6 +95,7 @@ impl Rejection {
             Self::TooManyRuns,
             Self::NotCommitted,
             Self::RecordDamaged,
+            Self::TimedOut,
         ]
     }
 
@@ -125,6 +129,7 @@ impl Rejection {
             Self::StoreFull => ("store-full", "No more idempotency keys can be stored right now"),
             Self::TooManyRuns => ("too-many-runs", "Too many requests are running right now"),
             Self::NotCommitted => ("not-committed", "It is not known whether the request was committed"),
+            Self::TimedOut => ("timed-out", "The request took too long and was interrupted"),
             Self::RecordDamaged => ("record-damaged", "The record of this idempotency key cannot be read"),
         }
     }
@@ -137,7 +142,7 @@ impl Rejection {
             Self::UnknownCaller => StatusCode::UNAUTHORIZED,
             Self::BodyTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::InFlight | Self::NotReplayable { .. } | Self::OutcomeUnknown => StatusCode::CONFLICT,
-            Self::StoreUnavailable | Self::StoreFull | Self::TooManyRuns | Self::NotCommitted => {
+            Self::StoreUnavailable | Self::StoreFull | Self::TooManyRuns | Self::NotCommitted | Self::TimedOut => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Self::RecordDamaged => StatusCode::INTERNAL_SERVER_ERROR,
@@ -192,6 +197,7 @@ impl Rejection {
             Self::NotCommitted => {
                 "Retry with the same key. The request is executed again only if it was not committed."
             }
+            Self::TimedOut => "The request may have taken effect. Retry with the same key.",
             Self::RecordDamaged => "The request may have been executed before, so it was not executed again.",
         })
     }
@@ -312,7 +318,8 @@ mod tests {
             Rejection::TooManyRuns => 11,
             Rejection::NotCommitted => 12,
             Rejection::RecordDamaged => 13,
+            Rejection::TimedOut => 14,
         };
-        assert!(Rejection::examples(7).iter().map(number).eq(0..14));
+        assert!(Rejection::examples(7).iter().map(number).eq(0..15));
     }
 }

@@ -15,15 +15,17 @@ mod engine;
 mod executions;
 mod leases;
 mod policy;
+mod result;
 mod steps;
+mod supervision;
 mod transaction;
+mod waiters;
 mod writes;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 
-use self::policy::Policy;
 pub use self::{
     abandoned::Settled,
     attempt::{Attempt, NoTransaction},
@@ -34,12 +36,13 @@ pub(crate) use self::{
     engine::{Engine, with_timeout},
     executions::{Execution, Executions},
     policy::Function,
+    result::Encoded,
     writes::Ending,
 };
+use self::{executions::Registered, policy::Policy, supervision::Supervision, waiters::Place};
 use crate::{
     fingerprint::Fingerprint,
     observe::{self, Event, Outcome},
-    random::jittered,
     reject::Rejection,
     response::StoredResponse,
     store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, StoreTransaction, Token},
@@ -48,6 +51,9 @@ use crate::{
 
 /// How often a run tries to take over a record while others are faster, before it is refused with 503.
 const TAKEOVERS: u32 = 64;
+
+/// The longest wait for a lease that the user has not asked for.
+const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
 
 /// One piece of guarded work.
 ///
@@ -68,6 +74,9 @@ pub(crate) struct Run {
     transaction: Option<Box<Box<dyn StoreTransaction>>>,
     /// Whether this run has to continue after its client has disconnected. See [`RunToEndFuture`](crate::RunToEndFuture).
     must_finish: MustFinish,
+    supervision: Option<Box<Supervision>>,
+    /// Whether to wait for the lease of another process, which may have died, if the policy sets no wait.
+    pub(crate) waits_for_lease: bool,
 }
 
 /// Returns whether an older release stored this fingerprint for the same work. It is called only after a mismatch.
@@ -110,7 +119,18 @@ impl Run {
     pub(crate) fn new(engine: &Arc<Engine>, id: RecordId, fingerprint: Fingerprint, must_finish: MustFinish) -> Self {
         let claim = Claim::new(Token::random(), fingerprint, engine.policy.lease());
         let engine = Arc::clone(engine);
-        Self { engine, id, claim, attempt: 0, owner_lease_secs: 0, execution: None, transaction: None, must_finish }
+        Self {
+            engine,
+            id,
+            claim,
+            attempt: 0,
+            owner_lease_secs: 0,
+            execution: None,
+            transaction: None,
+            must_finish,
+            supervision: None,
+            waits_for_lease: false,
+        }
     }
 
     // ---- the start ----
@@ -119,16 +139,18 @@ impl Run {
     /// this one for the same request, if there is one.
     pub(crate) async fn start(&mut self, outer: Option<Token>, is_older: &IsOlder<'_>) -> Start {
         let mut deadline = None;
-        let mut takeovers = 0;
+        let (mut takeovers, mut place) = (0, Place::default());
         while takeovers < TAKEOVERS {
             let contender = match self.claim(outer, is_older).await {
                 // The store has reported another run, so do not run unprotected beside it.
                 Ok(Start::Unprotected) if deadline.is_some() => break,
-                Ok(start) => return self.started(start).await,
+                Ok(start) => {
+                    place.leave(&start);
+                    return self.started(start).await;
+                }
                 Err(contender) => contender,
             };
-            let deadline =
-                *deadline.get_or_insert_with(|| Instant::now() + self.engine.policy.wait.unwrap_or_default());
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
             takeovers += u32::from(!matches!(contender, Contender::Owner(_)));
             match contender {
                 // If this run is refused, it leaves the record to the earlier run, which may only be slow.
@@ -142,11 +164,30 @@ impl Run {
                         return self.refused(Rejection::InFlight);
                     }
                     // Boxed, because most runs do not have to wait.
-                    Box::pin(self.wait_for(token, deadline)).await;
+                    if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
+                        return Start::Reply(Reply::Stored(response));
+                    }
                 }
             }
         }
         self.refused(Rejection::StoreUnavailable)
+    }
+
+    fn longest_wait(&self, contender: &Contender) -> Duration {
+        match (self.engine.policy.wait, contender) {
+            (Some(wait), _) => wait,
+            (None, Contender::Owner(owner))
+                if self.waits_for_lease && !self.engine.executions.runs(&self.id, *owner) =>
+            {
+                self.owner_lease().min(LONGEST_LEASE_WAIT)
+            }
+            (None, _) => Duration::ZERO,
+        }
+    }
+
+    /// Returns a time after which the lease that the last claim met has ended, unless it is renewed.
+    pub(crate) fn owner_lease(&self) -> Duration {
+        Duration::from_secs(u64::from(self.owner_lease_secs) + 1)
     }
 
     /// Sends one claim, the atomic step that makes one run the owner. Nothing is read before it.
@@ -211,12 +252,12 @@ impl Run {
         // The record that this claim took over is its own now. If it loses the record, it has to find the new owner
         // again.
         self.claim.replaces = None;
-        let (id, claim) = (self.id.clone(), self.claim.clone());
-        match self.execution().hold(id, claim, Some(since + part)) {
-            Ok(None) => {}
+        let execution = self.execution.as_mut().expect("it exists since before the claim");
+        match execution.register(&self.engine, self.id.clone(), self.claim.clone(), Some(since)) {
+            Registered::Added => {}
             // Boxed, because it is rare.
-            Ok(Some(task)) => Box::pin(leases::start(&self.engine, task)).await,
-            Err(live) => {
+            Registered::NeedsRenewer(task) => Box::pin(leases::start(&self.engine, task)).await,
+            Registered::AlreadyRunning(live) => {
                 // The store lost the record of that run, or the record expired while this process was paused. Boxed,
                 // because it is rare.
                 let owner = live.token;
@@ -228,39 +269,9 @@ impl Run {
         Ok(Start::Run { attempt: self.attempt })
     }
 
-    /// Waits until the record may no longer be in flight under `owner`, or until `deadline`. An owner in this process
-    /// wakes this run up. For other processes, this asks the store with growing pauses.
-    async fn wait_for(&self, owner: Token, deadline: Instant) {
-        const FIRST_PAUSE: Duration = Duration::from_millis(10);
-        const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-        let mut pause = FIRST_PAUSE;
-        loop {
-            // Checked each time, because an owner in this process may learn of its claim later than others.
-            if let Some(ended) = self.engine.executions.watch(&self.id, owner) {
-                let _ = timeout_at(deadline, ended).await;
-                return;
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return;
-            }
-            sleep(jittered(pause).min(left)).await;
-            let is_in_flight = self.engine.executions.holds(&self.id, owner)
-                || match self.look_up().await {
-                    Ok(Some(record)) => record.token == owner && matches!(record.state, State::InFlight { .. }),
-                    Ok(None) => false,
-                    // The store may recover before the deadline.
-                    Err(error) => error.is_unavailable(),
-                };
-            if !is_in_flight {
-                return;
-            }
-            pause = (pause * 2).min(LONGEST_PAUSE);
-        }
-    }
-
     /// Handles a failed claim. If the claim was written all the same, its record is freed in the background.
     fn outage(&mut self, error: &StoreError) -> Start {
+        self.supervision().cause = Some(error.clone());
         if error.is_unavailable() {
             self.undo_failed_claim();
         }
@@ -353,7 +364,7 @@ impl Run {
     pub(crate) async fn end_without_effect(&mut self) -> Fenced {
         self.roll_back().await;
         // This run did nothing, but an earlier one may have done something, and the next one has to learn of it.
-        self.end(if self.attempt > 1 { Ending::Abandon(None) } else { Ending::Release }).await
+        self.end(if self.attempt > 1 { Ending::Abandon } else { Ending::Release }).await
     }
 
     /// Ends an interrupted run. Its lease ends at once, and the next run has a higher attempt number.
@@ -378,6 +389,8 @@ impl Run {
             execution: self.execution.take(),
             transaction: None,
             must_finish: self.must_finish.clone(),
+            supervision: self.supervision.take(),
+            waits_for_lease: false,
         }
     }
 
@@ -428,8 +441,7 @@ fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Result<Start, Conte
         _ if fingerprint != own.fingerprint => Rejection::Mismatch,
         // The claim succeeded, but its reply was lost.
         State::InFlight { .. } if is_own => return Ok(Start::Run { attempt }),
-        State::InFlight { .. } if policy.wait.is_some() => return Err(Contender::Owner(token)),
-        State::InFlight { .. } => Rejection::InFlight,
+        State::InFlight { .. } => return Err(Contender::Owner(token)),
         State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
             Rejection::OutcomeUnknown
         }

@@ -23,6 +23,7 @@ mod error;
 mod inspect;
 #[cfg(feature = "memory")]
 pub(crate) mod memory;
+mod monitor;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
 #[cfg(feature = "postgres")]
@@ -38,6 +39,7 @@ mod transaction;
 
 pub use error::StoreError;
 pub use inspect::{Cursor, Filter, Inspect, Page, Phase, Stats, Summary};
+pub use monitor::TransactionMonitor;
 pub use steps::StoredStep;
 pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 

@@ -65,12 +65,13 @@ mod http {
     mod limits;
     mod observed;
     mod once;
+    mod once_options;
     mod outage;
-    mod policies;
     mod raw;
     mod renewal;
     mod replay;
     mod shutdown;
+    mod step_rules;
     mod steps;
     mod stream_ends;
     mod streams;
@@ -79,6 +80,14 @@ mod http {
     mod transactional;
     mod turns;
     mod wait;
+}
+
+/// The real engine on paused time, with generated handlers and faults.
+mod simulation {
+    mod histories;
+    mod ledger;
+    mod network;
+    mod program;
 }
 
 /// The kit for authors of a store: it catches wrong stores, and each of ours passes it.
@@ -119,6 +128,7 @@ mod transactions {
     mod postgres;
     mod sql;
     mod sqlite;
+    mod steps;
 }
 
 /// Processes, networks, servers and clocks that break while clients pay.

@@ -22,7 +22,7 @@ use crate::{
     },
     observe::{self, Event},
     reject::Rejection,
-    run::{Engine, Function},
+    run::{Engine, Function, Run},
     store::RecordId,
 };
 
@@ -158,9 +158,7 @@ impl Config {
         if let Some(commits) = &self.deprecated.commit_when {
             return (commits.0)(head);
         }
-        let is_good = head.status.is_success() || head.status.is_redirection();
-        head.extensions.get::<Outcome>() == Some(&Outcome::Done)
-            || (is_good && !is_grpc_error(&head.headers) && !trailers.is_some_and(is_grpc_error))
+        head.extensions.get::<Outcome>() == Some(&Outcome::Done) || is_success(head, trailers)
     }
 
     /// Returns which headers of a response are replayed.
@@ -185,6 +183,20 @@ impl Config {
         (self.rejection_response.0)(rejection, &mut response);
         response
     }
+}
+
+/// Returns whether an error response is no answer of the application: it follows a failure of the engine, or a step
+/// whose outcome is unknown. Only the handler itself can declare the second case done.
+pub(crate) fn is_interruption(run: &Run, head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
+    !is_success(head, trailers)
+        && (run.has_own_failure() || run.has_step_in_doubt() && head.extensions.get() != Some(&Outcome::Done))
+}
+
+/// Returns whether a response reports no error, neither by its status nor in the way of gRPC.
+fn is_success(head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
+    (head.status.is_success() || head.status.is_redirection())
+        && !is_grpc_error(&head.headers)
+        && !trailers.is_some_and(is_grpc_error)
 }
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");

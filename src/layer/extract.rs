@@ -91,12 +91,14 @@ impl IntoResponse for Outcome {
 }
 
 /// The response of your own error if the step failed. It decides what follows, as any other response does. All other
-/// errors say that the run was interrupted: with 500 if the steps have changed, and with 503 otherwise.
+/// errors say that the run was interrupted: with 503 if a retry can help, and with 500 otherwise.
 impl<E: IntoResponse> IntoResponse for StepError<E> {
     fn into_response(self) -> Response {
         match self {
             Self::Failed(error) => error.into_response(),
-            Self::Changed(_) => (StatusCode::INTERNAL_SERVER_ERROR, Outcome::Interrupted).into_response(),
+            Self::Changed(_) | Self::BadResult(_) | Self::TooMany(_) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, Outcome::Interrupted).into_response()
+            }
             Self::Lost | Self::Store(_) => (StatusCode::SERVICE_UNAVAILABLE, Outcome::Interrupted).into_response(),
         }
     }
@@ -196,7 +198,7 @@ pub(crate) mod sql {
     );
     const TRANSIENT: &str = concat!(
         r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":503,"#,
-        r#""detail":"Nothing was changed. Retry with the same key."}"#
+        r#""detail":"The transaction was rolled back. Retry with the same key."}"#
     );
     const FAILED: &str = concat!(
         r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":500,"#,
@@ -222,7 +224,8 @@ pub(crate) mod sql {
             }
             let mut response = problem(StatusCode::SERVICE_UNAVAILABLE, TRANSIENT);
             response.headers_mut().insert(header::RETRY_AFTER, 1.into());
-            response
+            // The handler may have called a gateway before, and only it can say that it has not.
+            (Outcome::Interrupted, response).into_response()
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     layer::{
         body::Body,
         capture::{Captured, Flow, capture, whole},
-        config::Shared,
+        config::{Shared, is_interruption},
         fingerprinter::Hashing,
         framing::{frame, unmark},
         outcome::Outcome,
@@ -69,7 +69,7 @@ where
         Start::Reply(Reply::Refused(rejection @ Rejection::InFlight)) => {
             return Ok(refuse_for(&shared, &rejection, is_head, Some(run.owner_lease_secs.into())));
         }
-        Start::Reply(reply) => return Ok(respond(&shared, &reply, is_head)),
+        Start::Reply(reply) => return Ok(respond(&shared, &run, &reply, is_head)),
         unguarded @ (Start::Unprotected | Start::Nested) => {
             // A layer around this one has already added the attempt.
             if let Start::Unprotected = unguarded {
@@ -93,7 +93,7 @@ where
                 let data = frame(&mut head, data, is_head);
                 return Ok(Response::from_parts(head, Body::buffered(data, None)));
             }
-            Err(reply) => return Ok(respond(&shared, &reply, is_head)),
+            Err(reply) => return Ok(respond(&shared, &run, &reply, is_head)),
         }
     }
 
@@ -107,20 +107,22 @@ where
     let interrupted = 'work: {
         // The handler is called when this is polled, so its panic is caught too.
         let called = async { inner.call(Request::from_parts(*head, Body::buffered(data, trailers))).await };
-        let (mut head, body) = match (Catch { future: called }).await {
-            Ok(Ok(response)) => response.into_parts(),
-            Ok(Err(error)) => break 'work Ok(error),
+        let (mut head, body) = match (Catch { future: run.supervise(called) }).await {
+            Ok(Some(Ok(response))) => response.into_parts(),
+            Ok(Some(Err(error))) => break 'work Ok(Some(error)),
+            Ok(None) => break 'work Ok(None),
             Err(panic) => break 'work Err(panic),
         };
         match (Catch { future: finish(&shared, &mut run, &mut head, body, is_head) }).await {
             Ok(Ok(body)) => return Ok(Response::from_parts(head, body)),
-            Ok(Err(reply)) => return Ok(respond(&shared, &reply, is_head)),
+            Ok(Err(reply)) => return Ok(respond(&shared, &run, &reply, is_head)),
             Err(panic) => Err(panic),
         }
     };
     run.abandon().await;
     match interrupted {
-        Ok(error) => Err(error),
+        Ok(Some(error)) => Err(error),
+        Ok(None) => Ok(refuse(&shared, &Rejection::TimedOut, is_head)),
         Err(panic) => resume_unwind(panic),
     }
 }
@@ -165,7 +167,7 @@ where
     R::Error: Into<BoxError>,
 {
     unmark(&mut head.headers);
-    match shared.config.outcome_of(head) {
+    match if is_interruption(run, head, None) { Outcome::Interrupted } else { shared.config.outcome_of(head) } {
         Outcome::Done => {}
         Outcome::NothingDone => {
             let _ = run.end_without_effect().await;
@@ -176,11 +178,16 @@ where
             return Ok(Body::unmarked(body));
         }
     }
-    let (stored, body) = match capture(shared, head, body, is_head, run.has_open_transaction()).await {
-        Captured::Whole(stored, data, trailers) => (stored, Body::buffered(frame(head, data, is_head), trailers)),
+    let has_transaction = run.has_open_transaction();
+    let (stored, body) = match run.supervise(capture(shared, head, body, is_head, has_transaction)).await {
+        None => {
+            run.abandon().await;
+            return Err(Reply::Refused(Rejection::TimedOut));
+        }
+        Some(Captured::Whole(stored, data, trailers)) => (stored, Body::buffered(frame(head, data, is_head), trailers)),
         // Boxed, because it is rare.
-        Captured::Flowing(flow) => return Box::pin(stream_response(shared, run, head, *flow)).await,
-        Captured::Broken(body) => {
+        Some(Captured::Flowing(flow)) => return Box::pin(stream_response(shared, run, head, *flow)).await,
+        Some(Captured::Broken(body)) => {
             run.abandon().await;
             return Ok(body);
         }
@@ -188,7 +195,12 @@ where
     let is_committed = |stored: &StoredResponse| shared.config.is_committed(head, stored.decode().1.as_ref());
     let uncommitted = run.finish(stored, is_committed).await?;
     let Some(stored) = uncommitted else { return Ok(body) };
-    run.complete(stored).await?;
+    // The trailers or the rollback may have shown it only now.
+    if is_interruption(run, head, body.trailers()) {
+        run.abandon().await;
+    } else {
+        run.complete(stored).await?;
+    }
     Ok(body)
 }
 
@@ -216,7 +228,7 @@ where
 }
 
 /// Creates the response for a caller without a run of its own.
-fn respond<R: HttpBody<Data = Bytes>>(shared: &Shared, reply: &Reply, is_head: bool) -> GuardedResponse<R> {
+fn respond<R: HttpBody<Data = Bytes>>(shared: &Shared, run: &Run, reply: &Reply, is_head: bool) -> GuardedResponse<R> {
     match reply {
         Reply::Stored(stored) => {
             let (response, trailers) = stored.decode();
@@ -226,7 +238,13 @@ fn respond<R: HttpBody<Data = Bytes>>(shared: &Shared, reply: &Reply, is_head: b
             observe::set_outcome(observe::Outcome::Replayed);
             Response::from_parts(head, Body::buffered(data, trailers.map(Box::new)))
         }
-        Reply::Refused(rejection) => refuse(shared, rejection, is_head),
+        Reply::Refused(rejection) => {
+            let mut response = refuse(shared, rejection, is_head);
+            if let Some(cause) = run.cause() {
+                response.extensions_mut().insert(cause);
+            }
+            response
+        }
     }
 }
 
@@ -243,7 +261,8 @@ fn refuse_for<R: HttpBody<Data = Bytes>>(
     lease_secs: Option<u64>,
 ) -> GuardedResponse<R> {
     let mut response = shared.config.refuse(rejection, lease_secs);
-    response.extensions_mut().insert(Outcome::NothingDone);
+    let has_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
+    response.extensions_mut().insert(if has_run { Outcome::Interrupted } else { Outcome::NothingDone });
     observe::set_outcome(observe::Outcome::Refused(rejection.name()));
     if is_head {
         // The length of the body that is not sent. An HTTP/2 server would send the body and break the stream.

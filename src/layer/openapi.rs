@@ -233,6 +233,7 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
         Rejection::OutcomeUnknown => !matches!(engine.policy.abandoned, OnAbandoned::Rerun),
         Rejection::StoreFull => engine.policy.outage == OnOutage::Refuse,
         Rejection::TooManyRuns => engine.policy.max_runs.is_some(),
+Rejection::TimedOut => engine.policy.run_timeout.is_some(),
         Rejection::NotCommitted => engine.transactions.is_some(),
         Rejection::KeyMalformed(_)
         | Rejection::BodyTooLarge { .. }

@@ -39,7 +39,7 @@ pub enum Outcome {
     Done,
     /// Nothing was done. The key is free, also for a corrected request, and a retry runs as attempt 1.
     ///
-    /// Use it only if nothing happened, because the retry does not learn of this run. If a [step](Attempt::step) has
+    /// Use it only if nothing happened, because the retry does not learn of this run. If a [step](crate::Attempt::step) has
     /// finished or an earlier run was interrupted, the key counts as interrupted instead.
     ///
     /// In [transactional mode](crate::IdempotencyLayer::transactional) the handler's writes are rolled back.

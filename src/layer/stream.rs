@@ -26,7 +26,7 @@ use crate::{
     layer::{
         body::{Body, Piece, without_marker},
         capture::{Flow, SHORT},
-        config::Shared,
+        config::{Shared, is_interruption},
     },
     response::StoredResponse,
     run::{Ending, OnAbandoned, Run},
@@ -47,7 +47,7 @@ where
     B::Error: Into<BoxError>,
 {
     let (body, pieces) = Body::flowing(flow.rest.size_hint().exact().map(|rest| rest + flow.start.len() as u64));
-    let (status, headers) = (head.status, head.headers.clone());
+    let (status, head) = (head.status, head.clone());
     let mut client = Client { pieces, turn: Arc::new(Semaphore::new(1)), has_stalled: false };
     tokio::spawn(async move {
         let mut limit = None;
@@ -62,12 +62,12 @@ where
             if !is_all && let Some(data) = last.take() {
                 client.give(data, &mut run, patience(&flow, &shared)).await;
             }
-            let frame =
-                match next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.config.stream_grace_period).await {
-                    Ok(Some(frame)) => without_marker(frame),
-                    Ok(None) => break Ok(()),
-                    Err(error) => break Err(error),
-                };
+            let frame = next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.config.stream_grace_period);
+            let frame = match run.supervise(frame).await.unwrap_or_else(|| Err("the run took too long".into())) {
+                Ok(Some(frame)) => without_marker(frame),
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(error),
+            };
             match frame.into_data() {
                 Ok(data) if data.is_empty() => {}
                 Ok(data) => {
@@ -91,8 +91,9 @@ where
         // The last piece is sent after the record is written.
         match end {
             _ if is_committed => {}
+            Ok(()) if is_interruption(&run, &head, flow.trailers.as_deref()) => run.abandon().await,
             Ok(()) => {
-                let keep = shared.config.is_replayed(&headers);
+                let keep = shared.config.is_replayed(&head.headers);
                 let whole = flow.record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
                 if run.end(Ending::Complete(stored)).await == Fenced::Lost {

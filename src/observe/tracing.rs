@@ -125,7 +125,7 @@ pub(super) fn emit(event: &Event<'_>) {
         }
         Event::StepsChanged(id, why) => {
             let hash = id.key_hash();
-            warn!(target: TARGET, { idempotency.key_hash = hash, reason = why }, "a step did not run");
+            warn!(target: TARGET, { idempotency.key_hash = hash, reason = why }, "a step has no result");
         }
         Event::ResultNotStored(id) => {
             let hash = id.key_hash();

@@ -64,7 +64,9 @@ impl Run {
         encode: impl FnOnce(&mut Response<Bytes>) -> StoredResponse,
     ) -> Result<Option<Response<Bytes>>, Reply> {
         let OnAbandoned::Ask(ask) = &self.engine.policy.abandoned else { return Ok(None) };
-        match (Catch { future: ask.verdict(Abandoned { id: self.id.clone(), attempt: self.attempt }) }).await {
+        let (ask, abandoned) = (ask.clone(), Abandoned { id: self.id.clone(), attempt: self.attempt });
+        let verdict = Catch { future: self.supervise(ask.verdict(abandoned)) }.await;
+        match verdict.map(|verdict| verdict.unwrap_or(Verdict::Refuse)) {
             // The callback may have taken longer than the lease could be renewed.
             Ok(Verdict::Rerun) => self.confirm().await.map_or(Ok(None), Err),
             Ok(Verdict::Refuse) => {
@@ -105,7 +107,7 @@ impl Engine {
         };
         if settled.is_err() {
             // Abandoned again, so that you can retry before the lease ends.
-            let _ = self.write(id, &claim, &Ending::Abandon(None)).await;
+            let _ = self.write(id, &claim, &Ending::Abandon).await;
         }
         settled
     }

@@ -8,7 +8,7 @@ use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
     run::Engine,
-    store::{RecordId, Token},
+    store::{RecordId, Token, TransactionMonitor},
 };
 
 /// The key, scope and attempt number of the current request.
@@ -89,6 +89,7 @@ impl Attempt {
     /// Fails if the layer is not [`transactional`](crate::IdempotencyLayer::transactional), if its store has another
     /// type of transaction, or if this run has [no record](Self::is_protected).
     pub fn transaction<T: Clone + Send + Sync + 'static>(&self) -> Result<T, NoTransaction> {
+        self.transaction.get().inspect(|monitor| TransactionMonitor::record_use(monitor));
         self.transaction.get().cloned().ok_or(NoTransaction)
     }
 

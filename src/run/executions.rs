@@ -3,7 +3,7 @@
 use std::{
     hash::{BuildHasher, RandomState},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -12,39 +12,59 @@ use std::{
 use hashbrown::HashTable;
 use tokio::{
     runtime::{self, Handle},
-    sync::{Notify, OwnedSemaphorePermit, futures::OwnedNotified},
+    sync::{Notify, OwnedSemaphorePermit, futures::OwnedNotified, oneshot},
     time::{Instant, timeout},
 };
 
-use super::{Ending, steps::Steps};
+use super::{Ending, Engine, leases::RENEWALS_PER_LEASE, steps::Steps, waiters::Waiters};
 use crate::{
     observe,
     store::{Claim, RecordId, Token},
 };
 
 /// The executions of one layer and its clones.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Executions {
     held: Mutex<Held>,
     hasher: RandomState,
     live: AtomicUsize,
     idle: Notify,
+    pub(super) waiters: Waiters,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Held {
     /// Indexed by record. At most one execution per record is running, because a process never runs a key twice at the
     /// same time. Others may be ending.
     entries: HashTable<Entry>,
-    /// The runtimes with a task that renews leases. The task keeps the strong reference.
-    renewed_on: Vec<(runtime::Id, Weak<()>)>,
+    /// The tasks that renew leases. Each keeps the receiver, and ends when the sender is dropped.
+    renewers: Vec<(Schedule, oneshot::Sender<()>)>,
 }
 
+/// The leases that one task renews: those of one runtime with one term.
+pub(super) type Schedule = (runtime::Id, Duration);
+
+/// A lease that has to be renewed now.
+pub(super) type Due = (Arc<Engine>, RecordId, Claim);
+
+/// The outcome of [`Execution::register`].
 #[derive(Debug)]
+#[must_use]
+pub(super) enum Registered {
+    Added,
+    /// The claim was added, and no task renews its lease yet. The new task has to keep this.
+    NeedsRenewer(oneshot::Receiver<()>),
+    /// Nothing was added, because this process is still running the key, under this claim.
+    AlreadyRunning(Claim),
+}
+
 struct Entry {
+    engine: Arc<Engine>,
     id: RecordId,
     claim: Claim,
-    runtime: runtime::Id,
+    schedule: Schedule,
+    /// When the latest successful renewal was sent. `None` once the store has said that the record is lost.
+    lease_start: Option<Instant>,
     renew_at: Option<Instant>,
     /// Whether a renewal is under way.
     is_renewing: bool,
@@ -129,18 +149,18 @@ impl Executions {
     }
 
     /// Records how the claim with this token is about to end. If another run had the record in the meantime, or if a
-    /// step was finished, the claim is abandoned instead of released.
+    /// step may have taken effect, the claim is abandoned instead of released.
     pub(crate) fn end(&self, id: &RecordId, token: Token, ending: &mut Ending) {
         if let Ending::Complete(_) = ending {
             return;
         }
         self.with_entry(id, token, |entry| {
-            let done = entry.steps.as_ref().and_then(|steps| steps.stored());
-            if matches!(ending, Ending::Release) && !entry.is_shared && done.is_none() {
+            let may_have_effect = entry.steps.as_ref().is_some_and(|steps| steps.journal().may_have_effect());
+            if matches!(ending, Ending::Release) && !entry.is_shared && !may_have_effect {
                 // Another run of the key may begin as soon as the store allows it.
                 entry.stage = Stage::Freeing;
             } else {
-                *ending = Ending::Abandon(done);
+                *ending = Ending::Abandon;
                 entry.stage = Stage::Ending;
                 entry.renew_at = None;
             }
@@ -170,6 +190,17 @@ impl Executions {
         });
     }
 
+    /// Records when a successful renewal was sent, or `None` if the record is lost.
+    pub(super) fn set_lease_start(&self, id: &RecordId, token: Token, sent: Option<Instant>) {
+        self.with_entry(id, token, |entry| entry.lease_start = sent.and(sent.max(entry.lease_start)));
+    }
+
+    /// Returns whether the lease of this claim is running, as far as this process knows.
+    pub(super) fn has_lease(&self, id: &RecordId, token: Token) -> bool {
+        let is_running = |entry: &mut Entry| entry.lease_start.is_some_and(|at| at.elapsed() < entry.claim.lease.term);
+        self.with_entry(id, token, is_running).unwrap_or_default()
+    }
+
     /// Returns whether a renewal of this claim is under way.
     pub(crate) fn is_renewing(&self, id: &RecordId, token: Token) -> bool {
         self.with_entry(id, token, |entry| entry.is_renewing).unwrap_or_default()
@@ -196,14 +227,14 @@ impl Executions {
 
     /// Returns the claims of a runtime whose leases have to be renewed now, and the time when the next one is due. A
     /// returned claim is not due again until [`renew_at`](Self::renew_at) is called.
-    pub(crate) fn take_due(&self, runtime: runtime::Id, now: Instant) -> (Vec<(RecordId, Claim)>, Option<Instant>) {
+    pub(crate) fn take_due(&self, schedule: Schedule, now: Instant) -> (Vec<Due>, Option<Instant>) {
         let mut due = Vec::new();
         let mut next: Option<Instant> = None;
-        for entry in self.lock().entries.iter_mut().filter(|entry| entry.runtime == runtime) {
+        for entry in self.lock().entries.iter_mut().filter(|entry| entry.schedule == schedule) {
             match entry.renew_at {
                 Some(at) if at <= now => {
                     (entry.renew_at, entry.is_renewing) = (None, true);
-                    due.push((entry.id.clone(), entry.claim.clone()));
+                    due.push((Arc::clone(&entry.engine), entry.id.clone(), entry.claim.clone()));
                 }
                 Some(at) => next = Some(next.map_or(at, |next| next.min(at))),
                 None => {}
@@ -214,10 +245,10 @@ impl Executions {
 
     /// Records that the task on this runtime ends, unless there are still leases to renew. Returns whether it may end.
     /// Another task is started for later claims.
-    pub(crate) fn stop_renewing(&self, runtime: runtime::Id) -> bool {
+    pub(crate) fn stop_renewing(&self, schedule: Schedule) -> bool {
         let mut held = self.lock();
-        let is_idle = held.entries.iter().all(|entry| entry.runtime != runtime);
-        held.renewed_on.retain(|(other, _)| *other != runtime || !is_idle);
+        let is_idle = held.entries.iter().all(|entry| entry.schedule != schedule);
+        held.renewers.retain(|(other, _)| *other != schedule || !is_idle);
         is_idle
     }
 
@@ -233,16 +264,23 @@ impl Executions {
     }
 }
 
+/// Omits the entries, because each refers to its engine, and so to this.
+impl std::fmt::Debug for Executions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Executions").field("live", &self.live).finish_non_exhaustive()
+    }
+}
+
 impl Held {
-    /// Returns the reference that a task keeps while it renews the leases of this runtime, or `None` if there is such a
+    /// Returns the receiver that a task keeps while it renews the leases of this runtime, or `None` if there is such a
     /// task already.
-    fn start_renewing(&mut self, runtime: runtime::Id) -> Option<Arc<()>> {
-        self.renewed_on.retain(|(_, task)| task.strong_count() > 0);
-        if self.renewed_on.iter().any(|(other, _)| *other == runtime) {
+    fn start_renewing(&mut self, schedule: Schedule) -> Option<oneshot::Receiver<()>> {
+        self.renewers.retain(|(_, task)| !task.is_closed());
+        if self.renewers.iter().any(|(other, _)| *other == schedule) {
             return None;
         }
-        let task = Arc::new(());
-        self.renewed_on.push((runtime, Arc::downgrade(&task)));
+        let (sender, task) = oneshot::channel();
+        self.renewers.push((schedule, sender));
         Some(task)
     }
 }
@@ -260,30 +298,29 @@ pub(crate) struct Execution {
 }
 
 impl Execution {
-    /// Adds a claim, and the time when its lease has to be renewed. Without that time, the claim has failed but may
-    /// exist in the store, and it is being freed. If no task renews leases on this runtime yet, returns the reference
-    /// that the new task has to keep.
-    ///
-    /// # Errors
-    ///
-    /// If this process is still running the key, returns the claim of that run and adds nothing.
-    pub(crate) fn hold(
+    /// Adds a claim, and the time when its lease began. Without that time, the claim has failed but may exist in the
+    /// store, and it is being freed.
+    pub(super) fn register(
         &mut self,
+        engine: &Arc<Engine>,
         id: RecordId,
         claim: Claim,
-        renew_at: Option<Instant>,
-    ) -> Result<Option<Arc<()>>, Claim> {
-        let (hash, runtime) = (self.executions.hasher.hash_one(&id), Handle::current().id());
+        lease_start: Option<Instant>,
+    ) -> Registered {
+        let (hash, schedule) = (self.executions.hasher.hash_one(&id), (Handle::current().id(), claim.lease.term));
+        let renew_at = lease_start.map(|start| start + claim.lease.term / RENEWALS_PER_LEASE);
         let stage = if renew_at.is_some() { Stage::Running } else { Stage::Freeing };
         let mut held = self.executions.lock();
         let runs = |other: &Entry| other.id == id && other.stage == Stage::Running;
         if let Some(live) = held.entries.find(hash, runs).filter(|_| stage == Stage::Running) {
-            return Err(live.claim.clone());
+            return Registered::AlreadyRunning(live.claim.clone());
         }
         let entry = Entry {
             id,
             claim,
-            runtime,
+            engine: Arc::clone(engine),
+            schedule,
+            lease_start,
             renew_at,
             is_renewing: false,
             stage,
@@ -294,7 +331,7 @@ impl Execution {
         };
         held.entries.insert_unique(hash, entry, |entry| self.executions.hasher.hash_one(&entry.id));
         self.held = Some(hash);
-        Ok(renew_at.and_then(|_| held.start_renewing(runtime)))
+        renew_at.and_then(|_| held.start_renewing(schedule)).map_or(Registered::Added, Registered::NeedsRenewer)
     }
 }
 
@@ -303,9 +340,9 @@ impl Drop for Execution {
         if let Some(hash) = self.held {
             let mut held = self.executions.lock();
             let ended = held.entries.find_entry(hash, |entry| entry.claim.token == self.token);
-            let waiters = ended.ok().and_then(|ended| ended.remove().0.waiters);
+            let ended = ended.ok().map(|ended| ended.remove().0);
             drop(held);
-            if let Some(waiters) = waiters {
+            if let Some(waiters) = ended.and_then(|ended| ended.waiters) {
                 waiters.notify_waiters();
             }
         }
@@ -317,7 +354,7 @@ impl Drop for Execution {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "memory"))]
 mod tests {
     use super::*;
     use crate::{
@@ -325,6 +362,11 @@ mod tests {
         key::{IdempotencyKey, Scope},
         store::Lease,
     };
+
+    fn register(execution: &mut Execution, id: &RecordId, claim: &Claim) -> Registered {
+        let engine = Arc::new(Engine::new(Arc::new(crate::MemoryStore::new()), None));
+        execution.register(&engine, id.clone(), claim.clone(), Some(Instant::now()))
+    }
 
     fn claim() -> (RecordId, Claim) {
         let lease = Lease { term: Duration::from_secs(1), unsettled: Duration::ZERO };
@@ -337,11 +379,11 @@ mod tests {
         let executions = Arc::new(Executions::default());
         let ((id, first), (_, second)) = (claim(), claim());
         let [mut running, mut next] = [&first, &second].map(|claim| executions.enter(claim.token));
-        running.hold(id.clone(), first.clone(), Some(Instant::now())).unwrap();
-        let refused = next.hold(id.clone(), second.clone(), Some(Instant::now()));
-        assert_eq!(refused.unwrap_err().token, first.token);
+        assert!(matches!(register(&mut running, &id, &first), Registered::NeedsRenewer(_)));
+        let refused = register(&mut next, &id, &second);
+        assert!(matches!(refused, Registered::AlreadyRunning(live) if live.token == first.token));
         executions.end(&id, first.token, &mut Ending::Release);
-        next.hold(id.clone(), second.clone(), Some(Instant::now())).unwrap();
+        assert!(matches!(register(&mut next, &id, &second), Registered::NeedsRenewer(_)));
         drop(running);
         assert!(executions.holds(&id, second.token), "the end of the first leaves it alone");
     }
@@ -351,7 +393,7 @@ mod tests {
         let executions = Arc::new(Executions::default());
         let (id, claim) = claim();
         let mut running = executions.enter(claim.token);
-        running.hold(id.clone(), claim.clone(), Some(Instant::now())).unwrap();
+        assert!(matches!(register(&mut running, &id, &claim), Registered::NeedsRenewer(_)));
 
         let early = executions.watch(&id, claim.token).unwrap();
         executions.renew_at(&id, claim.token, None, true);

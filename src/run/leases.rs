@@ -3,7 +3,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
         mpsc::{self, RecvTimeoutError, Sender},
     },
@@ -12,13 +12,13 @@ use std::{
 };
 
 use tokio::{
-    runtime::Handle,
-    sync::Semaphore,
+    runtime::{Handle, RuntimeFlavor},
+    sync::{Semaphore, oneshot},
     task::{JoinSet, yield_now},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Engine, writes::Reclaimed};
+use super::{Engine, Executions, StepError, writes::Reclaimed};
 use crate::store::{Claim, Fenced, RecordId, StoreError, Token};
 
 /// The maximum number of renewals that start at the same time. A slow renewal passes its turn on, so if a part of the
@@ -32,35 +32,41 @@ pub(super) const RENEWALS_PER_LEASE: u32 = 3;
 ///
 /// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
 /// not polled would lose its key.
-pub(super) async fn start(engine: &Arc<Engine>, task: Arc<()>) {
-    let awake = keep_awake(engine.policy.lease / (4 * RENEWALS_PER_LEASE));
-    tokio::spawn(run(Arc::clone(engine), task, awake));
+pub(super) async fn start(engine: &Arc<Engine>, dropped: oneshot::Receiver<()>) {
+    let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
+    let awake = has_workers.then(|| keep_awake(engine.policy.lease / (4 * RENEWALS_PER_LEASE)));
+    tokio::spawn(run(Arc::downgrade(&engine.executions), engine.policy.lease, dropped, awake));
     // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
     // would start the task.
     yield_now().await;
 }
 
-/// Renews leases until there are none. Keeps `_task` and `_awake` until then, or until the runtime ends.
-async fn run(engine: Arc<Engine>, _task: Arc<()>, _awake: Sender<()>) {
-    let runtime = Handle::current().id();
-    let term = engine.policy.lease;
+/// Renews leases until there are none, or until the last layer is dropped. It keeps no store alive while it sleeps.
+async fn run(
+    executions: Weak<Executions>,
+    term: Duration,
+    mut dropped: oneshot::Receiver<()>,
+    _awake: Option<Sender<()>>,
+) {
+    let schedule = (Handle::current().id(), term);
     let permits = Arc::new(Semaphore::new(CONCURRENT));
     let mut renewals = JoinSet::new();
-    loop {
+    while let Some(executions) = executions.upgrade() {
         let now = Instant::now();
-        let (due, next) = engine.executions.take_due(runtime, now);
-        for (id, claim) in due {
-            renewals.spawn(renew(Arc::clone(&engine), id, claim, Arc::clone(&permits)));
+        let (due, next) = executions.take_due(schedule, now);
+        for (engine, id, claim) in due {
+            renewals.spawn(renew(engine, id, claim, Arc::clone(&permits)));
         }
         while renewals.try_join_next().is_some() {}
-        if next.is_none() && renewals.is_empty() && engine.executions.stop_renewing(runtime) {
+        if next.is_none() && renewals.is_empty() && executions.stop_renewing(schedule) {
             return;
         }
+        drop(executions);
         // A renewal in progress may fail, and its retry must not come too late.
         let at_latest =
             now + if renewals.is_empty() { term / RENEWALS_PER_LEASE } else { term / (4 * RENEWALS_PER_LEASE) };
         let not_before = now + term / (4 * RENEWALS_PER_LEASE);
-        sleep_until(next.map_or(at_latest, |next| next.clamp(not_before, at_latest))).await;
+        let _ = timeout_at(next.map_or(at_latest, |next| next.clamp(not_before, at_latest)), &mut dropped).await;
     }
 }
 
@@ -82,14 +88,19 @@ async fn renew(engine: Arc<Engine>, id: RecordId, claim: Claim, permits: Arc<Sem
         }
     };
     let soon = Instant::now() + lease.term / (4 * RENEWALS_PER_LEASE);
+    if let Ok(Ok(fenced)) = outcome {
+        engine.executions.set_lease_start(&id, token, (fenced == Fenced::Applied).then_some(sent));
+    }
     let (next, is_lost) = match outcome {
         Ok(Ok(Fenced::Applied)) => (Some(sent + lease.term / RENEWALS_PER_LEASE), false),
-        Ok(Ok(Fenced::Lost)) => match engine.recover(&id, &claim).await {
-            Ok(Reclaimed::Ours) if engine.executions.used_steps(&id, token).is_some() => {
-                // The store has lost them together with the record.
-                let _ = engine.keep(&id, token).await;
-                (Some(soon), false)
+        // The store may have lost the steps together with the record.
+        Ok(Ok(Fenced::Lost)) if engine.executions.used_steps(&id, token).is_some() => {
+            match engine.save_steps(&id, token).await {
+                Err(StepError::Lost) => (Some(Instant::now() + lease.term / RENEWALS_PER_LEASE), true),
+                Ok(()) | Err(_) => (Some(soon), false),
             }
+        }
+        Ok(Ok(Fenced::Lost)) => match engine.recover(&id, &claim).await {
             Ok(Reclaimed::Ours) | Err(_) => (Some(soon), false),
             // That run may end without a response, and this one continues.
             Ok(Reclaimed::Taken) => (Some(Instant::now() + lease.term / RENEWALS_PER_LEASE), true),
@@ -120,7 +131,7 @@ impl Engine {
     /// at most the time limit of one call.
     pub(super) async fn confirm(&self, id: &RecordId, token: Token) -> Result<Option<Instant>, StoreError> {
         let lease = self.policy.lease();
-        let at_latest = Instant::now() + self.policy.store_timeout;
+        let begun = Instant::now();
         loop {
             let sent = Instant::now();
             if self.with_timeout("renew", self.store.renew(id, token, lease, None)).await? == Fenced::Lost {
@@ -129,7 +140,7 @@ impl Engine {
             if sent.elapsed() < lease.term / RENEWALS_PER_LEASE {
                 return Ok(Some(sent));
             }
-            if Instant::now() >= at_latest {
+            if begun.elapsed() >= self.policy.store_timeout {
                 return Err(StoreError::unavailable("its responses take longer than the lease allows"));
             }
         }

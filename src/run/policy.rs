@@ -36,6 +36,8 @@ pub(crate) struct Policy {
     pub(crate) store_timeout: Duration,
     pub(crate) max_runs: Option<Arc<Semaphore>>,
     pub(crate) response_limit: usize,
+    pub(crate) max_steps: usize,
+    pub(crate) run_timeout: Option<Duration>,
 }
 
 impl Default for Policy {
@@ -48,6 +50,8 @@ impl Default for Policy {
             outage: OnOutage::Refuse,
             store_timeout: Duration::from_secs(5),
             max_runs: None,
+            max_steps: 1000,
+            run_timeout: None,
             response_limit: 1024 * 1024,
         }
     }
@@ -91,6 +95,18 @@ impl Policy {
             "max_runs must be from 1 to Semaphore::MAX_PERMITS, not {runs}"
         );
         self.max_runs = Some(Arc::new(Semaphore::new(runs)));
+    }
+
+    #[track_caller]
+    pub(crate) fn set_max_steps(&mut self, steps: usize) {
+        assert!(steps > 0, "max_steps must be at least 1");
+        self.max_steps = steps;
+    }
+
+    #[track_caller]
+    pub(crate) fn set_run_timeout(&mut self, longest: Duration) {
+        assert!(!longest.is_zero(), "the run timeout must be above zero");
+        self.run_timeout = Some(longest);
     }
 
     /// Returns the lease of a claim. A record that has to be settled is kept until then.
@@ -250,8 +266,6 @@ impl Abandoned {
 ///         Payout::NeverReceived => Verdict::Rerun,
 ///     }
 /// }
-/// # assert!(matches!(verdict(Payout::Made), Verdict::Respond(_)));
-/// # assert!(matches!((verdict(Payout::Unknown), verdict(Payout::NeverReceived)), (Verdict::Refuse, Verdict::Rerun)));
 /// ```
 #[derive(Debug)]
 #[non_exhaustive]

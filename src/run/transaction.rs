@@ -7,13 +7,13 @@ use std::{
 
 use http::Extensions;
 
-use super::{Reply, Run};
+use super::{Ending, Reply, Run};
 use crate::{
     observe::{self, Event, Outcome},
     reject::Rejection,
     response::StoredResponse,
     run::Attempt,
-    store::{Committed, Fenced, Record, State, StoreError},
+    store::{Committed, Fenced, Record, State, StoreError, TransactionMonitor},
 };
 
 impl Run {
@@ -33,6 +33,7 @@ impl Run {
                 return Err(Rejection::StoreUnavailable);
             };
             self.transaction = Some(Box::new(prepared));
+            self.supervision().monitor = Some(TransactionMonitor::of(&mut transaction));
         }
         Ok(Attempt {
             id: self.id.clone(),
@@ -105,26 +106,32 @@ impl Run {
             }
             Ok(Committed::Lost) => {
                 observe::emit(&Event::LeaseLost(&self.id));
+                let record = self.look_up().await.ok().flatten();
+                if record.is_none() {
+                    // The work may have taken effect elsewhere, so its key must not stay free.
+                    let _ = self.engine.abandon(&self.id, &self.claim).await;
+                }
                 self.execution = None;
-                self.look_up().await.ok().flatten()
+                record
             }
             Ok(Committed::Ended) => {
                 *holding = None;
                 self.abandon().await;
                 None
             }
-            Err(_) => {
+            Err(error) => {
                 *holding = None;
-                // This write is fenced, so its result shows whether the commit succeeded. If it is applied, the commit
-                // never will.
-                match self.end_without_effect().await {
+                self.supervision().cause = Some(error);
+                // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because
+                // the work may have taken effect elsewhere.
+                match self.end(Ending::Abandon).await {
                     Fenced::Applied => None,
                     Fenced::Lost => match self.look_up().await.ok().flatten() {
                         Some(Record { token, state: State::Completed(_), .. }) if token == self.claim.token => {
                             observe::set_outcome(Outcome::Completed);
                             return Ok(None);
                         }
-                        record => record,
+                        record => record.filter(|record| record.token != self.claim.token),
                     },
                 }
             }

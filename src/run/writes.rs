@@ -25,8 +25,8 @@ pub(crate) enum Ending {
     Complete(StoredResponse),
     /// Nothing was executed, so the key is free.
     Release,
-    /// The key may have taken effect, under this claim or an earlier one. Contains the steps that have finished.
-    Abandon(Option<StoredResponse>),
+    /// The key may have taken effect, under this claim or an earlier one.
+    Abandon,
 }
 
 impl Ending {
@@ -57,9 +57,10 @@ impl Run {
     pub(crate) async fn end(&mut self, mut ending: Ending) -> Fenced {
         let (engine, id, claim) = (&self.engine, &self.id, &self.claim);
         engine.executions.end(id, claim.token, &mut ending);
-        if matches!(ending, Ending::Abandon(_)) {
+        if matches!(ending, Ending::Abandon) {
             // Boxed, because it is rare.
             Box::pin(engine.stop_renewing(id, claim.token)).await;
+            Box::pin(engine.save_shared_steps(id, claim)).await;
         }
         let mut written = engine.write(id, claim, &ending).await;
         let mut is_superseded = false;
@@ -72,6 +73,10 @@ impl Run {
                 observe::set_outcome(Outcome::Superseded);
                 observe::emit(&Event::LeaseLost(id));
             }
+        }
+        if let (Ok(Fenced::Lost), Ending::Abandon) = (&written, &ending) {
+            // If the record is gone, the next run still has to learn of this one. Boxed, because it is rare.
+            let _ = Box::pin(engine.write_again(id, claim, &ending)).await;
         }
         // The run is over, so another one may have its turn.
         self.release_permit();
@@ -114,14 +119,14 @@ impl Run {
         // Nothing runs for it, so another key can have its turn.
         execution.permit = None;
         // Until then, other requests in this process see the key as in flight, and not as one with an unknown outcome.
-        let _ = execution.hold(id.clone(), claim.clone(), None);
+        let _ = execution.register(&engine, id.clone(), claim.clone(), None);
         tokio::spawn(async move {
             let (_permit, mut execution) = (permit, Some(execution));
             let policy = &engine.policy;
             let is_rerun = matches!(policy.abandoned, OnAbandoned::Rerun);
             let longest = if is_rerun { policy.lease } else { policy.retention.max(policy.lease) };
             for look in 0..=LATE_CLAIMS {
-                let ending = if claim.replaces.is_some() { Ending::Abandon(None) } else { Ending::Release };
+                let ending = if claim.replaces.is_some() { Ending::Abandon } else { Ending::Release };
                 match engine.retry(&id, &claim, ending, longest).await {
                     Some(Fenced::Applied) => return,
                     None if look == 0 => return,
@@ -139,9 +144,10 @@ impl Run {
 impl Engine {
     /// Ends the lease at once, so the claim counts as abandoned. If the store fails, the lease runs out by itself.
     pub(super) async fn abandon(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        let mut ending = Ending::Abandon(None);
+        let mut ending = Ending::Abandon;
         self.executions.end(id, claim.token, &mut ending);
-        self.stop_renewing(id, claim.token).await;
+        Box::pin(self.stop_renewing(id, claim.token)).await;
+        Box::pin(self.save_shared_steps(id, claim)).await;
         match self.write(id, claim, &ending).await {
             // Boxed, because it is rare.
             Ok(Fenced::Lost) => Box::pin(self.write_again(id, claim, &ending)).await,
@@ -161,9 +167,14 @@ impl Engine {
                 (Some(response), "complete", call)
             }
             Ending::Release => (None, "release", self.store.release(id, claim.token)),
-            Ending::Abandon(steps) => {
+            Ending::Abandon => {
                 let ended = Lease { term: Duration::ZERO, ..claim.lease };
-                (None, "renew", self.store.renew(id, claim.token, ended, steps.as_ref()))
+                let steps = self.final_steps(id, claim.token);
+                (
+                    None,
+                    "renew",
+                    Box::pin(async move { self.store.renew(id, claim.token, ended, steps.as_ref()).await }) as _,
+                )
             }
         };
         self.with_write_timeout(written, operation, call)
@@ -171,14 +182,26 @@ impl Engine {
 
     /// Ends a run that has lost its record, if it can get the record back.
     async fn write_again(&self, id: &RecordId, claim: &Claim, ending: &Ending) -> Result<Fenced, StoreError> {
+        let has_response = matches!(ending, Ending::Complete(_));
+        if !has_response && self.could_erase_steps(id, claim) {
+            return Ok(Fenced::Lost);
+        }
         match self.reclaim(id, claim).await? {
-            Reclaimed::Ours => self.write(id, claim, ending).await,
-            // The response of that run takes precedence. But if that run ends without one, this is the only response.
-            Reclaimed::Taken if matches!(ending, Ending::Complete(_)) => {
-                Err(StoreError::unavailable("another run has the record"))
+            Reclaimed::Ours => {
+                if !has_response {
+                    self.save_shared_steps(id, claim).await;
+                }
+                self.write(id, claim, ending).await
             }
+            // The response of that run takes precedence. But if that run ends without one, this is the only response.
+            Reclaimed::Taken if has_response => Err(StoreError::unavailable("another run has the record")),
             Reclaimed::Taken | Reclaimed::Over => Ok(Fenced::Lost),
         }
+    }
+
+    /// Returns whether a late write of this run could replace the steps of another, if the record had its token again.
+    fn could_erase_steps(&self, id: &RecordId, claim: &Claim) -> bool {
+        self.executions.used_steps(id, claim.token).is_some_and(|steps| steps.has_unconfirmed_write())
     }
 
     /// Takes back a lost record, unless another run is running or has a response. The store may have lost the record,
@@ -211,13 +234,13 @@ impl Engine {
     /// Takes back the record of a run that continues, so that no other run begins beside it.
     pub(super) async fn recover(&self, id: &RecordId, claim: &Claim) -> Result<Reclaimed, StoreError> {
         let runs = || self.executions.runs(id, claim.token);
-        if !runs() {
+        if !runs() || self.could_erase_steps(id, claim) {
             return Ok(Reclaimed::Over);
         }
         let reclaimed = self.reclaim(id, claim).await?;
         if matches!(reclaimed, Reclaimed::Ours) && !runs() {
             // The run has ended in the meantime, so nothing else renews or ends the record that was written for it.
-            let _ = self.write(id, claim, &Ending::Abandon(None)).await?;
+            let _ = self.write(id, claim, &Ending::Abandon).await?;
             return Ok(Reclaimed::Over);
         }
         Ok(reclaimed)
@@ -226,7 +249,7 @@ impl Engine {
     /// Returns a record to a run of this process, after it was claimed beside that run.
     pub(super) async fn restore_owner(&self, id: &RecordId, claimed: &Claim, attempt: u32, mut live: Claim) {
         // If something fails here, the next renewal of the run repeats it.
-        if let Ok(Fenced::Applied) = self.write(id, claimed, &Ending::Abandon(None)).await {
+        if let Ok(Fenced::Applied) = self.write(id, claimed, &Ending::Abandon).await {
             // Nothing ran under this claim, whether it was for the same request or for another one. With a later
             // attempt, others ran before.
             live.replaces = (attempt == 1).then_some(claimed.token);
@@ -244,7 +267,7 @@ impl Engine {
                 Ending::Complete(_) => None,
                 // After an outage, thousands of these may be waiting. They must neither overload a recovering store nor
                 // delay a response.
-                Ending::Release | Ending::Abandon(_) => self.freeing.acquire().await.ok(),
+                Ending::Release | Ending::Abandon => self.freeing.acquire().await.ok(),
             };
             let mut written = self.write(id, claim, &ending).await;
             drop(permit);

@@ -191,7 +191,7 @@ impl StdError for Explained {
 ///
 /// With the feature `axum`, a handler can return this error as its response. If a retry may succeed, for example after
 /// a serialization failure, a deadlock, a broken connection or with an exhausted pool, it is a 503 with `Retry-After`,
-/// and the layer frees the key. Otherwise it is a 500. Both roll the transaction back.
+/// and the run counts as interrupted. Otherwise it is a 500. Both roll the transaction back.
 ///
 /// Neither the response nor this crate's events contain the cause, because databases quote values in their errors. To
 /// see what is wrong with a statement, log the cause in your own error type:

@@ -1,7 +1,8 @@
 //! The stored form of steps.
 //!
 //! Each step is a line with its name as a JSON string. For a finished step, its place in the order of finishing follows,
-//! and then its result as JSON if that was stored: `"charge" 0 "ch_1"`.
+//! and then its result as JSON if that was stored: `"charge" 0 "ch_1"`. The line of an item begins with a space, which
+//! releases without items ignore.
 
 use std::fmt;
 
@@ -18,6 +19,8 @@ pub struct StoredStep {
     /// Its place in the order in which the steps finished.
     pub(crate) order: Option<usize>,
     pub(crate) result: Option<String>,
+    /// Whether a later attempt may leave it out.
+    pub(crate) is_item: bool,
 }
 
 impl StoredStep {
@@ -45,13 +48,13 @@ impl StoredStep {
         let rest = line[names.byte_offset()..].trim_start();
         let (order, result) = rest.split_once(' ').map_or((rest, None), |(order, result)| (order, Some(result)));
         let order = if order.is_empty() { None } else { Some(order.parse().ok()?) };
-        Some(Self { name, order, result: result.map(str::to_owned) })
+        Some(Self { name, order, result: result.map(str::to_owned), is_item: line.starts_with(' ') })
     }
 
     fn line(&self) -> String {
-        let name = serde_json::Value::from(self.name.as_str());
+        let name = format!("{}{}", if self.is_item { " " } else { "" }, serde_json::Value::from(self.name.as_str()));
         match (self.order, &self.result) {
-            (None, _) => name.to_string(),
+            (None, _) => name,
             (Some(order), None) => format!("{name} {order}"),
             // In JSON, a line break is nothing but space.
             (Some(order), Some(result)) => format!("{name} {order} {}", result.replace(['\n', '\r'], " ")),
@@ -66,8 +69,8 @@ impl fmt::Debug for StoredStep {
     }
 }
 
-pub(crate) fn encode(steps: impl Iterator<Item = StoredStep>) -> StoredResponse {
-    let mut response = Response::new(Bytes::from(steps.map(|step| step.line()).collect::<Vec<_>>().join("\n")));
+pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>) -> StoredResponse {
+    let mut response = Response::new(Bytes::from(steps.map(StoredStep::line).collect::<Vec<_>>().join("\n")));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     StoredResponse::of(&response)
 }

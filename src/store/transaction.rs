@@ -27,7 +27,8 @@ pub trait TransactionalStore: Store {
     /// Prepares the transaction of one run, and adds the handler's access to it to the extensions, where
     /// [`Attempt::transaction`](crate::Attempt::transaction) finds it.
     ///
-    /// This neither blocks nor uses a connection. The transaction begins when the handler first uses it.
+    /// This neither blocks nor uses a connection. The transaction begins when the handler first uses it. Report each
+    /// use to the [`TransactionMonitor`](super::TransactionMonitor).
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction>;
 }
 
@@ -81,8 +82,8 @@ pub trait StoreTransaction: Send + Sync + fmt::Debug + 'static {
     ///
     /// After any other error the transaction is rolled back, with one exception: if the commit was sent and its reply
     /// was lost, it may have succeeded. The record shows which. Until the outcome is known, the store must not apply
-    /// any other write to the record. So if a [`release`](Store::release) or a [`renew`](Store::renew) with the same
-    /// token is applied, it proves that nothing was committed and never will be.
+    /// any other write to the record. So if a [`renew`](Store::renew) with the same token is lost, the layer looks
+    /// whether the commit has succeeded.
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError>;
 
     /// Rolls back the handler's writes.

@@ -79,6 +79,7 @@ fn every_documented_default_is_the_real_one() {
             continue;
         }
         let field = match (option.as_str(), value.as_str()) {
+            ("max_steps", steps) => &format!("{steps},"),
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
             // `http::stream_ends` measures it.

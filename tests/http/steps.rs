@@ -149,7 +149,7 @@ async fn steps_that_were_renamed_or_changed_are_reported_and_nothing_runs() {
         attempt.step("map", async |_| Ok(HashMap::from([((1, 2), 3)]))).await?;
         Err::<(), _>(StepError::Failed("interrupted"))
     });
-    assert!(matches!(why(first.await), StepError::Failed("interrupted")));
+    assert!(matches!(why(first.await), StepError::BadResult(_)));
 
     /// What a later version of the program does.
     async fn later<T: Serialize + DeserializeOwned>(attempt: Attempt, names: &[&str]) -> Stepped<T> {

@@ -227,7 +227,7 @@ async fn a_run_that_is_interrupted_leaves_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_fails_leaves_nothing_behind_and_a_retry_runs_as_attempt_1() {
+async fn a_commit_that_fails_leaves_no_write_behind_and_counts_as_an_interruption() {
     for http in Http::each() {
         for trouble in [Trouble::FailBefore, Trouble::HangBefore, Trouble::PanicBefore] {
             let (ledger, _, _, server) = entries(|layer| layer).await;
@@ -235,11 +235,11 @@ async fn a_commit_that_fails_leaves_nothing_behind_and_a_retry_runs_as_attempt_1
 
             assert_eq!(http.post(&server, "/201", "k", "").await.problem(), "not-committed");
             let events = ledger.events();
-            assert_eq!(events, ["rolled back", "released"], "{trouble:?}: no lock is left when it is released");
+            assert_eq!(events, ["rolled back", "abandoned"], "{trouble:?}: no lock is left when it is abandoned");
             assert_eq!(ledger.entries(), [""; 0]);
 
             let (first, _) = twice(|| http.post(&server, "/201", "k", "")).await;
-            assert_eq!((first.text(), ledger.entries()), ("run 2, attempt 1", vec!["run 2".to_owned()]), "{trouble:?}");
+            assert_eq!((first.text(), ledger.entries()), ("run 2, attempt 2", vec!["run 2".to_owned()]), "{trouble:?}");
         }
     }
 }
@@ -264,8 +264,8 @@ async fn a_commit_whose_response_is_lost_gives_the_client_the_real_response() {
 async fn while_the_store_is_down_a_failed_commit_is_a_503_and_settled_in_the_background() {
     let http = Http::new(Version::Http2);
     for (trouble, runs_in_all) in [(Trouble::FailBefore, 2), (Trouble::FailAfter, 1)] {
-        // The failed commit is looked for only where the release says that the claim is gone.
-        for down in [Operation::Release, Operation::Lookup] {
+        // The failed commit is looked for only where the renewal says that the claim is gone.
+        for down in [Operation::Renew, Operation::Lookup] {
             let (ledger, layer, runs, server) = entries(|layer| layer).await;
             ledger.plan(trouble);
             ledger.records.fail_all(down, Fault::BeforeEffect);
@@ -277,7 +277,7 @@ async fn while_the_store_is_down_a_failed_commit_is_a_503_and_settled_in_the_bac
             assert_eq!(layer.drain(PATIENCE).await, 0);
 
             let retry = http.post(&server, "/201", "k", "").await;
-            assert_eq!(retry.text(), format!("run {runs_in_all}, attempt 1"), "{trouble:?}, {down:?}");
+            assert_eq!(retry.text(), format!("run {runs_in_all}, attempt {runs_in_all}"), "{trouble:?}, {down:?}");
             assert_eq!((ledger.entries(), runs.total()), (vec![format!("run {runs_in_all}")], runs_in_all));
         }
     }

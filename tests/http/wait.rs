@@ -152,24 +152,28 @@ async fn of_the_waiters_for_a_request_that_executed_nothing_or_panicked_one_runs
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn every_waiter_gets_a_response_when_one_after_the_other_executes_nothing() {
-    // More than the takeovers that a request tries before it gives up.
-    const REQUESTS: usize = 80;
-    let (runs, (store, layer), http) = (Runs::default(), watched(), Http::new(Version::Http2));
-    let counted = runs.clone();
-    let handler = post(async move || {
-        // Each run ends when all that are left have claimed again, in vain.
-        let claims: usize = (0..counted.count()).map(|run| REQUESTS - run).sum();
-        store.reach_end(Operation::Claim, claims).await;
-        StatusCode::SERVICE_UNAVAILABLE
-    });
-    let server = serve(Router::new().route("/pay", handler).layer(layer)).await;
+#[tokio::test(start_paused = true)]
+async fn every_waiter_gets_a_response_and_costs_a_few_store_calls() {
+    const REQUESTS: usize = 500;
+    for (instances, takes, status, total) in [(1, 50, 503, REQUESTS), (2, 20, 503, REQUESTS), (2, 10_000, 201, 1)] {
+        let (runs, store) = (Runs::default(), Arc::new(Faulty::new(MemoryStore::new())));
+        let layers = [(); 2].map(|()| IdempotencyLayer::new(Arc::clone(&store)).wait(Duration::from_secs(35)));
+        let counted = runs.clone();
+        let handler = move |_| {
+            counted.count();
+            sleep(Duration::from_millis(takes))
+                .map(move |()| Ok(Response::builder().status(status).body(Full::default()).unwrap()))
+        };
 
-    let answers = join_all((0..REQUESTS).map(|_| http.pay(&server, "k"))).await;
+        let answers = join_all((0..REQUESTS).map(|at| call(&layers[at % instances], "k", handler.clone()))).await;
 
-    assert!(answers.iter().all(|answer| answer.body.is_empty()), "an answer of the layer: {answers:?}");
-    assert_eq!(runs.total(), REQUESTS);
+        assert!(
+            answers.into_iter().map(Result::unwrap).all(|answer| answer.status == status && answer.body.is_empty())
+        );
+        assert_eq!(runs.total(), total);
+        let calls = store.calls(Operation::Claim) + store.calls(Operation::Lookup);
+        assert!(calls <= 6 * REQUESTS, "{calls} calls");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -120,9 +120,8 @@ impl Answer {
             "body-too-large" => (413, false),
             "in-flight" => (409, true),
             "not-replayable" | "outcome-unknown" => (409, false),
-            "store-unavailable" | "store-full" | "too-many-runs" | "not-committed" | "transaction-failed" => {
-                (503, true)
-            }
+            "store-unavailable" | "store-full" | "too-many-runs" | "not-committed" | "timed-out"
+            | "transaction-failed" => (503, true),
             "record-damaged" | "no-transaction" | "unguarded" => (500, false),
             _ => panic!("an unknown problem: {self:?}"),
         };

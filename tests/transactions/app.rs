@@ -221,6 +221,8 @@ pub(crate) async fn only_a_handler_that_writes_needs_a_connection(app: &App) {
     assert!(app.send("k", "").await.is_replay());
     // And one that writes gets a 503 and can be retried.
     assert_eq!(app.send("other", "charge").await.status, StatusCode::SERVICE_UNAVAILABLE);
-    let left = "select count(*) from idempotency_keys where idempotency_key = 'other'";
+    let left = "select count(*) from idempotency_keys where idempotency_key = 'other' and status = 'COMPLETED'";
     assert_eq!(app.pool.number(left).await, 0);
+    let runs = app.runs();
+    assert_eq!((app.send("other", "charge").await.status, app.runs()), (StatusCode::SERVICE_UNAVAILABLE, runs + 1));
 }

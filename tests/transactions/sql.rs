@@ -70,7 +70,7 @@ const ROLLED_BACK: &str = "try insert or rollback into charges (name) select nam
 const STRAY: &str = "try insert into charges (name) values ('stray')";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_fails_the_commit_is_a_503_with_nothing_done_and_the_key_free() {
+async fn whatever_fails_the_commit_is_a_503_with_nothing_written_and_the_retry_is_told() {
     for home in Home::each().await {
         let app = App::on(&home).await;
         let faults: &[&[&str]] = match home.kind {
@@ -98,7 +98,7 @@ async fn whatever_fails_the_commit_is_a_503_with_nothing_done_and_the_key_free()
             assert!(refused.headers.contains_key("retry-after"), "{steps}");
             assert_eq!(app.charges().await, at as i64, "{steps}: nothing was done");
             let retry = app.send(&key, &steps).await;
-            assert_eq!((retry.status, retry.text()), (StatusCode::CREATED, "run 2, attempt 1"), "{steps}");
+            assert_eq!((retry.status, retry.text()), (StatusCode::CREATED, "run 2, attempt 2"), "{steps}");
             assert!(app.send(&key, &steps).await.is_replay(), "{steps}");
             assert_eq!(app.charges().await, at as i64 + 1, "{steps}");
         }

@@ -87,8 +87,8 @@ pub(crate) fn enabled(variant: &Variant, world: &World, actions: &mut Vec<Action
                     actions.push(CarryOut(number));
                 }
             }
-            // The release waits as long as the commit may still happen.
-            Phase::FindingOut { .. } => {
+            // The write waits as long as the commit may still happen.
+            Phase::FindingOut => {
                 if !world.late.iter().any(|call| matches!(call, Call::Commit { token, .. } if *token == number)) {
                     actions.push(CarryOut(number));
                 }
@@ -270,7 +270,8 @@ fn call_of(variant: &Variant, token: Number, phase: Phase) -> Option<Call> {
         Phase::Keeping { .. } => Some(Call::Keep { token }),
         Phase::Completing { attempt } if variant.is_transactional => Some(Call::Commit { token, attempt }),
         Phase::Completing { .. } | Phase::Settling => Some(Call::Complete { token }),
-        Phase::GivingUp { attempt } | Phase::FindingOut { attempt } => {
+        Phase::FindingOut => Some(Call::Abandon { token }),
+        Phase::GivingUp { attempt } => {
             let is_told = attempt > 1 && variant.without != Without::Memory;
             Some(if is_told { Call::Abandon { token } } else { Call::Release { token } })
         }
@@ -337,8 +338,8 @@ fn carry_out(variant: &Variant, world: &mut World, number: Number) {
                 Phase::Keeping { attempt } if applied => Phase::Charged { attempt },
                 Phase::Keeping { .. } => Phase::Abandoning,
                 Phase::Completing { attempt } => Phase::CompletionAnswered { attempt, applied },
-                // A release that is applied shows that the commit has not happened and never will.
-                Phase::FindingOut { .. } if !applied => Phase::LookingUp { is_own_possible: false },
+                // If the write is lost, the commit may have happened.
+                Phase::FindingOut if !applied => Phase::LookingUp { is_own_possible: false },
                 Phase::Settling if !applied && variant.without != Without::Reclaiming => {
                     Phase::Reclaiming { replaces: None }
                 }
@@ -455,7 +456,7 @@ fn lose(variant: &Variant, world: &mut World, number: Number) {
             if variant.without == Without::FindingOut {
                 (Given::Unrecorded(number), Phase::GivingUp { attempt })
             } else {
-                (Given::Nothing, Phase::FindingOut { attempt })
+                (Given::Nothing, Phase::FindingOut)
             }
         }
         Phase::Completing { .. } | Phase::CompletionAnswered { .. } => (Given::Unrecorded(number), Phase::Settling),

@@ -149,10 +149,8 @@ pub(crate) enum Phase {
     LookingUp {
         is_own_possible: bool,
     },
-    /// The commit failed, and a fenced release finds out whether it has happened.
-    FindingOut {
-        attempt: u8,
-    },
+    /// The commit failed, and abandoning the record finds out whether it has happened.
+    FindingOut,
     /// Nothing was executed: the claim is released, or abandoned again.
     GivingUp {
         attempt: u8,

@@ -1,7 +1,7 @@
 //! The transaction of one run. It begins when the handler first uses it, and the layer ends it.
 
 use std::{
-    fmt,
+    fmt, io,
     ops::{Deref, DerefMut},
     sync::{
         Arc,
@@ -22,7 +22,7 @@ use super::TransactionError;
 use crate::{
     StoredResponse,
     store::{
-        Committed, RecordId, StoreError, StoreTransaction, Token,
+        Committed, RecordId, StoreError, StoreTransaction, Token, TransactionMonitor,
         batch::{Call, Write, check_length},
     },
     task::sync::{to_end, to_end_with},
@@ -108,12 +108,19 @@ struct Shared<DB: Database> {
     token: Token,
     /// Set before the layer ends the transaction. Anything that begins or is returned later is rolled back.
     ended: Arc<AtomicBool>,
+    monitor: TransactionMonitor,
     slot: Arc<Mutex<Option<Transaction<'static, DB>>>>,
 }
 
 impl<DB: Database> Shared<DB> {
     fn has_ended(&self) -> bool {
         self.ended.load(Ordering::SeqCst)
+    }
+
+    /// Rolls back. This fails if the connection has ended, whatever the handler has made of that error.
+    async fn roll_back(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error> {
+        self.monitor.set_write_lock(false);
+        self.database.undo(transaction).await.inspect_err(|error| self.monitor.set_failed(super::is_transient(error)))
     }
 
     /// Takes the transaction out of its slot, unless it is in use.
@@ -140,20 +147,16 @@ impl<DB: Database> SqlTransaction<DB> {
     pub async fn begin(&self) -> Result<TransactionGuard<DB>, TransactionError> {
         let mut slot = Arc::clone(&self.run.slot).lock_owned().await;
         if self.run.has_ended() {
-            return Err(TransactionError(sqlx::Error::PoolClosed));
+            return Err(sqlx::Error::Io(io::Error::other("the run of this transaction has ended")).into());
         }
         if slot.is_none() {
-            *slot = Some(self.run.database.begin(&self.run.ended).await?);
+            let begun = self.run.database.begin(&self.run.ended).await;
+            self.run.monitor.set_failed(begun.is_err());
+            *slot = Some(begun?);
+            self.run.monitor.set_write_lock(DB::NAME == "SQLite");
         }
+        self.run.monitor.record_use();
         Ok(TransactionGuard { slot: Some(slot), run: Arc::clone(&self.run) })
-    }
-}
-
-#[cfg(feature = "sqlite")]
-impl<DB: Database> SqlTransaction<DB> {
-    /// Returns whether the transaction was begun and has not ended.
-    pub(crate) fn is_open(&self) -> bool {
-        self.run.slot.try_lock().map_or(true, |slot| slot.is_some())
     }
 }
 
@@ -224,7 +227,7 @@ impl<DB: Database> TransactionGuard<DB> {
         let Some(transaction) = self.slot.as_deref_mut().and_then(Option::take) else { return Ok(()) };
         let run = Arc::clone(&self.run);
         // The connection must not return to its pool during the rollback.
-        Ok(to_end(async move { run.database.undo(transaction).await }).await?)
+        Ok(to_end(async move { run.roll_back(transaction).await }).await?)
     }
 
     /// Does nothing: the layer commits the transaction together with the response.
@@ -265,6 +268,7 @@ impl<DB: Database> Deref for TransactionGuard<DB> {
 
 impl<DB: Database> DerefMut for TransactionGuard<DB> {
     fn deref_mut(&mut self) -> &mut DB::Connection {
+        self.run.monitor.record_use();
         self.slot.as_deref_mut().and_then(Option::as_deref_mut).expect(TAKEN)
     }
 }
@@ -293,7 +297,14 @@ pub(crate) fn prepare<DB: Database>(
     token: Token,
     extensions: &mut Extensions,
 ) -> Box<dyn StoreTransaction> {
-    let shared = Arc::new(Shared { database, id: id.clone(), token, ended: Arc::default(), slot: Arc::default() });
+    let shared = Arc::new(Shared {
+        database,
+        id: id.clone(),
+        token,
+        ended: Arc::default(),
+        monitor: TransactionMonitor::of(extensions),
+        slot: Arc::default(),
+    });
     extensions.insert(SqlTransaction { run: Arc::clone(&shared) });
     Box::new(Run { shared })
 }
@@ -326,7 +337,7 @@ impl<DB: Database> StoreTransaction for Run<DB> {
         // If the transaction is in use, it is rolled back when its guard is dropped.
         if let Some(transaction) = self.shared.take() {
             // If this takes too long or fails, the transaction is dropped, and the pool takes care of its connection.
-            let _ = timeout(ROLLBACK, self.shared.database.undo(transaction)).await;
+            let _ = timeout(ROLLBACK, self.shared.roll_back(transaction)).await;
         }
     }
 

@@ -92,6 +92,11 @@ pub(crate) fn endings() -> Vec<Ending> {
             vec![("abandoned", 3), ("outcome-unknown", 1)]
         }),
         Box::pin(async {
+            let layer = memory().run_timeout(Duration::from_millis(1));
+            assert_eq!(send(&layer, post(), async |_| std::future::pending().await).await, Ok(503));
+            vec![("timed-out", 1)]
+        }),
+        Box::pin(async {
             let layer = memory().response_limit(5);
             assert_eq!(send(&layer, post(), created).await, Ok(201));
             assert_eq!(layer.drain(PATIENCE).await, 0);

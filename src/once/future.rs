@@ -1,0 +1,266 @@
+//! One call of `Once`, from its claim to its result.
+
+use std::{
+    fmt,
+    panic::resume_unwind,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_core::{
+    Serialize,
+    de::{DeserializeOwned, Error as _},
+};
+
+use super::error::{DetailedError, OnceError};
+use crate::{
+    fingerprint::Fingerprint,
+    key::KeyError,
+    observe::{self, Event},
+    reject::Rejection,
+    response::StoredResponse,
+    run::{Attempt, Encoded, Engine, Reply, Run, Start},
+    store::RecordId,
+    task::{Catch, MustFinish, RunToEndFuture},
+};
+
+/// The result of [`OnceKey::run`](crate::OnceKey::run), and whether its work ran now.
+///
+/// ```
+/// use tower_idempotency::Ran;
+///
+/// let receipt = Ran::Earlier("receipt 7");
+/// if let Ran::Now(_) = receipt {
+///     println!("tell the customer");
+/// }
+/// assert_eq!(receipt.into_result(), "receipt 7");
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ran<T> {
+    /// The work ran in this call.
+    Now(T),
+    /// The work was done earlier. This is its result.
+    Earlier(T),
+}
+
+impl<T> Ran<T> {
+    /// Returns the result of the work, whenever it ran.
+    #[must_use]
+    pub fn into_result(self) -> T {
+        match self {
+            Self::Now(result) | Self::Earlier(result) => result,
+        }
+    }
+}
+
+type Test<E> = Box<dyn Fn(&E) -> bool + Send + Sync>;
+
+/// The future returned by [`OnceKey::run`](crate::OnceKey::run).
+#[must_use = "nothing runs before it is awaited"]
+pub struct OnceFuture<T: 'static, E: 'static> {
+    future: RunToEndFuture<Result<Ran<T>, DetailedError<E>>>,
+    is_nothing: Arc<OnceLock<Test<E>>>,
+}
+
+impl<T, E> OnceFuture<T, E> {
+    /// Says which errors of the work mean that nothing was done. After such an error in attempt 1, the key is free, and
+    /// the next run is attempt 1 again, unless a step has finished or was dropped half way.
+    ///
+    /// By default, each error counts as an interruption, because the work may have taken effect before it failed.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")]
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() {
+    /// use tower_idempotency::{MemoryStore, Once, OnceError};
+    ///
+    /// #[derive(Debug, PartialEq)]
+    /// enum Failure { SoldOut, Timeout }
+    ///
+    /// let once = Once::new(MemoryStore::new());
+    /// for _ in 0..2 {
+    ///     let booked = once
+    ///         .key("orders", "order-7001")
+    ///         .run(async |attempt| {
+    ///             assert_eq!(attempt.number(), 1);
+    ///             Err::<u64, _>(Failure::SoldOut)
+    ///         })
+    ///         .nothing_done_if(|failure| *failure == Failure::SoldOut)
+    ///         .await;
+    ///     assert!(matches!(booked, Err(OnceError::Failed(Failure::SoldOut))));
+    /// }
+    /// # }
+    /// # #[cfg(not(feature = "memory"))]
+    /// # fn main() {}
+    /// ```
+    pub fn nothing_done_if(self, test: impl Fn(&E) -> bool + Send + Sync + 'static) -> Self {
+        // If this is called twice, the first test counts.
+        let _ = self.is_nothing.set(Box::new(test));
+        self
+    }
+
+    /// Adds details to an error: the time until a retry is worth it, the attempt, and the database's reason for a
+    /// failed commit.
+    ///
+    /// # Errors
+    ///
+    /// See [`OnceError`].
+    pub async fn detailed(self) -> Result<Ran<T>, DetailedError<E>> {
+        self.future.await
+    }
+
+    pub(super) fn new<W, F>(
+        engine: Arc<Engine>,
+        id: Result<RecordId, KeyError>,
+        fingerprint: Fingerprint,
+        work: W,
+    ) -> Self
+    where
+        T: Serialize + DeserializeOwned + Send,
+        E: Send,
+        W: FnOnce(Attempt) -> F + Send + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let (must_finish, is_nothing) = (MustFinish::default(), Arc::new(OnceLock::new()));
+        let (finishing, test) = (must_finish.clone(), Arc::clone(&is_nothing));
+        let ran = async move {
+            let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None))?;
+            observe::identified(&id);
+            let mut run = Run::new(&engine, id, fingerprint, finishing);
+            // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
+            run.waits_for_lease = true;
+            let ran = once(&mut run, work, |error| test.get().is_some_and(|test: &Test<E>| test(error))).await;
+            ran.map_err(|error| explain(error, Some(&run)))
+        };
+        Self { future: RunToEndFuture::new(observe::request(ran), must_finish), is_nothing }
+    }
+}
+
+impl<T, E> Future for OnceFuture<T, E> {
+    type Output = Result<Ran<T>, OnceError<E>>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.future).poll(cx).map_err(|detailed| detailed.error)
+    }
+}
+
+impl<T, E> fmt::Debug for OnceFuture<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OnceFuture")
+    }
+}
+
+/// Claims the record, does the work, and keeps its result.
+async fn once<T, E, W, F>(run: &mut Run, work: W, is_nothing: impl Fn(&E) -> bool) -> Result<Ran<T>, OnceError<E>>
+where
+    T: Serialize + DeserializeOwned,
+    W: FnOnce(Attempt) -> F,
+    F: Future<Output = Result<T, E>>,
+{
+    match run.start(None, &|_| false).await {
+        Start::Run { .. } => {}
+        Start::Reply(reply) => return earlier(reply),
+        Start::Unprotected | Start::Nested => {
+            return work(Attempt::unprotected(&run.id, run.claim.fingerprint))
+                .await
+                .map(Ran::Now)
+                .map_err(OnceError::Failed);
+        }
+    }
+    if run.attempt > 1 {
+        match run.ask(|response| StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)).await {
+            Ok(None) => {}
+            Ok(Some(response)) => return read(response.into_body()),
+            Err(reply) => return earlier(reply),
+        }
+    }
+    let attempt = run.attempt().await.map_err(refuse)?;
+    // Nothing that the user wrote is called outside of this, so the run ends after each panic.
+    let worked = async {
+        match run.supervise(async { work(attempt).await }).await {
+            Some(Ok(result)) => Ok(encode(run, result)),
+            Some(Err(error)) => Err((is_nothing(&error) && !run.has_own_failure(), OnceError::Failed(error))),
+            None => Err((false, OnceError::Refused(Rejection::TimedOut))),
+        }
+    };
+    match (Catch { future: worked }).await {
+        Ok(Ok((stored, result))) => {
+            let ended = match run.finish(stored, |_| true).await {
+                Ok(Some(stored)) => run.complete(stored).await,
+                ended => ended.map(|_| ()),
+            };
+            ended.map_or_else(earlier, |()| result.map(Ran::Now))
+        }
+        Ok(Err((true, error))) => {
+            let _ = run.end_without_effect().await;
+            Err(error)
+        }
+        Ok(Err((false, error))) => {
+            run.abandon().await;
+            Err(if let OnceError::Refused(rejection) = error { refuse(rejection) } else { error })
+        }
+        Err(panic) => {
+            run.abandon().await;
+            resume_unwind(panic)
+        }
+    }
+}
+
+/// Returns what to store, which may be only the fact that there was a result, and what the caller gets.
+fn encode<T: Serialize + DeserializeOwned, E>(run: &Run, result: T) -> (StoredResponse, Result<T, OnceError<E>>) {
+    let flawed =
+        |json: String, why| Err(OnceError::Unreadable { json: json.into(), error: serde_json::Error::custom(why) });
+    let (json, result) = match Encoded::of(&result) {
+        Encoded::Intact(json) => (Some(json), Ok(result)),
+        Encoded::Unreadable(json, error) => {
+            (Some(json.clone()), flawed(json, format!("its type cannot read its own JSON ({error})")))
+        }
+        Encoded::Changed(json) => (None, flawed(json, "it comes back from JSON as another value".to_owned())),
+        Encoded::Unwritable => (None, Ok(result)),
+    };
+    let Some(json) = json.filter(|json| json.len() <= run.engine.policy.response_limit) else {
+        observe::emit(&Event::ResultNotStored(&run.id));
+        return (StoredResponse::not_replayable(StatusCode::OK), result);
+    };
+    (stored_result(json), result)
+}
+
+pub(super) fn stored_result(json: String) -> StoredResponse {
+    let mut response = Response::new(Bytes::from(json));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    StoredResponse::of(&response)
+}
+
+fn explain<E>(error: OnceError<E>, run: Option<&Run>) -> DetailedError<E> {
+    let retry_after = match &error {
+        OnceError::Refused(Rejection::InFlight) => run.map(Run::owner_lease),
+        OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),
+        OnceError::Failed(_) | OnceError::Unreadable { .. } => None,
+    };
+    let attempt = run.map(|run| run.attempt).filter(|attempt| *attempt > 0);
+    DetailedError { error, retry_after, attempt, cause: run.and_then(Run::cause) }
+}
+
+/// Returns the result for a caller whose work does not run.
+fn earlier<T: DeserializeOwned, E>(reply: Reply) -> Result<Ran<T>, OnceError<E>> {
+    match reply {
+        Reply::Stored(stored) => {
+            observe::set_outcome(observe::Outcome::Replayed);
+            read(stored.body())
+        }
+        Reply::Refused(rejection) => Err(refuse(rejection)),
+    }
+}
+
+fn read<T: DeserializeOwned, E>(json: Bytes) -> Result<Ran<T>, OnceError<E>> {
+    serde_json::from_slice(&json).map(Ran::Earlier).map_err(|error| OnceError::Unreadable { json, error })
+}
+
+fn refuse<E>(rejection: Rejection) -> OnceError<E> {
+    observe::set_outcome(observe::Outcome::Refused(rejection.name()));
+    OnceError::Refused(rejection)
+}

@@ -1,0 +1,129 @@
+//! The options of `Once`.
+
+use std::{sync::Arc, time::Duration};
+
+use super::Once;
+use crate::run::{OnAbandoned, OnOutage};
+
+/// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
+impl Once {
+    /// Sets how long a crash can block a key. Default: 30 s.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the lease is below 100 ms or above 24 h.
+    #[must_use]
+    #[track_caller]
+    pub fn lease(mut self, term: Duration) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_lease(term);
+        self
+    }
+
+    /// Sets how long a result is kept. Make it longer than your work can be repeated. Default: 24 h.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
+    #[must_use]
+    #[track_caller]
+    pub fn retention(mut self, retention: Duration) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_retention(retention);
+        self
+    }
+
+    /// Sets how long a call waits for the result while its work is running elsewhere.
+    ///
+    /// By default, a call waits for the rest of the lease of another process, and for at most a minute. So if that
+    /// process has died, this call does the work. It does not wait for work that this `Once` or a clone is running.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the wait is below 1 ms or above 24 h.
+    #[must_use]
+    #[track_caller]
+    pub fn wait(mut self, longest: Duration) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_wait(longest);
+        self
+    }
+
+    /// Drops work that runs for longer than this. Its run counts as interrupted. Default: no limit.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn run_timeout(mut self, longest: Duration) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_run_timeout(longest);
+        self
+    }
+
+    /// Sets the time limit for a single store call. Default: 5 s.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn store_timeout(mut self, longest: Duration) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_store_timeout(longest);
+        self
+    }
+
+    /// Limits how much work runs at the same time. Further calls are refused. Default: no limit.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is 0 or above [`MAX_PERMITS`](tokio::sync::Semaphore::MAX_PERMITS).
+    #[must_use]
+    #[track_caller]
+    pub fn max_runs(mut self, runs: usize) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_max_runs(runs);
+        self
+    }
+
+    /// Limits the [steps](crate::Attempt::step) of one key. Default: 1000.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is 0.
+    #[must_use]
+    #[track_caller]
+    pub fn max_steps(mut self, steps: usize) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_max_steps(steps);
+        self
+    }
+
+    /// Sets the maximum size of a stored result, in bytes of JSON. Default: 1 MiB (1,048,576).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the limit is above 1 GiB.
+    #[must_use]
+    #[track_caller]
+    pub fn response_limit(mut self, bytes: usize) -> Self {
+        Arc::make_mut(&mut self.engine).policy.set_response_limit(bytes);
+        self
+    }
+
+    /// Refuses a call at once while its work is running elsewhere, instead of [waiting](Self::wait).
+    #[must_use]
+    pub fn no_wait(mut self) -> Self {
+        Arc::make_mut(&mut self.engine).policy.wait = Some(Duration::ZERO);
+        self
+    }
+
+    /// Sets what happens to a key after an interrupted run. Default: [`OnAbandoned::Rerun`].
+    #[must_use]
+    pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
+        Arc::make_mut(&mut self.engine).policy.abandoned = decision;
+        self
+    }
+
+    /// Sets what happens to a call if the store is unavailable. Default: [`OnOutage::Refuse`].
+    #[must_use]
+    pub fn on_outage(mut self, decision: OnOutage) -> Self {
+        Arc::make_mut(&mut self.engine).policy.outage = decision;
+        self
+    }
+}

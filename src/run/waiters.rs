@@ -1,0 +1,105 @@
+//! Retries that wait for a key. They queue up in each process, and only the first one asks the store.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Mutex as AsyncMutex, OwnedMutexGuard},
+    time::{Instant, sleep, timeout_at},
+};
+
+use super::{Reply, Run, Start};
+use crate::{
+    fingerprint::Fingerprint,
+    response::StoredResponse,
+    store::{RecordId, State, Token},
+};
+
+/// A fair lock around the response, once a waiter has it.
+type Queue = AsyncMutex<Option<StoredResponse>>;
+
+type Queues = HashMap<(RecordId, Fingerprint), Weak<Queue>>;
+
+/// The queues of a layer and its clones.
+#[derive(Default)]
+pub(super) struct Waiters(Mutex<Queues>);
+
+/// The place at the head of a queue, once a waiter has reached it.
+#[derive(Default)]
+pub(super) struct Place(Option<OwnedMutexGuard<Option<StoredResponse>>>);
+
+impl Waiters {
+    fn queue(&self, request: (RecordId, Fingerprint)) -> Arc<Queue> {
+        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(queue) = queues.get(&request).and_then(Weak::upgrade) {
+            return queue;
+        }
+        // Empty queues make room before the map grows.
+        if queues.len() == queues.capacity() {
+            queues.retain(|_, queue| queue.strong_count() > 0);
+        }
+        let queue = Arc::default();
+        queues.insert(request, Arc::downgrade(&queue));
+        queue
+    }
+}
+
+impl Place {
+    /// Leaves the queue, and passes a stored response on to the other waiters.
+    pub(super) fn leave(&mut self, start: &Start) {
+        if let (Some(mut head), Start::Reply(Reply::Stored(response))) = (self.0.take(), start) {
+            *head = Some(response.clone());
+        }
+    }
+}
+
+impl Run {
+    /// Waits until another claim is worth it, or until `deadline`. Returns the response if another waiter has got it.
+    pub(super) async fn wait(&self, place: &mut Place, owner: Token, deadline: Instant) -> Option<StoredResponse> {
+        if place.0.is_none() {
+            let queue = self.engine.executions.waiters.queue((self.id.clone(), self.claim.fingerprint));
+            place.0 = Arc::clone(&queue).try_lock_owned().ok();
+            if place.0.is_none() {
+                place.0 = timeout_at(deadline, queue.lock_owned()).await.ok();
+                // The key may have another owner by now.
+                return place.0.as_deref().cloned().flatten();
+            }
+        }
+        self.wait_for(owner, deadline).await;
+        None
+    }
+
+    /// Waits until the record may no longer be in flight under `owner`, or until `deadline`. An owner in this process
+    /// wakes this run up. For other processes, this asks the store with growing pauses.
+    async fn wait_for(&self, owner: Token, deadline: Instant) {
+        const FIRST_PAUSE: Duration = Duration::from_millis(10);
+        const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+        let mut pause = FIRST_PAUSE;
+        loop {
+            // Checked each time, because an owner in this process may learn of its claim later than others.
+            if let Some(ended) = self.engine.executions.watch(&self.id, owner) {
+                let _ = timeout_at(deadline, ended).await;
+                return;
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            sleep(pause.min(left)).await;
+            let is_in_flight = self.engine.executions.holds(&self.id, owner)
+                || match self.look_up().await {
+                    Ok(Some(record)) => record.token == owner && matches!(record.state, State::InFlight { .. }),
+                    Ok(None) => false,
+                    // The store may recover before the deadline.
+                    Err(error) => error.is_unavailable(),
+                };
+            if !is_in_flight {
+                return;
+            }
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+}
