@@ -20,7 +20,7 @@ pub(super) struct Entries {
     pub(super) refuses_reruns: bool,
     /// Whether anything has happened outside of the database.
     pub(super) has_effect: bool,
-    /// Whether a process has died, or a run has ended without saying that it did nothing.
+    /// Whether a process has died, the engine has failed a step, or a run has ended without saying that it did nothing.
     pub(super) may_be_unknown: bool,
     /// The steps that the engine has reported as finished.
     pub(super) finished: BTreeSet<String>,

@@ -207,6 +207,7 @@ impl Run {
 
     fn finished<T>(&self, name: &str, result: Result<T, StepError<Failure>>) -> Result<T, Failure> {
         self.link.ledger.note(format!("run {}, step {name}: {:?}", self.number, result.as_ref().map(drop)));
+        self.link.ledger.lock().may_be_unknown |= !matches!(result, Ok(_) | Err(StepError::Failed(_)));
         if result.is_ok() {
             self.link.ledger.lock().finished.insert(name.to_owned());
         }
