@@ -45,8 +45,7 @@ pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn E
         }
         #[cfg(feature = "redis")]
         Some("redis+cluster") => {
-            let nodes = url.trim_start_matches("redis+cluster://").split(',').map(|node| format!("redis://{node}"));
-            let client = redis::cluster::ClusterClient::new(nodes)?;
+            let client = redis::cluster::ClusterClient::new(cluster_nodes(url))?;
             serve_with_redis(options, tower_idempotency::RedisStore::connect_cluster(client).await?).await
         }
         _ => Err("`--store` takes memory:, sqlite:FILE, postgres://…, mysql://…, redis://… and redis+cluster://…; each but the \
@@ -82,6 +81,18 @@ where
         eprintln!("warning: {warning}");
     }
     serve(options, IdempotencyLayer::new(store), separate_ledger(options).await?).await
+}
+
+/// Returns the URL of each node in `redis+cluster://:PASSWORD@HOST:PORT,HOST:PORT`. The password applies to all.
+#[cfg(feature = "redis")]
+fn cluster_nodes(url: &str) -> impl Iterator<Item = String> {
+    let mut credentials = "";
+    url.trim_start_matches("redis+cluster://").split(',').map(move |mut node| {
+        if let Some(at) = node.rfind('@') {
+            (credentials, node) = node.split_at(at + 1);
+        }
+        format!("redis://{credentials}{node}")
+    })
 }
 
 /// Opens the ledger that `--ledger` names, for a store that cannot keep charges.

@@ -235,6 +235,12 @@ fn on_a_redis_cluster_keys_survive_a_kill_and_are_shared_by_two_processes() {
     let url = format!("redis+cluster://{}", nodes.join(","));
     survives_and_is_shared(&url, false);
     does_not_start(&["--store", &cluster.primaries[0].url()], "belongs to a cluster");
+
+    cluster.primaries.iter().for_each(|node| node.command(&["config", "set", "requirepass", "sesame"]));
+    for separator in [",", ",:sesame@"] {
+        let url = format!("redis+cluster://:sesame@{}", nodes.join(separator));
+        assert_eq!(Example::start(&["--store", &url]).charge(Some("a"), 1999).status, 201);
+    }
 }
 
 /// A process that is killed leaves what the next one goes on with, and two that get the same requests at once charge once.
