@@ -112,9 +112,6 @@ pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
 /// Retries each order at `shop`. If that finishes an interrupted order, `witness` has to replay the response.
 pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance, witness: &Instance) {
     for order in Order::all(release) {
-        if order.options == "long-key" {
-            continue;
-        }
         let key = order.key();
         let other = order.send(shop, 2999, &[]).await;
         assert!(other.status == 400 && other.text().contains("key-reused"), "{key}: {other:?}");

@@ -1,6 +1,7 @@
 //! Records of each release work in every state, on every durable store.
 
 use futures_util::future::join_all;
+use tower_idempotency::{IdempotencyKey, IdempotencyLayer, SqliteStore, store::RecordId};
 
 use super::{
     dumps::{Database, STORES},
@@ -76,6 +77,19 @@ async fn a_record_of_d6770f4_knows_its_caller_by_authorization_alone() {
         assert_eq!(order.retry(&shop, &[("authorization", other)]).await.problem(), "key-reused");
     }
     assert_eq!(report(&order.retry(&shop, &[("cookie", "session=renewed")]).await), "first run 1");
+}
+
+#[tokio::test]
+async fn an_interrupted_record_can_be_settled_or_released() {
+    for release in RELEASES {
+        let (shop, Database::Sqlite(folder)) = shop_after(release).await else { unreachable!() };
+        let layer = IdempotencyLayer::new(SqliteStore::new(folder.pool().await));
+        let id = |key| RecordId::new("".into(), IdempotencyKey::new(key).unwrap());
+        let _ = layer.settle(&id("refuse-interrupted"), &http::Response::new("settled".into())).await.unwrap();
+        assert_eq!(report(&Order::new("refuse", "interrupted").retry(&shop, &[]).await), "settled");
+        let _ = layer.release(&id("plain-interrupted")).await.unwrap();
+        assert_eq!(report(&Order::new("plain", "interrupted").retry(&shop, &[]).await), "retry run 1");
+    }
 }
 
 /// Otherwise 61e1f3f could not continue the run, or would send the gateway other keys.

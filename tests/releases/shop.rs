@@ -80,8 +80,7 @@ fn layer(mut store: Arc<dyn Store>, options: &str) -> IdempotencyLayer<Arc<dyn S
         }
         "refuse" => layer.on_abandoned(OnAbandoned::Refuse),
         "wait" => layer.wait(HOUR),
-        #[cfg(feature = "d6770f4")]
-        #[allow(deprecated)]
+        #[cfg(not(feature = "61e1f3f"))]
         "long-key" => layer.key_syntax(tower_idempotency::KeySyntax::new().max_length(1024)),
         _ => layer,
     })
