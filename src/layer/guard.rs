@@ -1,11 +1,7 @@
 //! Handles one guarded HTTP request: reads it, claims its record with a [`Run`], calls the handler, and ends the run
 //! with the response.
 
-use std::{
-    panic::resume_unwind,
-    pin::{Pin, pin},
-    sync::Arc,
-};
+use std::{panic::resume_unwind, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header, request, response};
@@ -52,16 +48,9 @@ where
     R::Error: Into<BoxError>,
 {
     let is_head = head.method == Method::HEAD;
-    let (mut run, data, trailers) = 'read: {
-        let mut body = pin!(body);
-        let rejection = match read(&shared, &head, body.as_mut(), must_finish).await {
-            Ok(read) => break 'read read,
-            Err(rejection) => rejection,
-        };
-        if rejection != Rejection::BodyIncomplete {
-            Box::pin(discard(&head, body, shared.config.request_limit)).await;
-        }
-        return Ok(refuse(&shared, &rejection, is_head));
+    let (mut run, data, trailers) = match read(&shared, &head, body, must_finish).await {
+        Ok(read) => read,
+        Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
     };
 
     match run.start(outer_claim(&head), &|stored| stored == older_fingerprint(&shared, &head, &data)).await {
@@ -131,19 +120,32 @@ where
 async fn read<B>(
     shared: &Shared,
     head: &request::Parts,
-    body: Pin<&mut B>,
+    body: B,
     must_finish: MustFinish,
 ) -> Result<(Run, Bytes, Option<Box<HeaderMap>>), Rejection>
 where
     B: HttpBody<Data = Bytes>,
 {
     let config = &shared.config;
-    let id = config.identify(head)?;
-    observe::identified(&id);
-    let mut hashing = shared.fingerprint(head);
-    let (data, trailers) = collect(body, config.request_limit, |piece| hashing.update(piece)).await?;
-    let fingerprint = hashing.finish(&config.fingerprint, head, &data);
-    Ok((Run::new(&shared.engine, id, fingerprint, must_finish), data, trailers))
+    let mut body = pin!(body);
+    let rejection = 'refused: {
+        let id = match config.identify(head) {
+            Ok(id) => id,
+            Err(rejection) => break 'refused rejection,
+        };
+        observe::identified(&id);
+        let mut hashing = shared.fingerprint(head);
+        let (data, trailers) = match collect(body.as_mut(), config.request_limit, |piece| hashing.update(piece)).await {
+            Ok(read) => read,
+            Err(rejection) => break 'refused rejection,
+        };
+        let fingerprint = hashing.finish(&config.fingerprint, head, &data);
+        return Ok((Run::new(&shared.engine, id, fingerprint, must_finish), data, trailers));
+    };
+    if rejection != Rejection::BodyIncomplete {
+        Box::pin(discard(head, body, config.request_limit)).await;
+    }
+    Err(rejection)
 }
 
 fn outer_claim(head: &request::Parts) -> Option<Token> {
