@@ -111,6 +111,16 @@ mod on_abandoned {
     }
 }
 
+mod my_sql_store {
+    use crate::prelude::*;
+    fn transaction_pool(it: MySqlStore, pool: sqlx::MySqlPool) -> MySqlStore { MySqlStore::transaction_pool(it, pool) }
+}
+
+mod postgres_store {
+    use crate::prelude::*;
+    fn transaction_pool(it: PostgresStore, pool: sqlx::PgPool) -> PostgresStore { PostgresStore::transaction_pool(it, pool) }
+}
+
 mod profile {
     use crate::prelude::*;
     fn traits(it: Profile) -> impl Clone + Copy + Debug + Default + Display + Eq + PartialEq { it }

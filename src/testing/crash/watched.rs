@@ -122,4 +122,8 @@ impl StoreTransaction for WatchedTransaction {
     async fn rollback(&mut self) {
         self.0.rollback().await;
     }
+
+    fn is_untouched(&self) -> bool {
+        self.0.is_untouched()
+    }
 }
