@@ -211,9 +211,6 @@ impl Run {
             Ok(claimed) => self.with_local_owner(claimed),
             Err(error) => return Ok(self.outage(&error)),
         };
-        if let Claimed::Existing(Record { state: State::InFlight { lease_left }, .. }) = &claimed {
-            self.owner_lease_secs = lease_left.as_secs().try_into().unwrap_or(u32::MAX);
-        }
         match decide(claimed, &self.claim, &self.engine.policy)? {
             Start::Run { attempt } => {
                 self.attempt = attempt;
@@ -224,8 +221,8 @@ impl Run {
     }
 
     /// Treats an abandoned record as in flight if this process is still running the key. Then only a renewal failed, or
-    /// a retry that ran nothing took over the record.
-    fn with_local_owner(&self, mut claimed: Claimed) -> Claimed {
+    /// a retry that ran nothing took over the record. Notes how much of the owner's lease is left.
+    fn with_local_owner(&mut self, mut claimed: Claimed) -> Claimed {
         if let Claimed::Existing(record) = &mut claimed
             && matches!(record.state, State::Abandoned { .. })
             && record.token != self.claim.token
@@ -233,6 +230,9 @@ impl Run {
         {
             record.token = token;
             record.state = State::InFlight { lease_left: self.engine.policy.lease };
+        }
+        if let Claimed::Existing(Record { state: State::InFlight { lease_left }, .. }) = &claimed {
+            self.owner_lease_secs = lease_left.as_secs().try_into().unwrap_or(u32::MAX);
         }
         claimed
     }
