@@ -6,6 +6,7 @@ use http::Extensions;
 
 use crate::layer::outcome::Outcome;
 /// Use `OnOutage`. A deprecated alias would break `use StoreOutage::Proceed`.
+#[doc(hidden)]
 pub use crate::run::OnOutage as StoreOutage;
 
 /// In the extensions of a response, says that nothing was done.
