@@ -20,10 +20,10 @@ use std::{
 };
 
 use futures_util::future::select;
-use sqlx::{Database, Error, Pool, pool::PoolConnection};
+use sqlx::{Database, Error, Pool};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::server::MAX_TRIES;
@@ -176,24 +176,20 @@ impl<DB: Database> Connections<DB> {
 
     /// Takes a connection of the application that works.
     async fn borrow(&self) -> Result<Session<DB>, Error> {
-        // sqlx waits for a silent connection as long as for a busy pool.
-        let past_silence = async {
-            sleep(PING_TIMEOUT).await;
-            self.current().test_application();
-            self.borrow_tested().await
-        };
-        let connection = first(self.borrow_tested(), past_silence).await?;
-        Ok(Session::new(connection, self.current(), None))
-    }
-
-    async fn borrow_tested(&self) -> Result<PoolConnection<DB>, Error> {
         loop {
-            let connection = self.application.acquire().await?;
-            if self.application.options().get_test_before_acquire() {
-                return Ok(connection);
-            }
-            if let Some(connection) = to_end(tested(connection)).await {
-                return Ok(connection);
+            // Runs to its end, because sqlx closes a connection whose login or ping is dropped.
+            let acquired = match to_end(timeout(PING_TIMEOUT, self.application.acquire())).await {
+                Ok(acquired) => acquired?,
+                // The pool is busy, or its connections are silent.
+                Err(_) => {
+                    self.current().test_application();
+                    self.application.acquire().await?
+                }
+            };
+            let is_tested = self.application.options().get_test_before_acquire();
+            let working = if is_tested { Some(acquired) } else { to_end(tested(acquired)).await };
+            if let Some(connection) = working {
+                return Ok(Session::new(connection, self.current(), None));
             }
         }
     }

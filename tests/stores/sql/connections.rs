@@ -42,6 +42,7 @@ on_each_server! {
     errors_that_end_or_refuse_a_connection_are_transient,
     stores_on_one_pool_share_five_connections,
     at_the_limit_of_the_server_writes_do_not_try_to_log_in_first,
+    a_store_that_stops_waiting_for_the_pool_costs_it_no_connection,
     connections_end_with_the_last_store,
     a_store_takes_nothing_from_the_pool_that_sqlx_tests_share,
     check_names_the_missing_right_and_leaves_no_record,
@@ -169,6 +170,14 @@ where
             claimed(&store, &key.to_string()).await;
         }
         assert!(self.proxy.opened() < 50, "{} logins for 100 writes", self.proxy.opened());
+    }
+
+    async fn a_store_that_stops_waiting_for_the_pool_costs_it_no_connection(self) {
+        let pool = self.pool(&self.user().await, 1);
+        // Its own login takes so long that it asks the pool too, but is done first.
+        self.proxy.delay(Duration::from_millis(60));
+        pool.store().named("missing").unwrap().check().await.unwrap_err();
+        assert_eq!((pool.size(), self.proxy.opened()), (1, 2));
     }
 
     async fn connections_end_with_the_last_store(self) {
