@@ -75,7 +75,7 @@ pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>) -> StoredR
     StoredResponse::of(&response)
 }
 
-pub(super) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreError> {
+pub(crate) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreError> {
     if stored.is_sealed() {
         return Err(StoreError::damaged("its steps are encrypted with a key that this process does not have"));
     }

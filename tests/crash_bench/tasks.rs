@@ -128,3 +128,19 @@ async fn a_handler_on_a_runtime_that_does_not_crash_is_not_called_safe() {
 async fn a_panic_in_the_process_fails_the_async_test() {
     crash::test_async(async |_| AsyncTrial::new(async || panic!("a bug in the handler"), async || ())).await;
 }
+
+#[test]
+fn of_two_steps_side_by_side_the_report_names_the_faulty_one() {
+    let handler: super::Handler = |world, attempt| {
+        Box::pin(async move {
+            let fee = attempt.step("fee", async |key| {
+                sleep(Duration::from_secs(1)).await;
+                world.charge(key).await
+            });
+            let (price, fee) = tokio::join!(attempt.step("price", async |_| world.charge(random()).await), fee);
+            Ok(price.and(fee)?)
+        })
+    };
+    let report = trial(handler, [2, 0, 0]).to_string();
+    assert!(report.contains(r#"between the claim and the step "price""#) && !report.contains("fee"), "{report}");
+}

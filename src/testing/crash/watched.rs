@@ -10,7 +10,7 @@ use crate::{
     response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Fenced, Lease, Record, RecordId, State, Store, StoreError, StoreTransaction, Token,
-        TransactionalStore,
+        TransactionalStore, steps::decode,
     },
 };
 
@@ -40,6 +40,15 @@ impl<S: Store> Watched<S> {
             let _ = self.store.renew(id, record.token, ENDED, None).await?;
         }
         Ok(is_dead)
+    }
+
+    /// Names the step that this write finishes. Steps are stored in the order in which they began.
+    fn newest_step(&self, stored: &StoredResponse) -> String {
+        let (steps, written) = (decode(stored).unwrap_or_default(), self.process.writes());
+        let finished = steps.iter().filter(|step| step.is_finished());
+        let names: Vec<_> = finished.map(|step| format!("the step {:?}", step.name())).collect();
+        let newest = names.iter().find(|name| !written.contains(name)).or(names.last());
+        newest.map_or("the steps", String::as_str).to_owned()
     }
 }
 
@@ -71,10 +80,7 @@ impl<S: Store> Store for Watched<S> {
             return self.process.write(RESPONSE.into(), self.store.renew(id, token, lease, steps)).await;
         }
         let Some(steps) = steps else { return self.store.renew(id, token, lease, None).await };
-        let text = steps.body();
-        let last = String::from_utf8_lossy(&text).lines().next_back().unwrap_or_default().to_owned();
-        let name = last.split('"').nth(1).unwrap_or_default();
-        self.process.write(format!("the step {name:?}"), self.store.renew(id, token, lease, Some(steps))).await
+        self.process.write(self.newest_step(steps), self.store.renew(id, token, lease, Some(steps))).await
     }
 
     async fn complete(
