@@ -195,6 +195,7 @@ mod properties {
 /// What the README and the guide state.
 mod docs {
     mod advice {
+        mod gateway_keys;
         mod import;
         mod keyed_gateway;
         mod keyless_gateway;

@@ -102,7 +102,8 @@ pub async fn busy_at_first() -> io::Result<SocketAddr> {
 
 static BOOKINGS: Mutex<Option<HashMap<String, u64>>> = Mutex::new(None);
 
-fn bookings(item: &str) -> u64 {
+/// Returns how often an item was booked.
+pub fn bookings(item: &str) -> u64 {
     BOOKINGS.lock().unwrap().as_ref().and_then(|bookings| bookings.get(item).copied()).unwrap_or_default()
 }
 
@@ -124,24 +125,18 @@ pub async fn booked(item: &str) {
     timeout(Duration::from_secs(30), booked).await.expect("it is booked");
 }
 
-/// Posts two bodies, and checks that the item in both of them was booked once.
-pub async fn check_posts(
-    app: fn(Once) -> Router,
-    path: &str,
-    bodies: [String; 2],
-    item: &str,
-) -> Result<(), Box<dyn Error>> {
-    let app = app(Once::new(MemoryStore::new()));
-    for body in bodies {
-        let request = Request::post(path).header("content-type", "application/json").body(Body::from(body))?;
-        assert_eq!(app.clone().oneshot(request).await?.status(), StatusCode::OK);
-    }
-    assert_eq!(bookings(item), 1);
-    Ok(())
+/// Posts a body with the key 1, and expects 200.
+pub async fn post_json(app: Router, path: &str, body: String) {
+    let request = Request::post(path).header("content-type", "application/json").header("idempotency-key", "1");
+    let response = app.oneshot(request.body(Body::from(body)).expect("a request")).await;
+    assert_eq!(response.expect("a response").status(), StatusCode::OK);
 }
 
 /// Lets a consumer read a message whose first consumer died after the booking, one without a number, and a new one.
-pub async fn check_consumer<F>(consume: fn(MultiplexedConnection, Once) -> F) -> Result<(), Box<dyn Error>>
+/// Then another group reads the same messages, and has to do its own work.
+pub async fn check_consumer<F>(
+    consume: fn(MultiplexedConnection, Once, &'static str) -> F,
+) -> Result<(), Box<dyn Error>>
 where
     F: Future<Output = RedisResult<()>> + Send + 'static,
 {
@@ -170,20 +165,28 @@ where
     let id: String = redis.xadd(stream, "*", &[("number", first.0), ("item", first.1)]).await?.expect("an ID");
     let read = redis::streams::StreamReadOptions::default().group(group, dead);
     let _ = redis.xread_options(&[stream], &[">"], &read).await?;
-    once.key(stream, first.0).input(first.1).run(async move |_| book(first.1.to_owned()).await).await?;
+    once.key("orders/booking", first.0).input(first.1).run(async move |_| book(first.1.to_owned()).await).await?;
     let mut long_ago = redis::cmd("XCLAIM");
     let _: redis::Value =
         long_ago.arg((stream, group, dead, 0, &id, "IDLE", 3_600_000)).query_async(&mut redis).await?;
     let _ = redis.xadd(stream, "*", &[("item", "chair without a number")]).await?;
     let _ = redis.xadd(stream, "*", &[("number", second.0), ("item", second.1)]).await?;
 
-    let consumer = tokio::spawn(consume(client.get_multiplexed_async_connection().await?, once));
+    let consumer = tokio::spawn(consume(client.get_multiplexed_async_connection().await?, once.clone(), group));
     booked(second.1).await;
     while redis.xpending(stream, group).await?.count() > 0 {
         sleep(Duration::from_millis(5)).await;
     }
     assert_eq!((bookings(first.1), bookings(second.1)), (1, 1));
     assert_eq!(redis.xlen("failed orders").await?, 1);
+    consumer.abort();
+
+    let _: () = redis.xgroup_create(stream, "shipping", "0").await?;
+    let consumer = tokio::spawn(consume(client.get_multiplexed_async_connection().await?, once, "shipping"));
+    while redis.xlen("failed orders").await? < 2 || redis.xpending(stream, "shipping").await?.count() > 0 {
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!((bookings(first.1), bookings(second.1)), (2, 2));
     consumer.abort();
     server.kill().await?;
     Ok(())

@@ -100,7 +100,7 @@ async fn consumer() -> Result<()> {
         let tag = message.deliver.context("no tag")?.delivery_tag();
         let number = String::from_utf8(message.content.context("no body")?)?;
         let (pool, channel) = (pool.clone(), channel.clone());
-        let booked = once.key("queue:orders", number).run(move |attempt| book(pool, attempt));
+        let booked = once.key("orders/booking", number).run(move |attempt| book(pool, attempt));
         tokio::spawn(async move {
             let retry_after = match booked.await {
                 Ok(_) => return channel.basic_ack(BasicAckArguments::new(tag, false)).await,

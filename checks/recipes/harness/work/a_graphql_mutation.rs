@@ -4,7 +4,7 @@ example!();
 
 #[tokio::main]
 async fn main() {
-    use async_graphql::{EmptySubscription, Schema, value};
+    use async_graphql::{EmptySubscription, Request, Schema, value};
     struct Query;
     #[Object]
     impl Query {
@@ -14,8 +14,9 @@ async fn main() {
     }
     let once = Once::new(tower_idempotency::MemoryStore::new());
     let schema = Schema::build(Query, Mutation, EmptySubscription).data(once).finish();
-    for _ in 0..2 {
-        let response = schema.execute(r#"mutation { book(key: "7001", item: "chair for GraphQL") }"#).await;
-        assert_eq!(response.into_result().unwrap().data, value!({ "book": 1 }));
+    for customer in [1, 2, 1, 2] {
+        let request = Request::new(r#"mutation { book(key: "7001", item: "chair for GraphQL") }"#);
+        let response = schema.execute(request.data(Customer(customer))).await;
+        assert_eq!(response.into_result().unwrap().data, value!({ "book": customer }));
     }
 }
