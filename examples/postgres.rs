@@ -16,7 +16,9 @@ use axum::{Json, Router, http::StatusCode, routing::post};
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
 use tokio::{net::TcpListener, signal::ctrl_c};
-use tower_idempotency::{Checked, IdempotencyLayer, PostgresStore, PostgresTransaction, Purge, TransactionError};
+use tower_idempotency::{
+    Checked, Fingerprinter, IdempotencyLayer, PostgresStore, PostgresTransaction, Purge, TransactionError,
+};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -41,6 +43,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let idempotency = IdempotencyLayer::transactional(store)
         // Without a key there is no transaction, so the client gets 400.
         .require_key()
+        // A retry is the same request even if its JSON is in another order.
+        .fingerprint(Fingerprinter::new().semantic())
         // A retry waits for the first response. A crash blocks a key for 30 s at most, so 35 s are always enough.
         .wait(Duration::from_secs(35));
     let app = Router::new().route("/v1/charges", post(create_charge)).route_layer(idempotency.clone());

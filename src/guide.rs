@@ -2,6 +2,7 @@
 //!
 //! * Build: [options and behaviour](behaviour), [choosing a store](stores), [transactional mode](transactions),
 //!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
+//!   [webhooks and other senders](senders),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
 //! * Run: [running in production](production), [metrics, spans and events](observability),
 //!   [migrating keys](migrating), [upgrading this crate](upgrading).
@@ -59,6 +60,10 @@ pub mod questions {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/senders.md")]
+pub mod senders {}
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/stores.md")]

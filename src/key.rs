@@ -2,6 +2,7 @@
 
 mod error;
 mod item;
+pub(crate) mod json;
 mod profile;
 mod syntax;
 

@@ -8,11 +8,14 @@ pub(crate) mod extract;
 pub(crate) mod fingerprinter;
 mod framing;
 mod guard;
+pub(crate) mod key_source;
 #[cfg(feature = "utoipa")]
 mod openapi;
 mod operate;
 pub(crate) mod outcome;
+mod preset;
 pub(crate) mod run_to_end;
+mod senders;
 pub(crate) mod service;
 mod stream;
 mod upload;
@@ -204,7 +207,7 @@ impl<S> IdempotencyLayer<S> {
             headers.push(name);
         }
         assert!(!headers.is_empty(), "an idempotency layer needs at least one header for the key");
-        self.set(|config| config.key_headers = headers)
+        self.set(|config| (config.key_headers, config.key_source) = (headers, None))
     }
 
     /// Sets which keys are accepted. Default: [`KeySyntax::new()`]: quoted or bare, at most 255 characters.

@@ -113,6 +113,7 @@ pub use layer::{
     IdempotencyLayer,
     body::Body,
     fingerprinter::Fingerprinter,
+    key_source::KeySource,
     outcome::Outcome,
     run_to_end::{RunToEnd, RunToEndLayer},
     service::{Idempotency, ResponseFuture},
@@ -121,7 +122,7 @@ pub use once::{DetailedError, Once, OnceError, OnceFuture, OnceKey, Ran};
 pub use purge::{Purge, PurgeHandle, PurgeStatus};
 pub use reject::Rejection;
 pub use response::{DamagedResponse, StoredResponse};
-pub use run::{Abandoned, Ask, Attempt, NoTransaction, OnAbandoned, OnOutage, Settled, StepError, Verdict};
+pub use run::{Abandoned, Ask, Attempt, KeyStatus, NoTransaction, OnAbandoned, OnOutage, Settled, StepError, Verdict};
 pub use store::Store;
 #[cfg(feature = "cache")]
 pub use store::cached::CachedStore;

@@ -64,6 +64,8 @@ pub(crate) enum Outcome {
     Unprotected,
     /// A layer around this one guards the request.
     Nested,
+    /// The key source found no key, so the request passed through.
+    Keyless,
     /// The stored response was sent.
     Replayed,
     /// The request was refused. The text is the name of the reason.
@@ -74,8 +76,8 @@ pub(crate) enum Outcome {
 impl Outcome {
     /// The names of all outcomes that are not refusals.
     #[cfg(feature = "metrics")]
-    const NAMES: &str =
-        "completed replayed cancelled interrupted pending streaming released abandoned superseded unprotected nested";
+    const NAMES: &str = "completed replayed cancelled interrupted pending streaming released abandoned superseded unprotected nested \
+         keyless";
 
     /// Returns the name. For a refusal, it is the name of the problem type.
     fn name(self) -> &'static str {
@@ -90,6 +92,7 @@ impl Outcome {
             Self::Superseded => "superseded",
             Self::Unprotected => "unprotected",
             Self::Nested => "nested",
+            Self::Keyless => "keyless",
             Self::Replayed => "replayed",
             Self::Refused(reason) => reason,
         }
@@ -112,6 +115,8 @@ pub(crate) enum Event<'a> {
     Purged(usize),
     /// A request carries credentials, but the layer has no scope.
     Unscoped,
+    /// A fingerprint that compares bytes has refused a request.
+    Mismatch,
     /// A request has claimed its record. The number is the attempt.
     Claimed(u32),
     /// A guarded request has ended.

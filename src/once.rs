@@ -15,7 +15,7 @@ pub use self::{
 use crate::{
     fingerprint::{Digest, Fingerprint},
     key::{IdempotencyKey, KeyError, Scope},
-    run::{Attempt, Engine, Settled},
+    run::{Attempt, Engine, KeyStatus, Settled},
     store::{RecordId, Store, StoreError, TransactionalStore},
 };
 
@@ -135,6 +135,15 @@ impl Once {
             return self.key(scope, text);
         }
         self.key(scope, format!("{HASHED}{}", Digest::of(text.as_bytes()).digits(64)))
+    }
+
+    /// Returns what became of a key, and runs nothing. [`OnceKey::id`] gives you the `id`. Inputs are not compared.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does. [`StoreError::is_rejected`] if the work is done, but its result is not a `T`.
+    pub async fn status<T: DeserializeOwned>(&self, id: &RecordId) -> Result<KeyStatus<T>, StoreError> {
+        self.engine.status(id, |stored| serde_json::from_slice(&stored.body()).map_err(StoreError::rejected)).await
     }
 
     /// Stores the result of interrupted work, after you have found out what it did. Later calls get this result, so it

@@ -37,7 +37,7 @@ const PROBLEM_TYPES: &str = "urn:tower-idempotency:problem:";
 pub enum Rejection {
     /// The request needs an idempotency key and has none. 400.
     KeyMissing,
-    /// The key header is malformed, empty, too long or repeated, or two headers carry different keys. 400.
+    /// The key is malformed, empty, too long or repeated, or two headers carry different keys. 400.
     KeyMalformed(KeyError),
     /// The scope function did not recognize the caller. 401.
     UnknownCaller,
@@ -74,12 +74,21 @@ pub enum Rejection {
     /// The handler ran for longer than the [`run_timeout`](crate::IdempotencyLayer::run_timeout) and was stopped. Its
     /// run counts as interrupted. 503.
     TimedOut,
+    /// The signature of a [webhook](crate::IdempotencyLayer::webhook) is missing or wrong. 400.
+    BadSignature,
+    /// Your [key function](crate::KeySource::custom) refused the request.
+    Custom {
+        /// The status of the response. Any that is not 4xx or 5xx becomes 500, because the request did not run.
+        status: StatusCode,
+        /// Tells the client what is wrong.
+        detail: &'static str,
+    },
 }
 
 impl Rejection {
     /// One example of each kind of rejection.
     #[cfg(any(feature = "metrics", feature = "utoipa"))]
-    pub(crate) fn examples(limit: usize) -> [Self; 15] {
+    pub(crate) fn examples(limit: usize) -> [Self; 17] {
         [
             Self::KeyMissing,
             Self::KeyMalformed(KeyError::Repeated),
@@ -96,6 +105,8 @@ impl Rejection {
             Self::NotCommitted,
             Self::RecordDamaged,
             Self::TimedOut,
+            Self::BadSignature,
+            Self::Custom { status: StatusCode::BAD_REQUEST, detail: "The request was not executed." },
         ]
     }
 
@@ -130,6 +141,8 @@ impl Rejection {
             Self::TooManyRuns => ("too-many-runs", "Too many requests are running right now"),
             Self::NotCommitted => ("not-committed", "It is not known whether the request was committed"),
             Self::TimedOut => ("timed-out", "The request took too long and was interrupted"),
+            Self::BadSignature => ("bad-signature", "The signature is missing or wrong"),
+            Self::Custom { .. } => ("refused", "The request was refused"),
             Self::RecordDamaged => ("record-damaged", "The record of this idempotency key cannot be read"),
         }
     }
@@ -138,14 +151,17 @@ impl Rejection {
     #[must_use]
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::KeyMissing | Self::KeyMalformed(_) | Self::BodyIncomplete | Self::Mismatch => StatusCode::BAD_REQUEST,
+            Self::KeyMissing | Self::KeyMalformed(_) | Self::BodyIncomplete | Self::Mismatch | Self::BadSignature => {
+                StatusCode::BAD_REQUEST
+            }
             Self::UnknownCaller => StatusCode::UNAUTHORIZED,
             Self::BodyTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::InFlight | Self::NotReplayable { .. } | Self::OutcomeUnknown => StatusCode::CONFLICT,
             Self::StoreUnavailable | Self::StoreFull | Self::TooManyRuns | Self::NotCommitted | Self::TimedOut => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
-            Self::RecordDamaged => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Custom { status, .. } if status.is_client_error() || status.is_server_error() => *status,
+            Self::RecordDamaged | Self::Custom { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 
@@ -198,6 +214,8 @@ impl Rejection {
                 "Retry with the same key. The request is executed again only if it was not committed."
             }
             Self::TimedOut => "The request may have taken effect. Retry with the same key.",
+            Self::BadSignature => "The delivery could not be verified, so it was not executed.",
+            Self::Custom { detail, .. } => detail,
             Self::RecordDamaged => "The request may have been executed before, so it was not executed again.",
         })
     }
@@ -214,6 +232,7 @@ impl std::error::Error for Rejection {}
 
 impl Rejection {
     /// Creates the response in the given profile.
+    #[cfg(any(test, feature = "axum"))]
     pub(crate) fn response(&self, profile: Profile) -> Response<Bytes> {
         self.response_with(profile, &self.detail())
     }
@@ -319,7 +338,9 @@ mod tests {
             Rejection::NotCommitted => 12,
             Rejection::RecordDamaged => 13,
             Rejection::TimedOut => 14,
+            Rejection::BadSignature => 15,
+            Rejection::Custom { .. } => 16,
         };
-        assert!(Rejection::examples(7).iter().map(number).eq(0..15));
+        assert!(Rejection::examples(7).iter().map(number).eq(0..17));
     }
 }

@@ -16,6 +16,7 @@ mod executions;
 mod leases;
 mod policy;
 mod result;
+mod status;
 mod steps;
 mod supervision;
 mod transaction;
@@ -30,6 +31,7 @@ pub use self::{
     abandoned::Settled,
     attempt::{Attempt, NoTransaction},
     policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
+    status::KeyStatus,
     steps::StepError,
 };
 pub(crate) use self::{
@@ -79,8 +81,9 @@ pub(crate) struct Run {
     pub(crate) waits_for_lease: bool,
 }
 
-/// Returns whether an older release stored this fingerprint for the same work. It is called only after a mismatch.
-type IsOlder<'a> = dyn Fn(Fingerprint) -> bool + Sync + 'a;
+/// Gets the stored fingerprint and the run's own after a mismatch. If the record is for the same work all the same, returns
+/// the fingerprint that the run continues with. The keys of its steps depend on that.
+type Recognize<'a> = dyn Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Sync + 'a;
 
 /// How a run starts.
 #[derive(Debug, PartialEq, Eq)]
@@ -137,11 +140,11 @@ impl Run {
 
     /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
     /// this one for the same request, if there is one.
-    pub(crate) async fn start(&mut self, outer: Option<Token>, is_older: &IsOlder<'_>) -> Start {
+    pub(crate) async fn start(&mut self, outer: Option<Token>, recognize: &Recognize<'_>) -> Start {
         let mut deadline = None;
         let (mut takeovers, mut place) = (0, Place::default());
         while takeovers < TAKEOVERS {
-            let contender = match self.claim(outer, is_older).await {
+            let contender = match self.claim(outer, recognize).await {
                 // The store has reported another run, so do not run unprotected beside it.
                 Ok(Start::Unprotected) if deadline.is_some() => break,
                 Ok(start) => {
@@ -191,7 +194,7 @@ impl Run {
     }
 
     /// Sends one claim, the atomic step that makes one run the owner. Nothing is read before it.
-    async fn claim(&mut self, outer: Option<Token>, is_older: &IsOlder<'_>) -> Result<Start, Contender> {
+    async fn claim(&mut self, outer: Option<Token>, recognize: &Recognize<'_>) -> Result<Start, Contender> {
         self.execution();
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
         self.must_finish.set(true);
@@ -202,11 +205,11 @@ impl Run {
                 observe::set_outcome(Outcome::Nested);
                 return Ok(Start::Nested);
             }
-            // The claim keeps its own fingerprint, so a takeover and the keys of its steps are the same for every record.
-            Ok(Claimed::Existing(record))
-                if record.fingerprint != self.claim.fingerprint && is_older(record.fingerprint) =>
-            {
-                self.with_local_owner(Claimed::Existing(Record { fingerprint: self.claim.fingerprint, ..record }))
+            Ok(Claimed::Existing(mut record)) if record.fingerprint != self.claim.fingerprint => {
+                if let Some(agreed) = recognize(record.fingerprint, self.claim.fingerprint) {
+                    (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
+                }
+                self.with_local_owner(Claimed::Existing(record))
             }
             Ok(claimed) => self.with_local_owner(claimed),
             Err(error) => return Ok(self.outage(&error)),

@@ -70,6 +70,7 @@ mod http {
     mod raw;
     mod renewal;
     mod replay;
+    mod senders;
     mod shutdown;
     mod step_rules;
     mod steps;
@@ -189,6 +190,7 @@ mod properties {
     mod fingerprints;
     mod key_header;
     mod runs;
+    mod semantic;
     mod stored_response;
 }
 
@@ -203,7 +205,6 @@ mod docs {
         mod own_table;
         mod repositories;
         mod scope;
-        mod webhook;
     }
     mod defaults;
     mod readme;

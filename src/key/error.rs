@@ -45,6 +45,14 @@ pub enum KeyError {
     NotUuid,
     /// Two key headers, such as `Idempotency-Key` and `X-Idempotency-Key`, carry different keys.
     Conflicting,
+    /// The key is [read from the body](crate::KeySource::json), which is not JSON.
+    NotJson,
+    /// A JSON object that contains the key has two members with the same name.
+    RepeatedMember,
+    /// A field of the key is neither a string nor an integer, or a value on the way to it has the wrong type.
+    WrongType,
+    /// The key consists of [several fields](crate::KeySource::json_fields), and only some are present.
+    MissingField,
 }
 
 impl fmt::Display for KeyError {
@@ -65,6 +73,10 @@ impl fmt::Display for KeyError {
             Self::BadEscape => "a backslash in a quoted key must be followed by a double quote or another backslash",
             Self::TrailingText => "there is text after the closing double quote of the key",
             Self::BadParameters => "the parameters after the key are malformed; see RFC 9651, section 3.1.2",
+            Self::NotJson => "the body is not valid JSON",
+            Self::RepeatedMember => "a JSON object that contains the key has a repeated member",
+            Self::WrongType => "a JSON value has the wrong type; the key must be a string or an integer",
+            Self::MissingField => "a field of the key is missing",
             Self::NotUuid => "the key must be a UUID: 8-4-4-4-12 hexadecimal digits",
             Self::Conflicting => "two headers carry different keys; send one header, or the same key in both",
         })

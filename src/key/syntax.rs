@@ -84,8 +84,15 @@ impl KeySyntax {
             text if profile == Profile::Ietf || self.quoted_only || text.starts_with(b"\"") => quoted(text)?,
             text => Cow::Borrowed(bare(text)?),
         };
-        let key = IdempotencyKey::checked(&text, self.max_length)?;
-        if self.uuid_only && text.parse::<uuid::fmt::Hyphenated>().is_err() {
+        self.admit(IdempotencyKey::checked(&text, self.max_length)?)
+    }
+
+    /// Applies the rules that do not depend on how the key was sent.
+    pub(crate) fn admit(&self, key: IdempotencyKey) -> Result<IdempotencyKey, KeyError> {
+        if key.as_str().len() > self.max_length {
+            return Err(KeyError::TooLong);
+        }
+        if self.uuid_only && key.as_str().parse::<uuid::fmt::Hyphenated>().is_err() {
             return Err(KeyError::NotUuid);
         }
         Ok(key)

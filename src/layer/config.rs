@@ -16,9 +16,11 @@ use crate::{
     deprecated::names::marked_outcome,
     key::{self, IdempotencyKey, KeyError, KeySyntax, Profile, Scope},
     layer::{
-        fingerprinter::{Credentials, Fingerprinter, Hashing},
+        fingerprinter::{Credentials, Fingerprinter, Hashing, sent_uri},
         framing::is_never_replayed,
+        key_source::{KeySource, Place},
         outcome::Outcome,
+        preset::Preset,
     },
     observe::{self, Event},
     reject::Rejection,
@@ -36,11 +38,18 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     /// Whether the warning about credentials without a scope was already logged.
     has_warned_unscoped: Arc<AtomicBool>,
+    /// Whether the usual causes of a mismatch were already logged.
+    has_explained_mismatch: Arc<AtomicBool>,
 }
 
 impl Shared {
     pub(crate) fn new(engine: Engine) -> Self {
-        Self { engine: Arc::new(engine), config: Config::default(), has_warned_unscoped: Arc::default() }
+        Self {
+            engine: Arc::new(engine),
+            config: Config::default(),
+            has_warned_unscoped: Arc::default(),
+            has_explained_mismatch: Arc::default(),
+        }
     }
 
     /// Returns how long a response is held back until it is complete.
@@ -55,14 +64,20 @@ impl Shared {
 
     /// Starts the fingerprint of a request.
     pub(crate) fn fingerprint(&self, head: &request::Parts) -> Hashing {
-        let Config { scope, key_headers, fingerprint, .. } = &self.config;
-        let credentials = scope.is_none().then(|| Credentials::of(&head.headers, key_headers));
+        let credentials = self.config.credentials(head);
         if credentials.as_ref().is_some_and(|credentials| !credentials.is_empty())
             && !self.has_warned_unscoped.swap(true, Ordering::Relaxed)
         {
             observe::emit(&Event::Unscoped);
         }
-        fingerprint.start(head, credentials.as_ref())
+        self.config.fingerprint.start(head, credentials.as_ref())
+    }
+
+    /// Logs once why an equal retry can be a mismatch, if it can with this fingerprint.
+    pub(crate) fn explain_mismatch(&self) {
+        if self.config.fingerprint.compares_bytes() && !self.has_explained_mismatch.swap(true, Ordering::Relaxed) {
+            observe::emit(&Event::Mismatch);
+        }
     }
 }
 
@@ -75,6 +90,7 @@ type Customize = dyn Fn(&Rejection, &mut Response<Bytes>) + Send + Sync;
 pub(crate) struct Config {
     pub(crate) methods: Vec<Method>,
     pub(crate) key_headers: Vec<HeaderName>,
+    pub(crate) key_source: Option<KeySource>,
     pub(crate) key_syntax: KeySyntax,
     pub(crate) require_key: bool,
     pub(crate) scope: Option<Function<ScopeOf>>,
@@ -85,6 +101,7 @@ pub(crate) struct Config {
     pub(crate) outcome: Option<Function<OutcomeOf>>,
     pub(crate) not_replayed: Vec<HeaderName>,
     pub(crate) profile: Profile,
+    pub(crate) preset: Preset,
     pub(crate) rejection_response: Function<Customize>,
     pub(crate) deprecated: DeprecatedOptions,
 }
@@ -105,6 +122,7 @@ impl Default for Config {
         Self {
             methods: vec![Method::POST, Method::PATCH],
             key_headers: key::HEADERS.to_vec(),
+            key_source: None,
             key_syntax: KeySyntax::new(),
             require_key: false,
             scope: None,
@@ -115,6 +133,7 @@ impl Default for Config {
             outcome: None,
             not_replayed: vec![header::SET_COOKIE],
             profile: Profile::Default,
+            preset: Preset::None,
             rejection_response: Function(Arc::new(|_, _| {})),
             deprecated: DeprecatedOptions::default(),
         }
@@ -122,15 +141,47 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the identity of the record for a request with a key.
-    pub(crate) fn identify(&self, head: &request::Parts) -> Result<RecordId, Rejection> {
-        let key = self.key(&head.headers).map_err(Rejection::KeyMalformed)?.ok_or(Rejection::KeyMissing)?;
+    /// Returns whether a request has a key, needs one, or has to be read to find out.
+    pub(crate) fn guards(&self, method: &str, has_header: impl Fn(&HeaderName) -> bool) -> bool {
+        self.methods.iter().any(|guarded| guarded == method)
+            && (self.require_key || !self.is_key_in_header() || self.key_headers.iter().any(has_header))
+    }
+
+    pub(crate) fn is_key_in_header(&self) -> bool {
+        self.key_source.as_ref().is_none_or(|source| matches!(source.place, Place::Header(_)))
+    }
+
+    /// Returns whether [`identify`](Self::identify) looks at the body.
+    pub(crate) fn identifies_by_body(&self) -> bool {
+        !self.is_key_in_header() || self.preset.is_webhook()
+    }
+
+    /// Returns the identity of the record for a request, or `None` if it has no key and needs none.
+    pub(crate) fn identify(&self, head: &request::Parts, body: &Bytes) -> Result<Option<RecordId>, Rejection> {
+        self.preset.verify(head, body)?;
+        let key = match &self.key_source {
+            Some(source) => (source.read.0)(head, body)?.map(|key| self.key_syntax.admit(key)).transpose(),
+            None => self.key(&head.headers),
+        };
+        let Some(key) = key.map_err(Rejection::KeyMalformed)? else {
+            return if self.require_key { Err(Rejection::KeyMissing) } else { Ok(None) };
+        };
         let scope = match &self.scope {
             None => Scope::NONE,
             // An empty scope identifies no caller.
             Some(scope) => (scope.0)(head).filter(|scope| !scope.is_empty()).ok_or(Rejection::UnknownCaller)?,
         };
-        Ok(RecordId::new(scope, key))
+        let scope = match self.preset {
+            // A path contains no space, so this is unambiguous.
+            Preset::AgenticCommerce => Scope::new(format!("{} {}", sent_uri(head).path(), scope.as_str())),
+            _ => scope,
+        };
+        Ok(Some(RecordId::new(scope, key)))
+    }
+
+    /// Returns the credentials for the fingerprint, unless a scope distinguishes callers.
+    pub(crate) fn credentials<'a>(&self, head: &'a request::Parts) -> Option<Credentials<'a>> {
+        self.scope.is_none().then(|| Credentials::of(&head.headers, &self.key_headers))
     }
 
     /// Returns the key of a request, on which all its key headers must agree.
@@ -169,17 +220,21 @@ impl Config {
 
     /// Creates the response for a rejection. `lease_secs` is the rest of the lease of the run that has the key.
     pub(crate) fn refuse(&self, rejection: &Rejection, lease_secs: Option<u64>) -> Response<Bytes> {
-        let mut response = if *rejection == Rejection::KeyMalformed(KeyError::TooLong) {
-            let max = self.key_syntax.max_length;
-            let detail = format!("The request was not executed because the key is longer than {max} characters.");
-            rejection.response_with(self.profile, &detail)
-        } else {
-            rejection.response(self.profile)
+        let detail = match (rejection, self.key_source.as_ref().and_then(KeySource::hint)) {
+            (Rejection::KeyMalformed(KeyError::TooLong), _) => {
+                let max = self.key_syntax.max_length;
+                format!("The request was not executed because the key is longer than {max} characters.").into()
+            }
+            (Rejection::KeyMalformed(_), Some(hint)) => format!("{} {hint}", rejection.detail()).into(),
+            (Rejection::KeyMissing, Some(hint)) => hint.into(),
+            _ => rejection.detail(),
         };
+        let mut response = rejection.response_with(self.profile, &detail);
         if let Some(seconds) = rejection.retry_after().and(self.deprecated.retry_after) {
             response.headers_mut().insert(header::RETRY_AFTER, seconds.min(lease_secs.unwrap_or(seconds)).into());
         }
         self.deprecated.rejection_edits.iter().for_each(|edit| (edit.0)(rejection, &mut response));
+        self.preset.edit(rejection, &detail, &mut response);
         (self.rejection_response.0)(rejection, &mut response);
         response
     }

@@ -7,11 +7,12 @@ use http::{HeaderName, request::Parts};
 
 use crate::fingerprint::Fingerprint;
 
+mod form;
 mod hashing;
 mod json;
 mod multipart;
 
-pub(crate) use hashing::{Credentials, Hashing};
+pub(crate) use hashing::{Credentials, Hashing, sent_uri};
 
 type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 
@@ -40,14 +41,25 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 /// use http::HeaderName;
 /// use tower_idempotency::Fingerprinter;
 ///
-/// let policy = Fingerprinter::new().canonical_json().header(HeaderName::from_static("api-version"));
+/// let policy = Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
 /// ```
 #[derive(Clone, Default)]
 pub struct Fingerprinter {
     custom: Option<Arc<Custom>>,
+    compares: Compares,
     canonical_json: bool,
     multipart: bool,
     headers: Vec<HeaderName>,
+}
+
+/// What a fingerprint without a custom function compares, besides credentials and additional headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Compares {
+    #[default]
+    Bytes,
+    Meaning,
+    MeaningOfBody,
+    Nothing,
 }
 
 impl Fingerprinter {
@@ -62,8 +74,8 @@ impl Fingerprinter {
     ///
     /// The function gets the head of the request and the whole body. Its result is combined with the credentials, if
     /// the layer has no scope, and with each additional [`header`](Self::header).
-    /// [`canonical_json`](Self::canonical_json) and [`multipart`](Self::multipart) have no effect on it. After a
-    /// mismatch, the function is called again to recognize a record of an older release.
+    /// The other options have no effect on it.
+    /// After a mismatch, the function is called again to recognize a record of an older release.
     ///
     /// ```
     /// use sha2::{Digest, Sha256};
@@ -84,6 +96,35 @@ impl Fingerprinter {
             self.headers.push(name);
         }
         self
+    }
+
+    /// Compares requests by their meaning, so a client can build its retry anew. Default: off.
+    ///
+    /// | in | these do not matter | these do |
+    /// | --- | --- | --- |
+    /// | JSON | whitespace, escapes, the order of members, `1.0` for `1` | every digit, order in arrays, `null` for absent |
+    /// | query and form | the order of names, percent-encoding, `+` for `%20` | the order of one name's values, `a` for `a=` |
+    /// | `Content-Type` | the case of names, quotes, the order of parameters, `charset=utf-8` | other parameters |
+    /// | [multipart](Self::multipart) | the boundary | the parts and their order |
+    ///
+    /// Names that are equal up to a `[]`, such as `items[][id]` and `items[][count]`, keep their order too. Any other
+    /// body is compared byte by byte. So is JSON that is malformed, has another charset, repeats a member, contains a
+    /// lone surrogate or a noncharacter, or has more than 128 levels.
+    ///
+    /// Keys that were stored without this option still match the retries that they matched before, and their steps
+    /// keep their keys. But a layer without this option refuses retries of the keys that were stored with it.
+    #[must_use]
+    pub fn semantic(self) -> Self {
+        Self { compares: Compares::Meaning, ..self }
+    }
+
+    /// Like [`semantic`](Self::semantic), but leaves out the method, the path, the query and `Content-Type`. A JSON
+    /// object or array counts as JSON whatever its declared type. Default: off.
+    ///
+    /// **The same key and body on another path get the first path's response**, so put the path into the scope.
+    #[must_use]
+    pub fn semantic_body(self) -> Self {
+        Self { compares: Compares::MeaningOfBody, ..self }
     }
 
     /// Compares JSON bodies by their canonical form (RFC 8785), so whitespace, escapes and the order of members do not
@@ -127,12 +168,51 @@ impl Fingerprinter {
     pub(crate) fn start(&self, head: &Parts, credentials: Option<&Credentials<'_>>) -> Hashing {
         Hashing::new(self, head, credentials)
     }
+
+    /// Takes all requests for equal. Only for a layer with a scope.
+    pub(crate) fn nothing() -> Self {
+        Self { compares: Compares::Nothing, ..Self::default() }
+    }
+
+    pub(crate) fn compares_bytes(&self) -> bool {
+        self.custom.is_none() && self.compares == Compares::Bytes
+    }
+
+    /// Recognizes a record that stricter options or an older release stored for this request. Returns the fingerprint
+    /// to continue with.
+    ///
+    /// After a change of options this is the stored one, because an interrupted run has sent keys to gateways that
+    /// depend on it. The format of the older release is never stored again, so there it is `own`.
+    pub(crate) fn recognize(
+        &self,
+        head: &Parts,
+        credentials: Option<&Credentials<'_>>,
+        body: &Bytes,
+        stored: Fingerprint,
+        own: Fingerprint,
+    ) -> Option<Fingerprint> {
+        let is_older = |policy: &Self| Hashing::older(policy, head, body, credentials.is_none()) == stored;
+        let is_stored = |policy: &Self| policy.start(head, credentials).whole(policy, head, body) == stored;
+        if self.custom.is_some() || self.compares == Compares::Bytes {
+            return is_older(self).then_some(own);
+        }
+        // No body is both JSON and multipart, so these two cover all four combinations.
+        let raw = Self { headers: self.headers.clone(), ..Self::default() };
+        let stricter = [raw.clone(), raw.clone().canonical_json().multipart()];
+        let is_same = self.compares == Compares::Nothing
+            || stricter.iter().any(is_stored)
+            || self.compares == Compares::MeaningOfBody && is_stored(&raw.semantic())
+            // While it waited, the run may have taken `own` from a record that is gone now.
+            || is_stored(self);
+        if is_same { Some(stored) } else { stricter.iter().any(is_older).then_some(own) }
+    }
 }
 
 impl fmt::Debug for Fingerprinter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Fingerprinter")
             .field("custom", &self.custom.is_some())
+            .field("compares", &self.compares)
             .field("canonical_json", &self.canonical_json)
             .field("multipart", &self.multipart)
             .field("headers", &self.headers)

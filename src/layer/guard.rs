@@ -14,7 +14,6 @@ use crate::{
         body::Body,
         capture::{Captured, Flow, capture, whole},
         config::{Shared, is_interruption},
-        fingerprinter::Hashing,
         framing::{frame, unmark},
         outcome::Outcome,
         stream,
@@ -48,12 +47,17 @@ where
     R::Error: Into<BoxError>,
 {
     let is_head = head.method == Method::HEAD;
-    let (mut run, data, trailers) = match read(&shared, &head, body, must_finish).await {
-        Ok(read) => read,
-        Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
+    let (mut run, data, trailers) = 'keyed: {
+        let body = match read(&shared, &head, body, must_finish).await {
+            Ok((Some(run), data, trailers)) => break 'keyed (run, data, trailers),
+            Ok((None, data, trailers)) => Body::buffered(data, trailers),
+            Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
+        };
+        observe::set_outcome(observe::Outcome::Keyless);
+        return Ok(Box::pin(inner.call(Request::from_parts(*head, body))).await?.map(Body::passed));
     };
 
-    match run.start(outer_claim(&head), &|stored| stored == older_fingerprint(&shared, &head, &data)).await {
+    match run.start(outer_claim(&head), &|stored, own| recognize(&shared, &head, &data, stored, own)).await {
         Start::Run { .. } => {}
         Start::Reply(Reply::Refused(rejection @ Rejection::InFlight)) => {
             return Ok(refuse_for(&shared, &rejection, is_head, Some(run.owner_lease_secs.into())));
@@ -116,31 +120,34 @@ where
     }
 }
 
-/// Reads a request. Returns its run, its body and its trailers.
+/// Reads a request. Returns its run if it has a key, its body and its trailers.
 async fn read<B>(
     shared: &Shared,
     head: &request::Parts,
     body: B,
     must_finish: MustFinish,
-) -> Result<(Run, Bytes, Option<Box<HeaderMap>>), Rejection>
+) -> Result<(Option<Run>, Bytes, Option<Box<HeaderMap>>), Rejection>
 where
     B: HttpBody<Data = Bytes>,
 {
     let config = &shared.config;
     let mut body = pin!(body);
     let rejection = 'refused: {
-        let id = match config.identify(head) {
-            Ok(id) => id,
+        // If the head is enough, a bad key is refused before the body is buffered.
+        let id = match if config.identifies_by_body() { Ok(None) } else { config.identify(head, &Bytes::new()) } {
+            Ok(id) => id.inspect(observe::identified),
             Err(rejection) => break 'refused rejection,
         };
-        observe::identified(&id);
         let mut hashing = shared.fingerprint(head);
         let (data, trailers) = match collect(body.as_mut(), config.request_limit, |piece| hashing.update(piece)).await {
             Ok(read) => read,
             Err(rejection) => break 'refused rejection,
         };
-        let fingerprint = hashing.finish(&config.fingerprint, head, &data);
-        return Ok((Run::new(&shared.engine, id, fingerprint, must_finish), data, trailers));
+        let id =
+            if config.identifies_by_body() { config.identify(head, &data)?.inspect(observe::identified) } else { id };
+        let run =
+            id.map(|id| Run::new(&shared.engine, id, hashing.finish(&config.fingerprint, head, &data), must_finish));
+        return Ok((run, data, trailers));
     };
     if rejection != Rejection::BodyIncomplete {
         Box::pin(discard(head, body, config.request_limit)).await;
@@ -152,8 +159,19 @@ fn outer_claim(head: &request::Parts) -> Option<Token> {
     head.extensions.get::<Attempt>()?.token
 }
 
-fn older_fingerprint(shared: &Shared, head: &request::Parts, body: &Bytes) -> Fingerprint {
-    Hashing::older(&shared.config.fingerprint, head, body, shared.config.scope.is_some())
+fn recognize(
+    shared: &Shared,
+    head: &request::Parts,
+    body: &Bytes,
+    stored: Fingerprint,
+    own: Fingerprint,
+) -> Option<Fingerprint> {
+    let config = &shared.config;
+    let recognized = config.fingerprint.recognize(head, config.credentials(head).as_ref(), body, stored, own);
+    if recognized.is_none() {
+        shared.explain_mismatch();
+    }
+    recognized
 }
 
 /// Ends a run with the handler's response. Returns the body for the client, or the reply that replaces the response.

@@ -84,7 +84,9 @@ impl<S> Modify for IdempotencyLayer<S> {
                 }
                 documented = true;
                 let parameters = operation.parameters.get_or_insert_default();
-                if !common.iter().chain(&*parameters).any(|other| carries_key(other, config, &components)) {
+                if config.is_key_in_header()
+                    && !common.iter().chain(&*parameters).any(|other| carries_key(other, config, &components))
+                {
                     parameters.push(RefOr::T(parameter(&self.shared)));
                 }
                 mark_replays(operation, config, &components);
@@ -229,6 +231,10 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
     let (config, engine) = (&shared.config, &shared.engine);
     match rejection {
         Rejection::KeyMissing => config.require_key,
+        Rejection::BadSignature => config.preset.is_webhook(),
+        Rejection::NotReplayable { .. } | Rejection::Mismatch | Rejection::UnknownCaller if config.preset.is_webhook() => false,
+        // Only the application knows its statuses.
+        Rejection::Custom { .. } => false,
         Rejection::UnknownCaller => config.scope.is_some(),
         Rejection::OutcomeUnknown => !matches!(engine.policy.abandoned, OnAbandoned::Rerun),
         Rejection::StoreFull => engine.policy.outage == OnOutage::Refuse,

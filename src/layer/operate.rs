@@ -1,4 +1,4 @@
-//! What an application can do with a running layer: drain it, and settle or release keys.
+//! What an application can do with a running layer: drain it, and look up, settle or release keys.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -6,8 +6,9 @@ use bytes::Bytes;
 use http::Response;
 
 use crate::{
-    layer::{IdempotencyLayer, capture::whole},
-    run::Settled,
+    layer::{IdempotencyLayer, capture::whole, framing::frame},
+    response::StoredResponse,
+    run::{KeyStatus, Settled},
     store::{RecordId, Store, StoreError},
 };
 
@@ -59,6 +60,24 @@ impl<S: Store> IdempotencyLayer<S> {
     pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
         let executions = Arc::clone(&self.shared.engine.executions);
         async move { executions.drain(deadline).await }
+    }
+
+    /// Returns what became of a key, and runs nothing. A response comes without its trailers. The
+    /// [guide](crate::guide::senders#ask-what-became-of-a-key) shows a status route.
+    ///
+    /// No fingerprint is compared, so **only the scope in `id` keeps callers apart**. Take it from your authentication.
+    /// If the layer has no scope, do not show the result to callers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does, or if the record cannot be read.
+    pub async fn status(&self, id: &RecordId) -> Result<KeyStatus<Response<Bytes>>, StoreError> {
+        let decode = |stored: StoredResponse| {
+            let (mut head, data) = stored.decode().0.into_parts();
+            let data = frame(&mut head, data, false);
+            Ok(Response::from_parts(head, data))
+        };
+        self.shared.engine.status(id, decode).await
     }
 
     /// Stores a response for an abandoned key, after you have found out what its request did. From now on, retries get

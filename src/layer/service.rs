@@ -15,7 +15,7 @@ use pin_project_lite::pin_project;
 use tower::{BoxError, Service};
 
 use crate::{
-    layer::{body::Body, config::Shared, guard::guard},
+    layer::{body::Body, config::Shared, guard::guard, preset::Echo},
     observe,
     task::{MustFinish, RunToEndFuture},
 };
@@ -72,8 +72,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let config = &self.shared.config;
-        let has_key = config.key_headers.iter().any(|name| request.headers().contains_key(name));
-        if !config.methods.contains(request.method()) || !(has_key || config.require_key) {
+        if !config.guards(request.method().as_str(), |name| request.headers().contains_key(name)) {
             return ResponseFuture { kind: Kind::Bypassed { future: self.inner.call(request.map(Body::passed)) } };
         }
         // The service that is ready handles this request, and its clone, which is not ready, stays.
@@ -82,8 +81,11 @@ where
         let (mut head, body) = request.into_parts();
         // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
         let must_finish = head.extensions.remove::<MustFinish>().unwrap_or_default();
+        let echo = config.preset.echo(&head.headers);
         let guarded = guard(Arc::clone(&self.shared), ready, Box::new(head), body, must_finish.clone());
-        ResponseFuture { kind: Kind::Guarded { future: RunToEndFuture::new(observe::request(guarded), must_finish) } }
+        ResponseFuture {
+            kind: Kind::Guarded { future: RunToEndFuture::new(observe::request(guarded), must_finish), echo },
+        }
     }
 }
 
@@ -129,7 +131,7 @@ pin_project! {
         T: 'static,
     {
         Bypassed { #[pin] future: F },
-        Guarded { #[pin] future: RunToEndFuture<T> },
+        Guarded { #[pin] future: RunToEndFuture<T>, echo: Echo },
     }
 }
 
@@ -147,7 +149,7 @@ where
                 let response = ready!(future.poll(cx))?;
                 Poll::Ready(Ok(response.map(Body::passed)))
             }
-            KindProjection::Guarded { future } => future.poll(cx),
+            KindProjection::Guarded { future, echo } => future.poll(cx).map_ok(|response| echo.add_to(response)),
         }
     }
 }

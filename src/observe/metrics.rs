@@ -82,6 +82,7 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::GivenUp(_)
         | Event::ResultNotStored(_)
         | Event::StepsChanged(..)
+        | Event::Mismatch
         | Event::Unscoped => {}
     }
 }

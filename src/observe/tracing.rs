@@ -136,6 +136,12 @@ pub(super) fn emit(event: &Event<'_>) {
             );
         }
         Event::Purged(records) => debug!(target: TARGET, records, "expired records were removed"),
+        Event::Mismatch => warn!(
+            target: TARGET,
+            "a key came back with a different request. If this was a retry, its client may have reordered JSON members, \
+             form fields or query parameters, sent `+` for `%20`, or added a charset. `Fingerprinter::semantic` accepts \
+             such retries"
+        ),
         Event::Unscoped => warn!(
             target: TARGET,
             "requests carry credentials, but the layer has no `scope`. If two callers use the same key, the second one \

@@ -161,7 +161,7 @@ where
     W: FnOnce(Attempt) -> F,
     F: Future<Output = Result<T, E>>,
 {
-    match run.start(None, &|_| false).await {
+    match run.start(None, &|_, _| None).await {
         Start::Run { .. } => {}
         Start::Reply(reply) => return earlier(reply),
         Start::Unprotected | Start::Nested => {

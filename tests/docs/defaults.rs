@@ -30,7 +30,7 @@ fn setters() -> BTreeMap<String, String> {
         let (_, default) = docs.split_once("Default: ").unwrap_or_else(|| panic!("{name} states no default"));
         Some((name.split('<').next()?.to_owned(), default.to_owned()))
     };
-    read("src/layer.rs").split("\n\n").filter_map(setter).collect()
+    ["src/layer.rs", "src/layer/senders.rs"].map(read).join("\n").split("\n\n").filter_map(setter).collect()
 }
 
 /// Sets an option to the value that the documentation states. Returns `None` for a default that cannot be set.
@@ -80,6 +80,7 @@ fn every_documented_default_is_the_real_one() {
         }
         let field = match (option.as_str(), value.as_str()) {
             ("max_steps", steps) => &format!("{steps},"),
+            (_, "no preset") if defaults.contains(" preset: None") => continue,
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
             // `http::stream_ends` measures it.

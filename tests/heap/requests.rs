@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::{Empty, Full};
 use stats_alloc::Region;
 use tower::{Layer, Service, service_fn, util::ServiceFn};
-use tower_idempotency::{IdempotencyLayer, MemoryStore};
+use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
 
 use crate::{HEAP, alone};
 
@@ -93,4 +93,30 @@ fn only_a_guarded_request_allocates_and_not_more_than_is_documented() {
     println!("allocations of a guarded request: {first} at first, {replay} of a replay");
     assert!(first > 0.0 && first <= MOST_OF_A_FIRST_REQUEST, "{first}");
     assert!(replay > 0.0 && replay <= MOST_OF_A_REPLAY, "{replay}");
+}
+
+/// Counts allocated bytes, because they show repeated copying and do not depend on the load of the machine.
+#[tokio::test]
+async fn the_cost_of_a_semantic_fingerprint_is_linear() {
+    let _alone = alone().await;
+    type Shape = fn(usize) -> String;
+    let shapes: [(&str, Shape); 5] = [
+        ("json", |n| format!("{{{}\"\":0}}", String::from_iter((0..n).rev().map(|n| format!("\"{n:05}\":1,"))))),
+        ("json", |n| format!("[{}0]", "1e999999999,".repeat(n))),
+        ("json", |n| format!("{}{}{}", "{\"a\":".repeat(128), "7".repeat(8 * n), "}".repeat(128))),
+        ("x-www-form-urlencoded", |n| (0..n).rev().map(|n| format!("{n:05}=%20&")).collect()),
+        ("x-www-form-urlencoded", |n| "a[]=+&".repeat(n)),
+    ];
+    for (subtype, shape) in shapes {
+        let mut costs = Vec::new();
+        for n in [2048, 8 * 2048] {
+            let layer = IdempotencyLayer::new(MemoryStore::new()).fingerprint(Fingerprinter::new().semantic());
+            let mut request = request(Method::POST, Some("k".to_owned())).map(|_| Full::<Bytes>::from(shape(n)));
+            request.headers_mut().insert("content-type", format!("application/{subtype}").parse().unwrap());
+            let region = Region::new(HEAP);
+            assert_eq!(layer.layer(bare()).call(request).await.unwrap().status(), 200);
+            costs.push(region.change().bytes_allocated);
+        }
+        assert!((2 * costs[0]..10 * costs[0]).contains(&costs[1]), "{costs:?} for {}", shape(2));
+    }
 }

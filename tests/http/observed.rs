@@ -131,6 +131,21 @@ async fn no_key_scope_or_body_is_ever_told() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_mismatch_of_a_fingerprint_of_bytes_logs_the_usual_causes() {
+    let bytes = tower_idempotency::Fingerprinter::new();
+    for (fingerprint, warnings) in [(bytes.clone(), 1), (bytes.semantic(), 0)] {
+        let (log, _guard) = Log::start();
+        let layer = IdempotencyLayer::new(MemoryStore::new()).fingerprint(fingerprint);
+        for body in ["1", "2", "3"] {
+            let request = Request::post("/").header("idempotency-key", "k").body(Full::<Bytes>::from(body));
+            let charge = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::from("charged"))));
+            layer.layer(charge).oneshot(request.unwrap()).await.unwrap();
+        }
+        assert_eq!(log.lines(&["WARN", "reordered", "%20", "charset"]).len(), warnings, "{}", log.text());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_layer_without_a_scope_warns_once_of_requests_with_credentials() {
     for (scoped, warnings) in [(false, 1), (true, 0)] {
         let (log, _guard) = Log::start();

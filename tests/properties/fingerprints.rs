@@ -13,14 +13,14 @@ use tower_idempotency::{
     store::RecordId,
 };
 
-/// Returns the fingerprint of a POST with this type and body, as its record has it while the handler runs.
-fn fingerprint(content_type: &str, body: &[u8]) -> Fingerprint {
+/// Returns the fingerprint of a POST, as its record has it while the handler runs.
+pub(crate) fn fingerprint_by(policy: Fingerprinter, uri: &str, content_type: &str, body: &[u8]) -> Fingerprint {
     thread_local! {
         // One for all: a layer at work has a thread.
         static GUARD: (Runtime, Arc<MemoryStore>, IdempotencyLayer<Arc<MemoryStore>>) = {
             let (runtime, store) = (Builder::new_current_thread().enable_all().build().unwrap(), Arc::default());
             let layer = IdempotencyLayer::new(Arc::clone(&store)).scope(|_| Some(Scope::new("a")));
-            (runtime, store, layer.fingerprint(Fingerprinter::new().canonical_json().multipart()))
+            (runtime, store, layer)
         };
     }
     GUARD.with(|(runtime, store, layer)| {
@@ -35,10 +35,10 @@ fn fingerprint(content_type: &str, body: &[u8]) -> Fingerprint {
                 Ok::<_, Infallible>(response)
             }
         };
-        let request = Request::post("/v1/charges").header("idempotency-key", "k").header("content-type", content_type);
+        let request = Request::post(uri).header("idempotency-key", "k").header("content-type", content_type);
         let request = request.body(Full::from(body.to_vec())).unwrap();
         let seen = runtime.block_on(async {
-            let response = layer.layer(service_fn(handler)).oneshot(request).await.unwrap();
+            let response = layer.clone().fingerprint(policy).layer(service_fn(handler)).oneshot(request).await.unwrap();
             response.into_body().collect().await.unwrap().to_bytes()
         });
         Fingerprint::from_bytes(seen[..].try_into().expect("the handler has run"))
@@ -65,7 +65,11 @@ pub(crate) fn json(data: &[u8]) {
         }
     }
 
-    // A document made of the bytes, in two ways to write it, and one that differs.
+    spellings(data, of_json);
+}
+
+/// A document made of the bytes, in two ways to write it, and one that differs.
+pub(crate) fn spellings(data: &[u8], of_json: fn(&[u8]) -> Fingerprint) {
     let mut bytes = data.iter().copied();
     let value = document(&mut bytes, 0);
     let (plain, odd) = (value.to_string(), written_oddly(&value));
@@ -75,11 +79,15 @@ pub(crate) fn json(data: &[u8]) {
     assert_ne!(of_json(plain.as_bytes()), of_json(other.to_string().as_bytes()), "{plain}\n{other}");
 }
 
+fn fingerprint(content_type: &str, body: &[u8]) -> Fingerprint {
+    fingerprint_by(Fingerprinter::new().canonical_json().multipart(), "/v1/charges", content_type, body)
+}
+
 fn of_json(body: &[u8]) -> Fingerprint {
     fingerprint("application/json", body)
 }
 
-fn read(body: &[u8]) -> Option<Value> {
+pub(crate) fn read(body: &[u8]) -> Option<Value> {
     serde_json::from_slice(body).ok().map(meaning)
 }
 

@@ -6,10 +6,10 @@ use proptest::{
     collection::vec,
     prelude::{Just, Strategy, any, prop_oneof, proptest},
     sample::select,
-    test_runner::Config,
+    test_runner::{Config, RngSeed},
 };
 
-use super::{connection, fingerprints, key_header, stored_response};
+use super::{connection, fingerprints, key_header, semantic, stored_response};
 use crate::support::{root, rounds};
 
 fn config() -> Config {
@@ -66,6 +66,15 @@ proptest! {
     }
 }
 
+proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..config() })]
+
+    #[test]
+    fn requests_have_one_semantic_fingerprint_only_if_they_mean_the_same(data in text(semantic::PIECES, 16)) {
+        semantic::holds(&data);
+    }
+}
+
 /// Random bytes seldom get as far as a parameter, so this tries every three pieces of one.
 #[test]
 fn parameters_after_a_key_are_read_as_rfc_9651_says() {
@@ -86,11 +95,12 @@ fn parameters_after_a_key_are_read_as_rfc_9651_says() {
 fn the_seeds_of_the_fuzz_targets_hold() {
     let seeds = root().join("fuzz/seeds");
     type Holds = fn(&[u8]);
-    let targets: [(&str, Holds); 5] = [
+    let targets: [(&str, Holds); 6] = [
         ("canonical_json", fingerprints::json),
         ("connection", connection::holds),
         ("key_header", key_header::holds),
         ("multipart", fingerprints::multipart),
+        ("semantic", semantic::holds),
         ("stored_response", stored_response::holds),
     ];
     for (target, holds) in targets {

@@ -116,6 +116,8 @@ impl Answer {
             // For good.
             "transaction-failed" if self.status == 500 => (500, false),
             "key-missing" | "key-malformed" | "key-reused" | "body-incomplete" => (400, false),
+            "bad-signature" => (400, false),
+            "refused" => (self.status.as_u16(), false),
             "unknown-caller" => (401, false),
             "body-too-large" => (413, false),
             "in-flight" => (409, true),

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Uri, header, request::Parts};
 use sha2::{Digest as _, Sha256};
 
-use super::{Fingerprint, Fingerprinter, json, multipart};
+use super::{Compares, Fingerprint, Fingerprinter, json, multipart};
+
+mod semantic;
 
 /// A fingerprint in progress. It starts with the head, continues with the body, and is finished with both.
 #[derive(Debug)]
@@ -30,29 +32,34 @@ impl Hashing {
     /// because it is the opposite of the one in [`new`](Self::new) and follows only delimited fields. Inputs can be equal
     /// only if one request has a scope and the other has none, and such requests never share a record.
     pub(crate) fn older(policy: &Fingerprinter, head: &Parts, body: &Bytes, is_scoped: bool) -> Fingerprint {
-        let mut hashing = Self::with_caller(policy, head, |frames| {
+        let hashing = Self::with_caller(policy, head, |frames| {
             frames.flag(is_scoped);
             if !is_scoped {
                 frames.lines(&head.headers, &header::AUTHORIZATION);
             }
         });
-        hashing.update(body);
-        hashing.finish(policy, head, body)
+        hashing.whole(policy, head, body)
+    }
+
+    /// Finishes the fingerprint of a body that is already buffered.
+    pub(super) fn whole(mut self, policy: &Fingerprinter, head: &Parts, body: &Bytes) -> Fingerprint {
+        self.update(body);
+        self.finish(policy, head, body)
     }
 
     fn with_caller(policy: &Fingerprinter, head: &Parts, add_caller: impl FnOnce(&mut Frames)) -> Self {
         let mut frames = Frames::new();
         // The layout that the request asks for. The body may turn out not to support it.
-        let layout = if policy.custom.is_some() {
-            Layout::Custom
-        } else if policy.canonical_json && multipart::is_json(&head.headers) {
-            Layout::CanonicalJson
-        } else if policy.multipart && multipart::boundary(&head.headers).is_some() {
-            Layout::Multipart
-        } else {
-            Layout::Raw
+        let layout = match policy.compares {
+            _ if policy.custom.is_some() => Layout::Custom,
+            Compares::Bytes if policy.canonical_json && multipart::is_json(&head.headers) => Layout::CanonicalJson,
+            Compares::Bytes if policy.multipart && multipart::boundary(&head.headers).is_some() => Layout::Multipart,
+            Compares::Bytes => Layout::Raw,
+            Compares::Meaning => Layout::Semantic,
+            Compares::MeaningOfBody => Layout::SemanticBody,
+            Compares::Nothing => Layout::Nothing,
         };
-        if layout != Layout::Custom {
+        if matches!(layout, Layout::Raw | Layout::CanonicalJson | Layout::Multipart) {
             frames.field(head.method.as_str().as_bytes());
             let uri = sent_uri(head);
             frames.field(uri.path().as_bytes());
@@ -84,6 +91,12 @@ impl Hashing {
             frames.field(function(head, body).as_bytes());
             return frames.finish(layout);
         }
+        match layout {
+            Layout::Semantic => return semantic::request(frames, head, body).finish(layout),
+            Layout::SemanticBody => return semantic::body_alone(frames, head, body).finish(layout),
+            Layout::Nothing => return frames.finish(layout),
+            _ => {}
+        }
         if layout == Layout::CanonicalJson
             && let Some(canonical) = json::canonical(body)
         {
@@ -97,10 +110,7 @@ impl Hashing {
         {
             frames.field(boundary.before.as_bytes());
             frames.field(boundary.after.as_bytes());
-            frames.optional(split.preamble);
-            frames.number(split.parts.len());
-            split.parts.into_iter().for_each(|part| frames.field(part));
-            frames.optional(split.epilogue);
+            frames.parts(split);
             return frames.finish(layout);
         }
         if layout != Layout::Raw {
@@ -112,7 +122,7 @@ impl Hashing {
 }
 
 /// Returns the URI that the client sent, because a nested axum router shortens the URI of the request.
-fn sent_uri(head: &Parts) -> &Uri {
+pub(crate) fn sent_uri(head: &Parts) -> &Uri {
     #[cfg(feature = "axum")]
     if let Some(original) = head.extensions.get::<axum::extract::OriginalUri>() {
         return &original.0;
@@ -188,6 +198,9 @@ enum Layout {
     CanonicalJson = 2,
     Multipart = 3,
     Custom = 4,
+    Semantic = 5,
+    SemanticBody = 6,
+    Nothing = 7,
 }
 
 /// A hash with an unambiguous input.
@@ -235,6 +248,13 @@ impl Frames {
             self.optional(Some(line.as_bytes()));
         }
         self.optional(None);
+    }
+
+    fn parts(&mut self, split: multipart::Split<'_>) {
+        self.optional(split.preamble);
+        self.number(split.parts.len());
+        split.parts.into_iter().for_each(|part| self.field(part));
+        self.optional(split.epilogue);
     }
 
     /// Adds a piece of the body. Only further pieces of the body may follow.

@@ -13,7 +13,26 @@ const MAX_DEPTH: usize = 128;
 /// object, contains a lone surrogate or a noncharacter (RFC 7493), has more than 128 levels, or contains a number that
 /// a double cannot represent exactly.
 pub(super) fn canonical(document: &[u8]) -> Option<String> {
-    let mut scanner = Scanner { rest: str::from_utf8(document).ok()? };
+    rewrite(document, |sent, double| {
+        let mut buffer = ryu_js::Buffer::new();
+        let shortest = buffer.format(double);
+        (decimal(sent)? == decimal(shortest)?).then(|| shortest.to_owned())
+    })
+}
+
+/// Like [`canonical`], but writes each number as its exact decimal value, so it need not fit a double.
+pub(super) fn exact(document: &[u8]) -> Option<String> {
+    rewrite(document, |sent, _| {
+        let (is_negative, digits, point) = decimal(sent)?;
+        Some(format!("{}.{digits}e{point}", if is_negative { "-" } else { "" }))
+    })
+}
+
+/// Gets the text of a number and its nearest double. Returns its one form, if it has one.
+type WriteNumber = fn(&str, f64) -> Option<String>;
+
+fn rewrite(document: &[u8], write_number: WriteNumber) -> Option<String> {
+    let mut scanner = Scanner { rest: str::from_utf8(document).ok()?, write_number };
     let mut out = String::with_capacity(document.len());
     scanner.value(0, &mut out)?;
     scanner.skip_whitespace();
@@ -23,6 +42,7 @@ pub(super) fn canonical(document: &[u8]) -> Option<String> {
 /// Reads from `rest`, and writes the canonical form.
 struct Scanner<'a> {
     rest: &'a str,
+    write_number: WriteNumber,
 }
 
 impl Scanner<'_> {
@@ -97,14 +117,12 @@ impl Scanner<'_> {
         (!text.contains(is_noncharacter)).then_some(text)
     }
 
-    /// Reads a number. Returns `None` if it is malformed or differs from the shortest decimal form of its double.
+    /// Reads a number. Returns `None` if it is malformed or cannot be written.
     fn number(&mut self) -> Option<String> {
         let is_behind = |char: char| !char.is_ascii_digit() && !"+-.eE".contains(char);
         let (sent, behind) = self.rest.split_at(self.rest.find(is_behind).unwrap_or(self.rest.len()));
         self.rest = behind;
-        let mut buffer = ryu_js::Buffer::new();
-        let shortest = buffer.format(sent.parse::<f64>().ok()?);
-        (decimal(sent)? == decimal(shortest)?).then(|| shortest.to_owned())
+        (self.write_number)(sent, sent.parse().ok()?)
     }
 
     /// Skips whitespace and the expected character.

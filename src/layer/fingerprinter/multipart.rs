@@ -32,8 +32,51 @@ pub(super) fn boundary(headers: &HeaderMap) -> Option<Boundary<'_>> {
     if !kind.eq_ignore_ascii_case("multipart") {
         return None;
     }
-    let mut found = None;
-    let mut rest = &line[line.find(';')?..];
+    let mut found = parameters(line)?.into_iter().filter(|found| found.name.eq_ignore_ascii_case("boundary"));
+    let Parameter { before, value, after, .. } = found.next()?;
+    (found.next().is_none() && is_boundary(&value)).then_some(Boundary { before, value, after })
+}
+
+/// A `Content-Type` without the differences of spelling.
+pub(super) struct MediaType {
+    pub(super) essence: String,
+    /// Sorted by name, and without `charset=utf-8`.
+    pub(super) parameters: Vec<(String, String)>,
+}
+
+impl MediaType {
+    /// Returns `None` if the header is absent or malformed, or repeats a parameter.
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        let line = only_line(headers)?;
+        let (kind, subtype) = essence(line)?;
+        let normalize = |Parameter { name, value, .. }| match name.to_ascii_lowercase() {
+            name if name == "charset" => (name, value.to_ascii_lowercase()),
+            name => (name, value),
+        };
+        let mut parameters: Vec<_> = parameters(line)?.into_iter().map(normalize).collect();
+        parameters.sort_unstable();
+        let is_unique = parameters.windows(2).all(|pair| pair[0].0 != pair[1].0);
+        parameters.retain(|(name, value)| name != "charset" || value != "utf-8");
+        is_unique.then(|| Self { essence: format!("{kind}/{subtype}").to_ascii_lowercase(), parameters })
+    }
+
+    pub(super) fn is_utf8(&self) -> bool {
+        self.parameters.iter().all(|(name, _)| name != "charset")
+    }
+}
+
+/// A parameter without quotes and escapes, and the text of the header around it.
+struct Parameter<'a> {
+    before: &'a str,
+    name: &'a str,
+    value: String,
+    after: &'a str,
+}
+
+/// Returns the parameters of a `Content-Type`, or `None` if one is malformed.
+fn parameters(line: &str) -> Option<Vec<Parameter<'_>>> {
+    let mut found = Vec::new();
+    let mut rest = &line[line.find(';').unwrap_or(line.len())..];
     while let Some(parameter) = rest.trim_start_matches(OWS).strip_prefix(';') {
         let parameter = parameter.trim_start_matches(OWS);
         let (name, value) = split_token(parameter);
@@ -50,14 +93,9 @@ pub(super) fn boundary(headers: &HeaderMap) -> Option<Boundary<'_>> {
             },
         };
         rest = after;
-        if name.eq_ignore_ascii_case("boundary") {
-            let before = &line[..line.len() - parameter.len()];
-            if found.replace(Boundary { before, value: text, after }).is_some() {
-                return None;
-            }
-        }
+        found.push(Parameter { before: &line[..line.len() - parameter.len()], name, value: text, after });
     }
-    found.filter(|boundary| rest.trim_start_matches(OWS).is_empty() && is_boundary(&boundary.value))
+    rest.trim_start_matches(OWS).is_empty().then_some(found)
 }
 
 /// Returns `Content-Type` if it is a single line in ASCII.

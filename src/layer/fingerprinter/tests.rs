@@ -212,3 +212,14 @@ fn an_older_fingerprint_equals_a_newer_one_only_for_another_record() {
     // This is why the empty scope has to remain reserved for layers without a scope.
     assert!(!older[0].is_disjoint(&newer[1]) && !older[1].is_disjoint(&newer[0]));
 }
+
+#[test]
+fn a_semantic_fingerprint_recognizes_the_format_of_the_older_release_and_does_not_store_it_again() {
+    let (head, body) = (head("POST", "/pay", &[JSON]), Bytes::from("{}"));
+    let (semantic, own) = (Fingerprinter::new().semantic(), Fingerprint::from_bytes([1; 32]));
+    for before in [Fingerprinter::new(), Fingerprinter::new().canonical_json()] {
+        let stored = Hashing::older(&before, &head, &body, true);
+        assert_eq!(semantic.recognize(&head, None, &body, stored, own), Some(own));
+        assert_eq!(semantic.recognize(&head, None, &Bytes::from("[]"), stored, own), None);
+    }
+}

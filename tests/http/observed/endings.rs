@@ -6,7 +6,10 @@ use async_trait::async_trait;
 use http_body::Body as HttpBody;
 use http_body_util::StreamBody;
 use tokio::sync::Notify;
-use tower_idempotency::store::{Record, RecordId, StoreError};
+use tower_idempotency::{
+    KeySource, Rejection,
+    store::{Record, RecordId, StoreError},
+};
 
 use crate::http::support::*;
 
@@ -36,6 +39,14 @@ pub(crate) fn endings() -> Vec<Ending> {
             assert_eq!(send(&layer, twice.body(body()).unwrap(), created).await, Ok(400));
             assert_eq!(send(&layer.scope(|_| None), post(), created).await, Ok(401));
             vec![("key-missing", 1), ("key-malformed", 1), ("unknown-caller", 1)]
+        }),
+        Box::pin(async {
+            let none = KeySource::custom(|_, _| Ok(None));
+            let gone = KeySource::custom(|_, _| Err(Rejection::Custom { status: StatusCode::GONE, detail: SECRET }));
+            assert_eq!(send(&memory().key_source(none.clone()), post(), created).await, Ok(201));
+            assert_eq!(send(&memory().key_source(gone), post(), created).await, Ok(410));
+            assert_eq!(send(&memory().webhook(SECRET, none, |_, _| false), post(), created).await, Ok(400));
+            vec![("keyless", 1), ("refused", 1), ("bad-signature", 1)]
         }),
         Box::pin(async {
             assert_eq!(send(&memory().request_limit(5), post(), created).await, Ok(413));

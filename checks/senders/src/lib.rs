@@ -1,0 +1,13 @@
+//! The examples of `docs/senders.md` that need other libraries, and their tests. `scripts/check-senders` runs them.
+
+pub mod recipes {
+    pub mod lambda;
+    pub mod webhooks;
+}
+
+#[cfg(test)]
+mod tests {
+    mod gzip;
+    mod lambda;
+    mod webhooks;
+}

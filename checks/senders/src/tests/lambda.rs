@@ -1,0 +1,108 @@
+//! Local events of API Gateway, through the adapter that `lambda_http::run` uses.
+
+use std::{future::pending, sync::Arc, thread::sleep, time::Duration};
+
+use axum::{Router, routing::post};
+use lambda_http::{Adapter, Context, LambdaEvent, request::LambdaRequest};
+use serde_json::{Value, json};
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::Notify,
+};
+use tower::ServiceExt;
+use tower_idempotency::{
+    Attempt, IdempotencyLayer, MemoryStore, Purge,
+    testing::{Fault, Faulty, Operation},
+};
+
+use crate::recipes::lambda::for_lambda;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn routes() -> Router {
+    Router::new().route("/pay", post(async |attempt: Attempt| format!("attempt {}", attempt.number())))
+}
+
+/// Like an instance of a function, this runtime is frozen between two calls of `block_on`.
+fn instance() -> Runtime {
+    Builder::new_current_thread().enable_time().build().unwrap()
+}
+
+async fn invoke(app: &Router) -> Value {
+    let event = json!({
+        "httpMethod": "POST",
+        "path": "/pay",
+        "headers": { "idempotency-key": "k" },
+        "multiValueQueryStringParameters": { "a": ["2", "1"], "b": ["x y"], "c": ["3"], "d": ["4"], "e": ["5"] },
+        "requestContext": { "httpMethod": "POST", "identity": {}, "requestTimeEpoch": 0 },
+        "body": "{}",
+    });
+    let event: LambdaRequest = serde_json::from_str(&event.to_string()).unwrap();
+    json!(Adapter::from(app.clone()).oneshot(LambdaEvent::new(event, Context::default())).await.unwrap())
+}
+
+fn is_replay(response: &Value) -> bool {
+    response["multiValueHeaders"]["idempotent-replayed"][0] == "true"
+}
+
+#[tokio::test]
+async fn a_retry_is_replayed_although_lambda_http_reorders_its_query() {
+    let layer = || IdempotencyLayer::new(MemoryStore::new());
+    for (app, is_recipe) in [(routes().route_layer(layer()), false), (for_lambda(routes(), layer(), TIMEOUT), true)] {
+        let mut replays = 0;
+        for _ in 0..=20 {
+            replays += u32::from(is_replay(&invoke(&app).await));
+        }
+        assert_eq!(replays == 20, is_recipe, "{replays} replays");
+    }
+}
+
+#[test]
+fn a_failed_write_is_repeated_before_the_instance_freezes() {
+    for is_recipe in [false, true] {
+        let store = Arc::new(Faulty::new(MemoryStore::new()));
+        (0..3).for_each(|_| store.fail_next(Operation::Complete, Fault::BeforeEffect));
+        let layer = || IdempotencyLayer::new(Arc::clone(&store));
+        let recipe = || for_lambda(routes(), layer(), TIMEOUT);
+        let semantic = tower_idempotency::Fingerprinter::new().semantic();
+        let app = if is_recipe { recipe() } else { routes().route_layer(layer().fingerprint(semantic)) };
+        let frozen = instance();
+        assert_eq!(frozen.block_on(invoke(&app))["body"], "attempt 1");
+        assert_eq!(is_replay(&instance().block_on(invoke(&recipe()))), is_recipe);
+    }
+}
+
+#[test]
+fn the_key_of_a_stopped_invocation_is_taken_over_after_its_lease() {
+    let (store, started) = (Arc::new(MemoryStore::new()), Arc::new(Notify::new()));
+    let app = |routes| for_lambda(routes, IdempotencyLayer::new(Arc::clone(&store)), Duration::from_secs(1));
+    let signal = Arc::clone(&started);
+    let hang = move || {
+        signal.notify_one();
+        pending::<()>()
+    };
+    let (stopped, hanging) = (instance(), app(Router::new().route("/pay", post(hang))));
+    stopped.block_on(async {
+        tokio::select! {
+            response = invoke(&hanging) => panic!("{response}"),
+            () = started.notified() => {}
+        }
+    });
+    let mut retries = (0..100).map(|_| {
+        sleep(Duration::from_millis(50));
+        instance().block_on(invoke(&app(routes())))
+    });
+    assert_eq!(retries.find(|response| response["statusCode"] != 409).unwrap()["body"], "attempt 2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scheduled_function_purges_expired_records() {
+    let store = Arc::new(MemoryStore::new());
+    invoke(&for_lambda(routes(), IdempotencyLayer::new(Arc::clone(&store)), TIMEOUT)).await;
+    let purge = lambda_http::service_fn(|_: LambdaEvent<Value>| async { Purge::new(Arc::clone(&store)).run().await });
+    for (hours, purged) in [(23, 0), (2, 1)] {
+        tokio::time::advance(Duration::from_secs(hours * 3600)).await;
+        let event = LambdaEvent::new(json!({ "detail-type": "Scheduled Event" }), Context::default());
+        assert_eq!(purge.oneshot(event).await.unwrap(), purged);
+    }
+}

@@ -1,0 +1,88 @@
+//! Reads a key from the fields of a JSON document.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde_core::de::{Deserializer as _, MapAccess, Visitor};
+use serde_json::{Deserializer, value::RawValue};
+
+use super::{IdempotencyKey, error::KeyError};
+
+/// A JSON pointer (RFC 6901), as its tokens without escapes.
+#[derive(Debug)]
+pub(crate) struct Pointer(Vec<String>);
+
+/// Returns the key that consists of these fields, or `None` if all are absent or null. Records are stored under it, so
+/// its format must not change.
+pub(crate) fn key_of(pointers: &[Pointer], document: &[u8]) -> Result<Option<IdempotencyKey>, KeyError> {
+    let document = serde_json::from_slice(document).map_err(|_| KeyError::NotJson)?;
+    let mut fields = Vec::new();
+    for pointer in pointers {
+        fields.extend(pointer.find(document)?.map(field).transpose()?);
+    }
+    if !fields.is_empty() && fields.len() < pointers.len() {
+        return Err(KeyError::MissingField);
+    }
+    if fields.len() < 2 {
+        return Ok(fields.pop());
+    }
+    let escaped = fields.iter().map(|field| field.as_str().replace('%', "%25").replace(':', "%3A"));
+    IdempotencyKey::from_stored(&Vec::from_iter(escaped).join(":")).map(Some)
+}
+
+/// Reads a string, or an integer with all its digits.
+fn field(value: &RawValue) -> Result<IdempotencyKey, KeyError> {
+    match value.get() {
+        text if text.starts_with('"') => {
+            // The document is well-formed, so only a lone surrogate fails here.
+            IdempotencyKey::from_stored(&serde_json::from_str::<String>(text).map_err(|_| KeyError::NotAscii)?)
+        }
+        text if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') => IdempotencyKey::from_stored(text),
+        _ => Err(KeyError::WrongType),
+    }
+}
+
+impl Pointer {
+    /// Returns `None` if the text is malformed or points to the whole document.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let tokens = text.strip_prefix('/')?.split('/').map(|token| token.replace("~1", "/").replace("~0", "~"));
+        text.split('~').skip(1).all(|escape| escape.starts_with(['0', '1'])).then(|| Self(tokens.collect()))
+    }
+
+    /// Returns the value, unless it is absent or null.
+    fn find<'a>(&self, mut value: &'a RawValue) -> Result<Option<&'a RawValue>, KeyError> {
+        for token in &self.0 {
+            let text = value.get();
+            let index = token.parse::<usize>().ok().filter(|index| index.to_string() == *token);
+            let child = if text.starts_with('{') {
+                let members = Deserializer::from_str(text).deserialize_map(Members).map_err(|_| KeyError::NotJson)?;
+                members?.remove(token)
+            } else if let Some(index) = index {
+                serde_json::from_str::<Vec<&RawValue>>(text).map_err(|_| KeyError::WrongType)?.get(index).copied()
+            } else {
+                return Err(KeyError::WrongType);
+            };
+            let Some(child) = child.filter(|child| child.get() != "null") else { return Ok(None) };
+            value = child;
+        }
+        Ok(Some(value))
+    }
+}
+
+/// Reads the members of an object. It refuses a repeated name, because the handler's parser may pick the other value.
+struct Members;
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Result<BTreeMap<String, &'de RawValue>, KeyError>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let (mut members, mut has_repeated) = (BTreeMap::new(), false);
+        while let Some((name, value)) = object.next_entry()? {
+            has_repeated |= members.insert(name, value).is_some();
+        }
+        Ok(if has_repeated { Err(KeyError::RepeatedMember) } else { Ok(members) })
+    }
+}

@@ -1,0 +1,48 @@
+//! Reads a query or an `application/x-www-form-urlencoded` body.
+//!
+//! Fields stay bytes. A parser that returns text replaces invalid UTF-8, which would make `%FE` and `%FF` equal.
+
+use std::borrow::Cow;
+
+pub(super) struct Field<'a> {
+    pub(super) name: Cow<'a, [u8]>,
+    /// `None` if there is no `=`.
+    pub(super) value: Option<Cow<'a, [u8]>>,
+    /// The length of the name before its first `[]`. The order of `a[][x]` and `a[][y]` says which belong together.
+    stem: usize,
+}
+
+/// Returns the decoded fields, sorted by the stems of their names. Fields with the same stem keep their order.
+pub(super) fn sorted(text: &[u8]) -> Vec<Field<'_>> {
+    let mut fields: Vec<_> = text.split(|byte| *byte == b'&').filter(|text| !text.is_empty()).map(field).collect();
+    fields.sort_by(|one, other| one.name[..one.stem].cmp(&other.name[..other.stem]));
+    fields
+}
+
+fn field(text: &[u8]) -> Field<'_> {
+    let mut halves = text.splitn(2, |byte| *byte == b'=').map(decode);
+    let name = halves.next().unwrap_or_default();
+    let stem = name.windows(2).position(|pair| pair == b"[]").unwrap_or(name.len());
+    Field { name, value: halves.next(), stem }
+}
+
+/// A `%` without two hexadecimal digits stands for itself.
+fn decode(mut text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.iter().any(|byte| matches!(byte, b'%' | b'+')) {
+        return Cow::Borrowed(text);
+    }
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let mut decoded = Vec::with_capacity(text.len());
+    while let [byte, rest @ ..] = text {
+        if let [b'%', high, low, rest @ ..] = text
+            && let Some((high, low)) = digit(high).zip(digit(low))
+        {
+            decoded.push((high * 16 + low) as u8);
+            text = rest;
+        } else {
+            decoded.push(if *byte == b'+' { b' ' } else { *byte });
+            text = rest;
+        }
+    }
+    Cow::Owned(decoded)
+}

@@ -1,0 +1,113 @@
+//! Takes the key from the body of a request, or from anywhere else in it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderName, request::Parts};
+
+use crate::{
+    key::{
+        IdempotencyKey, KeyError,
+        json::{self, Pointer},
+    },
+    reject::Rejection,
+    run::Function,
+};
+
+type Read = dyn Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync;
+
+/// Where the key of a request is. See [`IdempotencyLayer::key_source`](crate::IdempotencyLayer::key_source).
+#[derive(Debug, Clone)]
+pub struct KeySource {
+    pub(crate) read: Function<Read>,
+    pub(crate) place: Place,
+}
+
+/// What the layer knows about a source, for its refusals and for OpenAPI.
+#[derive(Debug, Clone)]
+pub(crate) enum Place {
+    Header(HeaderName),
+    /// The list of the pointers.
+    Json(String),
+    Unknown,
+}
+
+impl KeySource {
+    /// Takes the value of a header as it is. Quotes, commas and spaces are part of the key.
+    #[must_use]
+    pub fn header(name: HeaderName) -> Self {
+        let place = Place::Header(name.clone());
+        let source = Self::custom(move |head, _| {
+            let mut lines = head.headers.get_all(&name).iter();
+            let key = match (lines.next(), lines.next()) {
+                (None, _) => return Ok(None),
+                (Some(line), None) => IdempotencyKey::from_stored(&String::from_utf8_lossy(line.as_bytes())),
+                (Some(_), Some(_)) => Err(KeyError::Repeated),
+            };
+            key.map(Some).map_err(Rejection::KeyMalformed)
+        });
+        Self { place, ..source }
+    }
+
+    /// Takes the field of a JSON body at this pointer (RFC 6901), such as `/idempotency_key`.
+    ///
+    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, the request
+    /// has no key. The request gets 400 if the body is not JSON, the field has another type, or an object on the way to
+    /// it repeats a member. `Content-Type` is ignored.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the pointer does not begin with `/`, or has a `~` that is not followed by `0` or `1`.
+    #[must_use]
+    #[track_caller]
+    pub fn json(pointer: &str) -> Self {
+        Self::json_fields([pointer])
+    }
+
+    /// Joins several fields, each read as by [`json`](Self::json). A request with only some of them gets 400.
+    ///
+    /// The key is their values with `:` between them. If there are two or more, `%` and `:` within a value are written
+    /// as `%25` and `%3A`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the list is empty or a pointer is malformed.
+    #[must_use]
+    #[track_caller]
+    pub fn json_fields<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
+        let texts = Vec::from_iter(pointers);
+        let pointers: Vec<_> = texts.iter().map(|text| Pointer::parse(text)).collect::<Option<_>>().unwrap_or_default();
+        assert!(!pointers.is_empty(), "a key needs one or more JSON pointers such as \"/id\", not {texts:?}");
+        let source = Self::custom(move |_, body| json::key_of(&pointers, body).map_err(Rejection::KeyMalformed));
+        Self { place: Place::Json(texts.join(", ")), ..source }
+    }
+
+    /// Calls a function with the head and the whole body. It returns the key, `None` for a request without one, or a
+    /// refusal. A refusal leaves no record, and [`Rejection::Custom`] gives it a status and text of your own.
+    ///
+    /// ```
+    /// use tower_idempotency::{IdempotencyKey, KeySource, Rejection};
+    ///
+    /// // The case of this UUID does not matter.
+    /// let source = KeySource::custom(|head, _body| {
+    ///     let Some(id) = head.headers.get("repeatability-request-id") else { return Ok(None) };
+    ///     let id = String::from_utf8_lossy(id.as_bytes()).to_ascii_lowercase();
+    ///     IdempotencyKey::new(&id).map(Some).map_err(Rejection::KeyMalformed)
+    /// });
+    /// ```
+    #[must_use]
+    pub fn custom(
+        function: impl Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync + 'static,
+    ) -> Self {
+        Self { read: Function(Arc::new(function)), place: Place::Unknown }
+    }
+
+    /// Returns a sentence that tells a client where the key belongs.
+    pub(crate) fn hint(&self) -> Option<String> {
+        match &self.place {
+            Place::Header(name) => Some(format!("Send the key in the header {name}.")),
+            Place::Json(pointers) => Some(format!("Send the key in the JSON body, at {pointers}.")),
+            Place::Unknown => None,
+        }
+    }
+}

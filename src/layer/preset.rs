@@ -1,0 +1,80 @@
+//! The rules of the presets that no other option can express.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use serde_json::json;
+
+use crate::{key, reject::Rejection, run::Function};
+
+type Verify = dyn Fn(&Parts, &Bytes) -> bool + Send + Sync;
+
+/// It is separate from the other options, so that a later setter cannot remove the check of a signature.
+#[derive(Debug, Clone)]
+pub(crate) enum Preset {
+    None,
+    Webhook(Function<Verify>),
+    AgenticCommerce,
+}
+
+/// The key of a request, if its response has to repeat it.
+pub(crate) struct Echo(Option<HeaderValue>);
+
+impl Preset {
+    pub(crate) fn is_webhook(&self) -> bool {
+        matches!(self, Self::Webhook(_))
+    }
+
+    pub(crate) fn verify(&self, head: &Parts, body: &Bytes) -> Result<(), Rejection> {
+        match self {
+            Self::Webhook(verify) if !(verify.0)(head, body) => Err(Rejection::BadSignature),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn echo(&self, request: &HeaderMap) -> Echo {
+        Echo(if matches!(self, Self::AgenticCommerce) { request.get(&key::HEADERS[0]).cloned() } else { None })
+    }
+
+    /// Changes the response for a rejection to what the sender expects.
+    pub(crate) fn edit(&self, rejection: &Rejection, detail: &str, response: &mut Response<Bytes>) {
+        match (self, rejection) {
+            // The event is booked, and its sender reads only the status.
+            (Self::Webhook(_), Rejection::NotReplayable { status }) if status.is_success() => {
+                *response = Response::default();
+            }
+            (Self::AgenticCommerce, _) => flat_error(rejection, detail, response),
+            _ => {}
+        }
+    }
+}
+
+impl Echo {
+    pub(crate) fn add_to<B>(&mut self, mut response: Response<B>) -> Response<B> {
+        if let Some(key) = self.0.take() {
+            response.headers_mut().insert(&key::HEADERS[0], key);
+        }
+        response
+    }
+}
+
+/// Writes an error of the Agentic Commerce Protocol.
+fn flat_error(rejection: &Rejection, mut message: &str, response: &mut Response<Bytes>) {
+    let code = match rejection {
+        Rejection::KeyMissing => "idempotency_key_required",
+        Rejection::InFlight => "idempotency_in_flight",
+        Rejection::Mismatch => {
+            *response.status_mut() = StatusCode::UNPROCESSABLE_ENTITY;
+            message = "This key was sent before with a different body.";
+            "idempotency_conflict"
+        }
+        other => &other.name().replace('-', "_"),
+    };
+    let kind = match response.status() {
+        StatusCode::SERVICE_UNAVAILABLE => "service_unavailable",
+        status if status.is_server_error() => "processing_error",
+        _ => "invalid_request",
+    };
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    let message = format!("{rejection}. {message}");
+    *response.body_mut() = json!({ "type": kind, "code": code, "message": message }).to_string().into();
+}

@@ -1,0 +1,54 @@
+//! Reads what became of a key, and changes nothing.
+
+use http::StatusCode;
+
+use super::engine::Engine;
+use crate::{
+    response::StoredResponse,
+    store::{RecordId, State, StoreError},
+};
+
+/// What became of a key. See [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
+/// [`Once::status`](crate::Once::status).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use]
+pub enum KeyStatus<T> {
+    /// There is no record: the key has not arrived, was freed or has expired. A request may still be on its way, so
+    /// send it again **with the same key**.
+    Unknown,
+    /// A run holds the lease. After a crash, this lasts until the lease ends.
+    Running,
+    /// The last run was interrupted and may have taken effect. Nothing continues until the key is retried or settled.
+    Interrupted,
+    /// The work has ended with this response or result. A response can be an error.
+    Completed(T),
+    /// The work has ended, but its response or result was not stored.
+    NotReplayable {
+        /// The status of the response, or 200 for a result.
+        status: StatusCode,
+    },
+}
+
+impl Engine {
+    pub(crate) async fn status<T>(
+        &self,
+        id: &RecordId,
+        decode: impl FnOnce(StoredResponse) -> Result<T, StoreError>,
+    ) -> Result<KeyStatus<T>, StoreError> {
+        let Some(record) = self.with_timeout("lookup", self.store.lookup(id)).await? else {
+            return Ok(KeyStatus::Unknown);
+        };
+        Ok(match record.state {
+            State::InFlight { .. } => KeyStatus::Running,
+            // Its run continues in this process, and only a renewal failed.
+            State::Abandoned { .. } if self.executions.local_owner(id, record.token).is_some() => KeyStatus::Running,
+            State::Abandoned { .. } => KeyStatus::Interrupted,
+            State::Completed(stored) if stored.is_sealed() => {
+                return Err(StoreError::damaged("the response is sealed, and the wrapper that opens it is missing"));
+            }
+            State::Completed(stored) if stored.is_replayable() => KeyStatus::Completed(decode(stored)?),
+            State::Completed(stored) => KeyStatus::NotReplayable { status: stored.status() },
+        })
+    }
+}

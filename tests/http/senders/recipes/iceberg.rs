@@ -1,0 +1,24 @@
+use http::{HeaderValue, Method, StatusCode};
+use serde_json::json;
+use tower_idempotency::{IdempotencyLayer, KeySyntax, Outcome};
+
+pub fn iceberg<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
+    layer
+        .methods([Method::POST, Method::DELETE])
+        .key_syntax(KeySyntax::new().uuid_only())
+        .outcome(
+            |response| if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(response) },
+        )
+        .rejection_response(|rejection, response| {
+            if response.status() == StatusCode::CONFLICT {
+                *response.status_mut() = match rejection.retry_after() {
+                    Some(_) => StatusCode::SERVICE_UNAVAILABLE,
+                    None => StatusCode::INTERNAL_SERVER_ERROR,
+                };
+            }
+            let error =
+                json!({"code": response.status().as_u16(), "type": rejection.name(), "message": rejection.detail()});
+            *response.body_mut() = json!({"error": error}).to_string().into();
+            response.headers_mut().insert("content-type", HeaderValue::from_static("application/json"));
+        })
+}
