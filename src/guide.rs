@@ -1,6 +1,7 @@
 //! Guides to this crate, page by page.
 //!
 //! * Build: [options and behaviour](behaviour), [choosing a store](stores), [transactional mode](transactions),
+//!   [receipts in your own transaction](receipts),
 //!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
 //!   [webhooks and other senders](senders),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
@@ -55,6 +56,10 @@ pub mod production {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/questions.md")]
 pub mod questions {}
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/receipts.md")]
+pub mod receipts {}
 
 // `checks/recipes` compiles its examples, since this crate has none of their dependencies.
 #[doc = include_str!("guide/links.md")]

@@ -64,6 +64,7 @@
 //! * `mysql`: `MySqlStore`, for any number of instances on MySQL or MariaDB, and `MySqlTransaction`, which commits a
 //!   handler's writes together with its response. Needs Rust 1.94.
 //! * `postgres`: `PostgresStore`, for any number of instances, and `PostgresTransaction`. Needs Rust 1.94.
+//! * `tls-rustls`: TLS for these two stores, if your manifest does not name sqlx 0.9.
 //! * `sqlite`: `SqliteStore`, for the processes of one machine, and `SqliteTransaction`. Needs Rust 1.94, and a C
 //!   compiler for the bundled SQLite.
 //! * `redis`: `RedisStore`, for any number of instances on Redis or Valkey, on one server or in a cluster.
@@ -122,7 +123,9 @@ pub use once::{DetailedError, Once, OnceError, OnceFuture, OnceKey, Ran};
 pub use purge::{Purge, PurgeHandle, PurgeStatus};
 pub use reject::Rejection;
 pub use response::{DamagedResponse, StoredResponse};
-pub use run::{Abandoned, Ask, Attempt, KeyStatus, NoTransaction, OnAbandoned, OnOutage, Settled, StepError, Verdict};
+pub use run::{
+    Abandoned, Ask, Attempt, KeyStatus, NoTransaction, OnAbandoned, OnOutage, Receipt, Settled, StepError, Verdict,
+};
 pub use store::Store;
 #[cfg(feature = "cache")]
 pub use store::cached::CachedStore;

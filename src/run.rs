@@ -32,7 +32,7 @@ pub use self::{
     attempt::{Attempt, NoTransaction},
     policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
     status::KeyStatus,
-    steps::StepError,
+    steps::{Receipt, StepError},
 };
 pub(crate) use self::{
     engine::{Engine, with_timeout},

@@ -28,6 +28,7 @@ mod monitor;
 pub(crate) mod mysql;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+mod receipts;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
@@ -40,6 +41,7 @@ mod transaction;
 pub use error::StoreError;
 pub use inspect::{Cursor, Filter, Inspect, Page, Phase, Stats, Summary};
 pub use monitor::TransactionMonitor;
+pub use receipts::ReceiptStatement;
 pub use steps::StoredStep;
 pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 
@@ -174,6 +176,41 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     ///
     /// A result below `limit` means that no more records are due now. In-flight records are never removed.
     async fn purge(&self, limit: usize) -> Result<usize, StoreError>;
+
+    /// Returns whether the store is set up for [receipts](crate::Attempt::commit_once). Default: `false`.
+    ///
+    /// The next two methods are called only after `true`. This is called for each receipt, so remember a `true`. A
+    /// wrapper has to forward all three.
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// Returns the statement with which a transaction of the application adds a receipt to a record.
+    ///
+    /// The statement must fail unless the record has this token and no receipt with this `name_hash` (32 hexadecimal
+    /// digits). Both must still hold when the transaction commits, at any isolation level. Nothing changes a receipt. A
+    /// takeover keeps it, and a record that is created anew has none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot keep this receipt.
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        let _ = (id, token, name_hash, receipt);
+        Err(receipts::unsupported())
+    }
+
+    /// Reads the committed receipts of a record, in any order. Returns `None` unless the record is in flight or
+    /// abandoned and has this token. [`StoredStep::from_receipt`] decodes them.
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        let _ = (id, token);
+        Err(receipts::unsupported())
+    }
 }
 
 /// The identity of a record: its scope and key together.
@@ -530,6 +567,24 @@ macro_rules! forward {
 
             async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
                 (**self).purge(limit).await
+            }
+
+            async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+                (**self).keeps_receipts().await
+            }
+
+            fn receipt_statement(
+                &self,
+                id: &RecordId,
+                token: Token,
+                name_hash: &str,
+                receipt: &StoredResponse,
+            ) -> Result<ReceiptStatement, StoreError> {
+                (**self).receipt_statement(id, token, name_hash, receipt)
+            }
+
+            async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+                (**self).receipts(id, token).await
             }
         }
     )*};

@@ -49,6 +49,10 @@ mod production {}
 mod questions {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/receipts.md")]
+mod receipts {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/stores.md")]
 mod stores {}
 

@@ -132,6 +132,17 @@ mod transactions {
     mod steps;
 }
 
+/// Receipts on real databases.
+mod receipts {
+    mod app;
+
+    mod commits;
+    mod crashes;
+    mod fencing;
+    mod operators;
+    mod setup;
+}
+
 /// Processes, networks, servers and clocks that break while clients pay.
 #[cfg(unix)]
 mod faults {

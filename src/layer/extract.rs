@@ -96,7 +96,7 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
     fn into_response(self) -> Response {
         match self {
             Self::Failed(error) => error.into_response(),
-            Self::Changed(_) | Self::BadResult(_) | Self::TooMany(_) => {
+            Self::Changed(_) | Self::BadResult(_) | Self::TooMany(_) | Self::NoReceipt(_) => {
                 (StatusCode::INTERNAL_SERVER_ERROR, Outcome::Interrupted).into_response()
             }
             Self::Lost | Self::Store(_) => (StatusCode::SERVICE_UNAVAILABLE, Outcome::Interrupted).into_response(),

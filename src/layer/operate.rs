@@ -96,7 +96,7 @@ impl<S: Store> IdempotencyLayer<S> {
     /// This releases the latest run. If retries run automatically ([`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun)),
     /// another one may have been interrupted since you checked. In that case, call
     /// [`Store::release`](crate::Store::release) with the token that [`Store::lookup`](crate::Store::lookup) returned
-    /// when you checked.
+    /// when you checked. Unlike this method, that one also frees a key with a [receipt](Settled::HasReceipt).
     ///
     /// # Errors
     ///

@@ -45,6 +45,9 @@ pub enum Settled {
     InFlight,
     /// The key already has a response. Nothing was changed.
     Completed,
+    /// The key was not released, because a transaction has committed a [receipt](crate::Attempt::commit_once). Settle the
+    /// key, or let a retry finish it. Its record is kept until then.
+    HasReceipt,
 }
 
 impl From<Fenced> for Settled {
@@ -89,10 +92,18 @@ impl Run {
 impl Engine {
     /// Stores a response for an abandoned record.
     pub(crate) async fn settle(&self, id: &RecordId, stored: StoredResponse) -> Result<Settled, StoreError> {
-        let abandoned = match self.abandoned(id).await? {
-            Ok(abandoned) => abandoned,
-            Err(otherwise) => return Ok(otherwise),
-        };
+        match self.abandoned(id).await? {
+            Ok(abandoned) => self.take_over_and_end(id, &abandoned, Ending::Complete(stored)).await,
+            Err(otherwise) => Ok(otherwise),
+        }
+    }
+
+    async fn take_over_and_end(
+        &self,
+        id: &RecordId,
+        abandoned: &Record,
+        ending: Ending,
+    ) -> Result<Settled, StoreError> {
         // Taken over first, so that a late run in another process cannot believe that its own response was stored. If
         // this is interrupted, the record is kept forever. The service may have another policy than this layer, and a
         // key that has to be settled must not expire.
@@ -103,18 +114,33 @@ impl Engine {
             Ok(Claimed::Existing(Record { state: State::Completed(_), .. })) => Ok(Settled::Completed),
             Ok(Claimed::Existing(record)) if record.token != claim.token => Ok(Settled::InFlight),
             // This includes a claim that the store repeated.
-            Ok(_) => self.write(id, &claim, &Ending::Complete(stored)).await.map(Settled::from),
+            Ok(_) => self.end_taken(id, &claim, &ending).await,
         };
-        if settled.is_err() {
+        if matches!(settled, Err(_) | Ok(Settled::HasReceipt)) {
             // Abandoned again, so that you can retry before the lease ends.
             let _ = self.write(id, &claim, &Ending::Abandon).await;
         }
         settled
     }
 
-    /// Removes an abandoned record.
+    async fn end_taken(&self, id: &RecordId, claim: &Claim, ending: &Ending) -> Result<Settled, StoreError> {
+        if let Ending::Release = ending {
+            match self.with_timeout("lookup", self.store.receipts(id, claim.token)).await? {
+                None => return Ok(Settled::InFlight),
+                Some(receipts) if !receipts.is_empty() => return Ok(Settled::HasReceipt),
+                Some(_) => {}
+            }
+        }
+        self.write(id, claim, ending).await.map(Settled::from)
+    }
+
+    /// Removes an abandoned record, unless it has a receipt.
     pub(crate) async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
         match self.abandoned(id).await? {
+            // The takeover waits for a commit that is under way, and prevents later ones.
+            Ok(abandoned) if self.keeps_receipts().await? => {
+                self.take_over_and_end(id, &abandoned, Ending::Release).await
+            }
             Ok(abandoned) => {
                 self.with_timeout("release", self.store.release(id, abandoned.token)).await.map(Settled::from)
             }

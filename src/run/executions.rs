@@ -149,9 +149,10 @@ impl Executions {
     }
 
     /// Records how the claim with this token is about to end. If another run had the record in the meantime, or if a
-    /// step may have taken effect, the claim is abandoned instead of released.
+    /// step may have taken effect, the claim is abandoned instead of released. So it is instead of completed while a
+    /// commit is in doubt.
     pub(crate) fn end(&self, id: &RecordId, token: Token, ending: &mut Ending) {
-        if let Ending::Complete(_) = ending {
+        if matches!(ending, Ending::Complete(_)) && !self.has_commit_in_doubt(id, token) {
             return;
         }
         self.with_entry(id, token, |entry| {
@@ -168,9 +169,12 @@ impl Executions {
     }
 
     /// Records that the claim with this token is about to replace that of another run. Returns `false` if it is being
-    /// released.
+    /// released, or if the other run may have committed what this one reports as failed.
     pub(crate) fn share(&self, id: &RecordId, token: Token) -> bool {
         let is_shared = self.with_entry(id, token, |entry| {
+            if entry.steps.as_ref().is_some_and(|steps| steps.journal().has_declined_commit()) {
+                return false;
+            }
             entry.is_shared |= entry.stage != Stage::Freeing;
             entry.is_shared
         });
@@ -223,6 +227,11 @@ impl Executions {
     /// Returns the steps of this claim, if its run uses any.
     pub(super) fn used_steps(&self, id: &RecordId, token: Token) -> Option<Arc<Steps>> {
         self.with_entry(id, token, |entry| entry.steps.clone())?
+    }
+
+    /// Returns whether a transaction with a receipt may have committed without this run knowing it.
+    pub(super) fn has_commit_in_doubt(&self, id: &RecordId, token: Token) -> bool {
+        self.used_steps(id, token).is_some_and(|steps| steps.journal().has_commit_in_doubt())
     }
 
     /// Returns the claims of a runtime whose leases have to be renewed now, and the time when the next one is due. A

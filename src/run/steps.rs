@@ -3,13 +3,14 @@
 mod call;
 mod error;
 mod journal;
+mod receipt;
 mod saving;
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
 use self::call::Call;
-pub use self::error::StepError;
 pub(super) use self::saving::Steps;
+pub use self::{error::StepError, receipt::Receipt};
 use super::Attempt;
 use crate::fingerprint::Digest;
 

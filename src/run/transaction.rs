@@ -84,6 +84,11 @@ impl Run {
             self.roll_back().await;
             return Ok(Some(response));
         }
+        if self.has_open_transaction() && self.engine.executions.has_commit_in_doubt(&self.id, self.claim.token) {
+            *holding = None;
+            self.abandon().await;
+            return Err(Reply::Refused(Rejection::NotCommitted));
+        }
         let Some(mut transaction) = self.transaction.take() else { return Ok(Some(response)) };
         let retention = self.engine.policy.retention;
         let mut committed =

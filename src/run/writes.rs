@@ -56,6 +56,7 @@ impl Run {
     /// response that the store rejects, only the fact is stored that there was a response.
     pub(crate) async fn end(&mut self, mut ending: Ending) -> Fenced {
         let (engine, id, claim) = (&self.engine, &self.id, &self.claim);
+        let has_response = matches!(ending, Ending::Complete(_));
         engine.executions.end(id, claim.token, &mut ending);
         if matches!(ending, Ending::Abandon) {
             // Boxed, because it is rare.
@@ -84,8 +85,11 @@ impl Run {
         match written {
             Ok(Fenced::Lost) => Fenced::Lost,
             Ok(Fenced::Applied) => {
-                let is_complete = matches!(ending, Ending::Complete(_));
-                observe::set_outcome(if is_complete { Outcome::Completed } else { Outcome::Released });
+                observe::set_outcome(match ending {
+                    Ending::Complete(_) => Outcome::Completed,
+                    _ if has_response => Outcome::Abandoned,
+                    _ => Outcome::Released,
+                });
                 Fenced::Applied
             }
             Err(error) => {

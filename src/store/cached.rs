@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use crate::{
     StoredResponse,
     store::{
-        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, State, Store,
-        StoreError, StoreTransaction, Token, TransactionalStore,
+        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
+        State, Store, StoreError, StoreTransaction, Token, TransactionalStore,
     },
 };
 
@@ -149,6 +149,24 @@ impl<S: Store> Store for CachedStore<S> {
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         self.store.purge(limit).await
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.store.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        self.store.receipt_statement(id, token, name_hash, receipt)
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.store.receipts(id, token).await
     }
 }
 

@@ -13,8 +13,8 @@ use uuid::Uuid;
 use crate::{
     StoredResponse,
     store::{
-        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, State, Store,
-        StoreError, StoreTransaction, Token, TransactionalStore,
+        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
+        State, Store, StoreError, StoreTransaction, Token, TransactionalStore,
     },
 };
 
@@ -165,6 +165,11 @@ fn steps_token() -> Token {
     Token::from_uuid(Uuid::nil())
 }
 
+/// The same for receipts.
+fn receipts_token() -> Token {
+    Token::from_uuid(Uuid::max())
+}
+
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for EncryptedStore<S> {
@@ -210,6 +215,29 @@ impl<S: Store> Store for EncryptedStore<S> {
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         self.store.purge(limit).await
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.store.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        self.store.receipt_statement(id, token, name_hash, &self.encrypt(id, receipts_token(), receipt)?)
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        // Like steps, a receipt that cannot be decrypted stays sealed.
+        let decrypt = |receipt: &StoredResponse| {
+            self.decrypt(id, receipts_token(), receipt)
+                .unwrap_or_else(|_| StoredResponse::sealed(receipt.status(), &[]))
+        };
+        Ok(self.store.receipts(id, token).await?.map(|receipts| receipts.iter().map(decrypt).collect()))
     }
 }
 

@@ -229,7 +229,6 @@ impl fmt::Debug for MemoryStore {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods)]
 impl Store for MemoryStore {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         loop {

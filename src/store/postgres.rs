@@ -17,12 +17,13 @@ use crate::store::{
         InvalidIdentifier, SqlTransaction, TABLE,
         connections::{Connections, DEFAULT_LIMIT},
         identifier,
-        server::Isolation,
+        server::{Isolation, open_pool},
     },
 };
 
 mod adapter;
 mod protocol;
+mod receipts;
 mod schema;
 mod session;
 mod statements;
@@ -152,6 +153,16 @@ impl PostgresStore {
             transaction_pool: Connections::shared(&pool, 0),
         };
         Self { writes: Arc::new(Batcher::new(table.clone())), table, purge_time: Duration::from_secs(1) }
+    }
+
+    /// Connects to a URL such as `postgres://shop@db/shop?sslmode=verify-full`, for applications without a pool of this
+    /// version of sqlx. TLS needs the feature `tls-rustls`. This creates no table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid, or if the server cannot be reached or refuses the connection.
+    pub async fn connect(url: &str) -> Result<Self, StoreError> {
+        Ok(Self::new(open_pool(url).await?))
     }
 
     /// Sets the name of the table. Default: `idempotency_keys`.

@@ -6,6 +6,7 @@ use sqlx::Error;
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod connections;
+pub(crate) mod receipts;
 pub(crate) mod rows;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod server;

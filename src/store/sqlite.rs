@@ -26,6 +26,7 @@ use crate::store::{
 
 mod adapter;
 mod file;
+mod receipts;
 mod schema;
 mod statements;
 

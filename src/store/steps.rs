@@ -3,6 +3,8 @@
 //! Each step is a line with its name as a JSON string. For a finished step, its place in the order of finishing follows,
 //! and then its result as JSON if that was stored: `"charge" 0 "ch_1"`. The line of an item begins with a space, which
 //! releases without items ignore.
+//!
+//! A receipt has the same form. It lists itself as finished, among the steps that had begun and were not saved.
 
 use std::fmt;
 
@@ -24,6 +26,15 @@ pub struct StoredStep {
 }
 
 impl StoredStep {
+    /// Decodes one of the [receipts](super::Store::receipts) of a record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is encrypted or damaged.
+    pub fn from_receipt(receipt: &StoredResponse) -> Result<Self, StoreError> {
+        decode(receipt)?.into_iter().find(Self::is_finished).ok_or_else(|| StoreError::damaged("its receipt is empty"))
+    }
+
     /// Returns the name of the step.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 
 use crate::{
     StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, Store, StoreError, Token},
+    store::{Claim, Claimed, Fenced, Lease, ReceiptStatement, Record, RecordId, Store, StoreError, Token},
 };
 
 /// Wraps a store, and makes chosen calls fail, hang or take long.
@@ -63,7 +63,7 @@ pub enum Operation {
     Complete,
     /// [`Store::release`].
     Release,
-    /// [`Store::lookup`].
+    /// [`Store::lookup`] and [`Store::receipts`].
     Lookup,
     /// [`Store::purge`].
     Purge,
@@ -223,5 +223,23 @@ impl<S: Store> Store for Faulty<S> {
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         self.run(Operation::Purge, self.inner.purge(limit)).await
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.inner.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        self.inner.receipt_statement(id, token, name_hash, receipt)
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.run(Operation::Lookup, self.inner.receipts(id, token)).await
     }
 }

@@ -74,6 +74,9 @@ impl Instance {
                     Err(Failure::NothingDone) => (head.status(503), String::new()),
                     Err(Failure::Interrupted) => (head.status(504).extension(Outcome::Interrupted), String::new()),
                     Err(Failure::Declined) => (head.status(402), String::new()),
+                    Err(failure @ Failure::Uncommitted(_)) => {
+                        (head.status(402).extension(Outcome::Done), format!("{failure:?}"))
+                    }
                     Err(Failure::Ours) => (head.status(500), OUR_FAILURE.to_owned()),
                     Err(failure) => return Err(failure),
                 };

@@ -1,12 +1,13 @@
 //! What really happened in one history, and the promises that it is judged by.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
 };
 
 use fastrand::Rng;
 use tokio::time::Instant;
+use tower_idempotency::StoredResponse;
 
 /// The ledger of a history. Clones share it.
 #[derive(Debug, Clone)]
@@ -26,6 +27,10 @@ pub(super) struct Entries {
     pub(super) finished: BTreeSet<String>,
     /// The committed writes.
     pub(super) rows: Vec<String>,
+    /// The committed receipts, by the hash of their name.
+    pub(super) receipts: BTreeMap<String, StoredResponse>,
+    /// The names of their transactions.
+    pub(super) committed: BTreeSet<String>,
     /// The first promise that was broken. The history ends there.
     pub(super) broken: Option<&'static str>,
     pub(super) history: Vec<String>,
@@ -45,6 +50,8 @@ impl Ledger {
             may_be_unknown: false,
             finished: BTreeSet::new(),
             rows: Vec::new(),
+            receipts: BTreeMap::new(),
+            committed: BTreeSet::new(),
             broken: None,
             history: Vec::new(),
             calls: 0,

@@ -15,23 +15,38 @@ use http::Extensions;
 use tokio::time::{Instant, sleep};
 use tower_idempotency::{MemoryStore, StoredResponse, store::*};
 
-use super::{ledger::Ledger, program::OUR_FAILURE};
+use super::{
+    ledger::Ledger,
+    program::{Failure, OUR_FAILURE},
+};
 
 /// The time limit of a store call, in milliseconds.
 pub(super) const STORE_TIMEOUT: u64 = 400;
+
+/// The record, token, hash of the name and content of a receipt.
+type Statement = (RecordId, Token, String, StoredResponse);
 
 #[derive(Debug, Clone)]
 pub(super) struct Link {
     pub(super) instance: usize,
     pub(super) ledger: Ledger,
     store: Arc<MemoryStore>,
+    /// The parameter of a statement is its position here.
+    statements: Arc<Mutex<Vec<Statement>>>,
     is_dead: Arc<AtomicBool>,
     cut_until: Arc<Mutex<Instant>>,
 }
 
 impl Link {
     pub(super) fn new(instance: usize, ledger: Ledger, store: Arc<MemoryStore>) -> Self {
-        Self { instance, ledger, store, is_dead: Arc::default(), cut_until: Arc::new(Mutex::new(Instant::now())) }
+        Self {
+            instance,
+            ledger,
+            store,
+            statements: Arc::default(),
+            is_dead: Arc::default(),
+            cut_until: Arc::new(Mutex::new(Instant::now())),
+        }
     }
 
     pub(super) fn is_dead(&self) -> bool {
@@ -99,19 +114,52 @@ impl Link {
         if has_reply && !self.is_dead() { reply } else { Err(StoreError::unavailable("the reply was lost")) }
     }
 
+    /// Commits a transaction of the application, which consists of the statement of a receipt.
+    pub(super) async fn commit(&self, name: &str, statement: ReceiptStatement) -> Result<(), StoreError> {
+        let (id, token, name_hash, receipt) =
+            self.statements.lock().unwrap()[statement.parameter.parse::<usize>().unwrap()].clone();
+        let (ledger, name) = (self.ledger.clone(), name.to_owned());
+        let commit = async move |store: Arc<MemoryStore>, id| {
+            let is_owner = is_owner(&store, &id, token).await;
+            let mut ledger = ledger.lock();
+            if !is_owner || ledger.receipts.contains_key(&name_hash) {
+                return Err(StoreError::rejected("the statement fails"));
+            }
+            ledger.receipts.insert(name_hash, receipt);
+            ledger.has_effect = true;
+            let is_new = ledger.committed.insert(name);
+            ledger.require(is_new, "a receipt commits once");
+            Ok(())
+        };
+        self.send("commit a receipt", &id, commit).await
+    }
+
     /// Judges the record after a write.
     async fn audit(&self, id: &RecordId) {
         let record = self.store.lookup(id).await.unwrap();
         let mut ledger = self.ledger.lock();
         if let Some(State::Completed(response)) = record.as_ref().map(|record| &record.state) {
-            let is_ours = response.to_response().unwrap().body() == OUR_FAILURE;
+            let body = response.to_response().unwrap().into_body();
+            let is_denied = ledger.committed.iter().any(|name| body == format!("{:?}", Failure::uncommitted(name)));
+            ledger.require(!is_denied, "a stored response never denies a commit");
+            let is_ours = body == OUR_FAILURE;
             return ledger.require(!is_ours, "our failure is never stored as the answer");
         }
+        let is_freed = record.is_none() && !ledger.receipts.is_empty();
+        ledger.require(!is_freed, "a record with a receipt is never freed");
         let steps = record.map_or(Vec::new(), |record| record.decode_steps().unwrap());
         let is_kept = |name: &String| steps.iter().any(|step| step.name() == name && step.is_finished());
-        let are_kept = ledger.finished.iter().all(is_kept);
+        let are_kept = ledger.finished.difference(&ledger.committed).all(is_kept);
         ledger.require(are_kept, "finished steps only accumulate");
     }
+}
+
+async fn is_owner(store: &MemoryStore, id: &RecordId, token: Token) -> bool {
+    store
+        .lookup(id)
+        .await
+        .unwrap()
+        .is_some_and(|record| record.token == token && !matches!(record.state, State::Completed(_)))
 }
 
 pub(super) async fn pause(milliseconds: u64) {
@@ -160,6 +208,30 @@ impl Store for Link {
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         self.store.purge(limit).await
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        let mut statements = self.statements.lock().unwrap();
+        statements.push((id.clone(), token, name_hash.to_owned(), receipt.clone()));
+        Ok(ReceiptStatement::new(String::new(), (statements.len() - 1).to_string()))
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        let ledger = self.ledger.clone();
+        let read = async move |store: Arc<MemoryStore>, id| {
+            Ok(is_owner(&store, &id, token).await.then(|| ledger.lock().receipts.values().cloned().collect()))
+        };
+        self.send("lookup", id, read).await
     }
 }
 

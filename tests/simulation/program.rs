@@ -25,6 +25,8 @@ pub(super) enum Node {
     /// A call of a gateway outside of any step.
     Effect,
     Sleep,
+    /// A transaction of the application with a receipt, which may be tried twice.
+    Commit(String),
     /// A write in the transaction of the run.
     Write(String),
     /// A step around other nodes, which may write.
@@ -50,11 +52,13 @@ impl Node {
             _ => rng.u8(..9),
         };
         let length = rng.u8(1..5);
+        let has_receipt = rng.bool();
         let mut child = |index: u8| Self::generate(rng, format!("{name}{index}"), has_transaction);
         match kind {
             0 => Self::Effect,
             1 => Self::Sleep,
             2 | 3 if has_transaction => Self::Write(name),
+            2..=5 if has_receipt => Self::Commit(name),
             2..=5 => Self::Step(name),
             6 => Self::Items(name),
             7 => Self::Skippable(name),
@@ -81,6 +85,14 @@ pub(super) enum Failure {
     Panic,
     /// A step has reported a failure of the engine.
     Ours,
+    /// A final error, which says that the transaction with this number has not committed.
+    Uncommitted(u32),
+}
+
+impl Failure {
+    pub(super) fn uncommitted(name: &str) -> Self {
+        Self::Uncommitted(format!("1{name}").parse().unwrap())
+    }
 }
 
 /// The rows that a part of the program believes it has written.
@@ -132,6 +144,12 @@ impl Run {
             match node {
                 Node::Skippable(name) if ledger.lock().finished.contains(name) => self.attempt.skip_step(name),
                 Node::Step(name) | Node::Skippable(name) => drop(self.step(name).await?),
+                Node::Commit(name) => {
+                    let limit = Duration::from_millis(300);
+                    if ledger.roll(3) < 2 || !matches!(timeout(limit, self.commit(name)).await, Ok(Ok(()))) {
+                        self.commit(name).await?;
+                    }
+                }
                 Node::Effect => {
                     self.has_bare_effect.store(true, SeqCst);
                     ledger.lock().has_effect = true;
@@ -188,6 +206,25 @@ impl Run {
 
     async fn step(&self, name: &str) -> Result<usize, Failure> {
         self.finished(name, self.attempt.step(name, |_| self.gateway(name)).await)
+    }
+
+    async fn commit(&self, name: &str) -> Result<(), Failure> {
+        let ledger = &self.link.ledger;
+        let result = self.attempt.commit_once(name, |receipt| async move {
+            ledger.lock().may_be_unknown = true;
+            pause(ledger.roll(if ledger.roll(6) == 5 { 3000 } else { 200 })).await;
+            let failure = if ledger.roll(2) == 0 { Failure::NothingDone } else { Failure::uncommitted(name) };
+            match ledger.roll(12) {
+                ..10 => self.link.commit(name, receipt.statement(&())).await.map_err(|_| failure),
+                10 => Err(failure),
+                // It forgets to commit.
+                _ => Ok(()),
+            }
+        });
+        self.finished(name, result.await)?;
+        let is_committed = ledger.lock().committed.contains(name);
+        ledger.lock().require(is_committed, "a reported success has all its writes");
+        Ok(())
     }
 
     /// Returns 0 or 1, which may differ from call to call.

@@ -89,7 +89,7 @@ impl Database {
         let mut database = Self { keeper: keeper.spawn()?, url, made: 0, servers: Vec::new() };
         let start = Instant::now();
         loop {
-            match store::open(&database.fresh(), 1).await {
+            match store::open(&database.fresh(), 1, false).await {
                 Ok(opened) => {
                     database.servers = opened.servers.iter().map(|(name, _)| *name).collect();
                     return Ok(database);

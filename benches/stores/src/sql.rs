@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use axum::{extract::State, http::HeaderMap, response::Response, routing::post};
 use sqlx::{
-    ConnectOptions, MySql, Pool, Postgres, Sqlite, migrate::MigrateDatabase, mysql::MySqlConnectOptions,
+    AssertSqlSafe, ConnectOptions, MySql, Pool, Postgres, Sqlite, migrate::MigrateDatabase, mysql::MySqlConnectOptions,
     pool::PoolOptions, postgres::PgConnectOptions,
 };
 use tower_idempotency::{
-    IdempotencyLayer, MySqlStore, MySqlTransaction, PostgresStore, PostgresTransaction, SqliteStore, SqliteTransaction,
+    Attempt, IdempotencyLayer, MySqlStore, MySqlTransaction, PostgresStore, PostgresTransaction, Receipt, SqliteStore,
+    SqliteTransaction,
 };
 
 use crate::{
@@ -24,6 +25,11 @@ const TABLES: &str = "
         created_at timestamp not null default current_timestamp
     );
     create table charges (body text not null)";
+
+/// The number of the server with receipts. Only it gets their table, so the others do not pay for it.
+pub const WITH_RECEIPTS: usize = 6;
+
+const CHARGE_ID: u64 = 17;
 
 struct Statements {
     insert: &'static str,
@@ -62,20 +68,29 @@ macro_rules! database {
 
             const SQL: Statements = $sql;
 
-            pub async fn open($url: &str, size: u32) -> Outcome<Opened> {
+            pub async fn open($url: &str, size: u32, has_receipts: bool) -> Outcome<Opened> {
                 let options = $options;
                 // A connection is not tried out before each use: a round trip more would hide what the layer costs.
                 let pool = PoolOptions::new().max_connections(size).test_before_acquire(false);
                 let pool: Pool<$database> = pool.connect_lazy_with(options);
                 let store = <$store>::new(pool.clone());
-                store.migrate().await?;
+                if has_receipts {
+                    store.migrate_receipts().await?
+                } else {
+                    store.migrate().await?
+                }
                 sqlx::raw_sql(TABLES).execute(&pool).await?;
 
                 let mut opened = Opened::new(|| store.clone(), post(by_hand).with_state(pool.clone()));
+                let layer = IdempotencyLayer::new(store.clone());
+                let in_step = post(charge_in_step).with_state(pool.clone()).layer(layer.clone());
+                let with_receipt = post(charge_with_receipt).with_state(pool.clone()).layer(layer);
                 let ours = post(charge_in_transaction).layer(IdempotencyLayer::transactional(store));
                 opened.servers.extend([
                     ("by hand, a charge in the same transaction", post(charge_by_hand).with_state(pool)),
                     ("this layer, a charge in the same transaction", ours),
+                    ("this layer, a charge in a step", in_step),
+                    ("this layer, a charge with a receipt", with_receipt),
                 ]);
                 Ok(opened)
             }
@@ -109,6 +124,38 @@ macro_rules! database {
                 let response = charge(&body);
                 sqlx::query(SQL.update).bind(&response).bind(key).execute(&mut *tx).await?;
                 tx.commit().await?;
+                Ok(created(response))
+            }
+
+            async fn charge_in_step(
+                State(pool): State<Pool<$database>>,
+                attempt: Attempt,
+                body: String,
+            ) -> Result<Response, Failed> {
+                let response = charge(&body);
+                let work = async move |_| {
+                    let mut tx = pool.begin().await?;
+                    sqlx::query(SQL.charge).bind(body).execute(&mut *tx).await?;
+                    tx.commit().await.map(|()| CHARGE_ID)
+                };
+                attempt.step("charge", work).await?;
+                Ok(created(response))
+            }
+
+            async fn charge_with_receipt(
+                State(pool): State<Pool<$database>>,
+                attempt: Attempt,
+                body: String,
+            ) -> Result<Response, Failed> {
+                let response = charge(&body);
+                let work = async move |receipt: Receipt<u64>| {
+                    let mut tx = pool.begin().await?;
+                    sqlx::query(SQL.charge).bind(body).execute(&mut *tx).await?;
+                    let statement = receipt.statement(&CHARGE_ID);
+                    sqlx::query(AssertSqlSafe(statement.sql)).bind(statement.parameter).execute(&mut *tx).await?;
+                    tx.commit().await.map(|()| CHARGE_ID)
+                };
+                attempt.commit_once("charge", work).await?;
                 Ok(created(response))
             }
 

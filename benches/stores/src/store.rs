@@ -37,12 +37,12 @@ impl Opened {
 }
 
 /// Makes an empty database at this address, and opens it.
-pub async fn open(url: &str, pool: u32) -> Outcome<Opened> {
+pub async fn open(url: &str, pool: u32, has_receipts: bool) -> Outcome<Opened> {
     match url.split_once(':') {
         Some(("memory", _)) => in_memory(),
-        Some(("sqlite", file)) => sql::sqlite::open(file, pool).await,
-        Some(("postgres", _)) => sql::postgres::open(url, pool).await,
-        Some(("mysql", _)) => sql::mysql::open(url, pool).await,
+        Some(("sqlite", file)) => sql::sqlite::open(file, pool, has_receipts).await,
+        Some(("postgres", _)) => sql::postgres::open(url, pool, has_receipts).await,
+        Some(("mysql", _)) => sql::mysql::open(url, pool, has_receipts).await,
         _ => in_redis(url).await,
     }
 }

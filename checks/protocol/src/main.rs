@@ -5,11 +5,12 @@
 //! and processes die. That a process is paused needs no action of its own, since every step may come at any time.
 
 mod properties;
+mod receipts;
 mod step;
 mod variant;
 mod world;
 
-use std::{process::ExitCode, thread, time::Instant};
+use std::{fmt::Debug, hash::Hash, process::ExitCode, thread, time::Instant};
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
@@ -20,7 +21,10 @@ fn main() -> ExitCode {
     println!("| --- | --- | --- | --- | --- | --- |");
     let mut is_right = true;
     for variant in Variant::ALL {
-        is_right &= check(variant);
+        is_right &= check(variant.name, Protocol::new(variant), variant.breaks);
+    }
+    for (name, model, breaks) in receipts::VARIANTS {
+        is_right &= check(name, model, breaks);
     }
     if is_right {
         println!("all variants are as expected");
@@ -31,12 +35,15 @@ fn main() -> ExitCode {
 }
 
 /// Returns whether the checker found what it should.
-fn check(variant: &Variant) -> bool {
+fn check<M>(name: &str, model: M, breaks: Option<&'static str>) -> bool
+where
+    M: Model<State: Clone + Hash + PartialEq + Send + Sync, Action: Clone + Debug + PartialEq> + Send + Sync + 'static,
+{
     let start = Instant::now();
     let threads = thread::available_parallelism().map_or(1, usize::from);
-    let checker = Protocol::new(variant).checker().threads(threads);
+    let checker = model.checker().threads(threads);
     // A counterexample is enough; the protocol as it is must be searched to its end.
-    let checker = match variant.breaks {
+    let checker = match breaks {
         Some(name) => checker.finish_when(HasDiscoveries::AnyOf([name].into())),
         None => checker,
     };
@@ -52,7 +59,7 @@ fn check(variant: &Variant) -> bool {
             _ => {}
         }
     }
-    let is_right = match variant.breaks {
+    let is_right = match breaks {
         None => broken.is_empty() && unseen.is_empty(),
         Some(name) => broken.contains(&name),
     };
@@ -63,10 +70,10 @@ fn check(variant: &Variant) -> bool {
     };
     println!(
         "| {} | {} | {} | {seconds:.1} | {} | {}{found} |",
-        variant.name,
+        name,
         checker.unique_state_count(),
         checker.max_depth(),
-        variant.breaks.unwrap_or("every property holds"),
+        breaks.unwrap_or("every property holds"),
         if is_right { "" } else { "NOT AS EXPECTED: " },
     );
     if !is_right {

@@ -41,8 +41,8 @@ fn main() -> ExitCode {
 async fn run(options: &Options) -> Result<(), Failure> {
     let output = &mut Output::new(options.json);
     match &options.command {
-        Command::Migrate => maintain::migrate(options, output).await?,
-        Command::Schema => maintain::schema(options, output).await?,
+        Command::Migrate(tables) => maintain::migrate(options, tables.receipts, output).await?,
+        Command::Schema(tables) => maintain::schema(options, tables.receipts, output).await?,
         Command::List(selection) => read::list(options, selection, output).await?,
         Command::Stats(selection) => read::stats(options, selection, output).await?,
         Command::Show(selection) => read::show(options, selection, output).await?,

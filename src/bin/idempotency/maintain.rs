@@ -39,13 +39,14 @@ pub(crate) async fn purge(options: &Options, output: &mut Output) -> Result<(), 
 }
 
 /// Creates what a store needs before its first use.
-pub(crate) async fn migrate(options: &Options, output: &mut Output) -> Result<(), Failure> {
-    let made = store::migrate(options).await?;
+pub(crate) async fn migrate(options: &Options, with_receipts: bool, output: &mut Output) -> Result<(), Failure> {
+    let made = store::migrate(options, with_receipts).await?;
+    let made = if with_receipts { format!("{made}, and so does the table for receipts") } else { made };
     Ok(output.print(&made, &json!({ "outcome": made }))?)
 }
 
 /// Prints the statements that `migrate` runs.
-pub(crate) async fn schema(options: &Options, output: &mut Output) -> Result<(), Failure> {
-    let schema = store::schema(options).await?;
+pub(crate) async fn schema(options: &Options, with_receipts: bool, output: &mut Output) -> Result<(), Failure> {
+    let schema = store::schema(options, with_receipts).await?;
     Ok(output.print(&schema, &json!({ "schema": schema }))?)
 }

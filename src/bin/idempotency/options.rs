@@ -71,9 +71,9 @@ pub(crate) struct Options {
 pub(crate) enum Command {
     /// Create what the store needs if it does not exist: the table, its index and, on SQLite, the file. Redis needs
     /// nothing, so only the server is checked.
-    Migrate,
+    Migrate(Tables),
     /// Print the statements that `migrate` runs, for your own migrations. Does not connect to the store.
-    Schema,
+    Schema(Tables),
     /// List records, without their responses.
     ///
     /// LEASE shows how long a running request keeps its key if its process has died. A negative value shows how long
@@ -92,10 +92,18 @@ pub(crate) enum Command {
     /// 1.
     ///
     /// You can release a key only if its run was interrupted. A running request is refused. So is a key that has a
-    /// response, because its retries would run again. A key with finished steps needs --erase-steps.
+    /// response, because its retries would run again. A key with finished steps needs --erase-steps. A key with a
+    /// receipt is never released.
     Release(Release),
     /// Remove expired records. Redis does this by itself.
     Purge,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Tables {
+    /// Include the table for receipts, which `commit_once` needs.
+    #[arg(long)]
+    pub(crate) receipts: bool,
 }
 
 /// Selects records.

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue};
 use serde_json::{Value, json};
 use tower_idempotency::{
     Scope, StoredResponse,
-    store::{Filter, Record, RecordId, State, Stats, Summary},
+    store::{Filter, Inspect, Record, RecordId, State, Stats, StoredStep, Summary},
 };
 
 use crate::{
@@ -114,8 +114,15 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
     let id = selection.id.record();
     let store = store::open(options).await?.store;
     let Some(found) = store.lookup(&id).await? else { return Err(absent(&id)) };
+    let receipts = receipts(&*store, &id, &found).await?;
     if output.is_json {
-        return Ok(output.document(&record(&id, &found, selection.body))?);
+        let mut document = record(&id, &found, selection.body);
+        if !receipts.is_empty() {
+            let described =
+                receipts.iter().map(|receipt| receipt.as_ref().map(|receipt| step(receipt, selection.body)));
+            document["receipts"] = described.collect();
+        }
+        return Ok(output.document(&document)?);
     }
     if selection.body {
         let response = match &found.state {
@@ -145,10 +152,17 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
         State::Completed(_) => "completed".to_owned(),
     };
     line("status", &status)?;
+    for receipt in &receipts {
+        match receipt {
+            Some(receipt) => line("receipt", &format!("{}: committed", word(receipt.name())))?,
+            None => line("receipt", "committed, but encrypted or damaged (the right --encryption-key decrypts it)")?,
+        }
+    }
+    let is_receipt = |step: &StoredStep| receipts.iter().flatten().any(|receipt| receipt.name() == step.name());
     if let Some(stored) = &found.steps {
         match found.decode_steps() {
             Ok(steps) => {
-                for step in steps {
+                for step in steps.iter().filter(|step| !is_receipt(step)) {
                     let progress = if step.is_finished() { "finished" } else { "may have taken effect" };
                     line("step", &format!("{}: {progress}", word(step.name())))?;
                 }
@@ -166,6 +180,20 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
         line("header", &format!("{}: {}", word(name.as_str()), word(&text(value))))?;
     }
     Ok(line("body", &format!("{} bytes (--body prints them)", response.body().len()))?)
+}
+
+/// Returns the receipts of a record without a response, with `None` for each that cannot be read.
+pub(crate) async fn receipts(
+    store: &dyn Inspect,
+    id: &RecordId,
+    record: &Record,
+) -> Result<Vec<Option<StoredStep>>, Failure> {
+    if matches!(record.state, State::Completed(_)) || !store.keeps_receipts().await? {
+        return Ok(Vec::new());
+    }
+    let changed = || Failure::Unchanged("the record has just changed; try again".to_owned());
+    let receipts = store.receipts(id, record.token).await?.ok_or_else(changed)?;
+    Ok(receipts.iter().map(|receipt| StoredStep::from_receipt(receipt).ok()).collect())
 }
 
 pub(crate) fn absent(id: &RecordId) -> Failure {
@@ -211,20 +239,16 @@ fn record(id: &RecordId, record: &Record, with_body: bool) -> Value {
         }
     }
     if record.steps.is_some() {
-        document["steps"] = record.decode_steps().map_or(Value::Null, |steps| {
-            steps
-                .iter()
-                .map(|step| {
-                    let mut document = json!({ "name": step.name(), "is_finished": step.is_finished() });
-                    if let (true, Some(result)) =
-                        (with_body, step.result().and_then(|json| serde_json::from_str(json).ok()))
-                    {
-                        document["result"] = result;
-                    }
-                    document
-                })
-                .collect()
-        });
+        let describe = |steps: Vec<_>| steps.iter().map(|stored| step(stored, with_body)).collect();
+        document["steps"] = record.decode_steps().map_or(Value::Null, describe);
+    }
+    document
+}
+
+fn step(step: &StoredStep, with_body: bool) -> Value {
+    let mut document = json!({ "name": step.name(), "is_finished": step.is_finished() });
+    if let (true, Some(result)) = (with_body, step.result().and_then(|json| serde_json::from_str(json).ok())) {
+        document["result"] = result;
     }
     document
 }

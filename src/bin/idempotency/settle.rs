@@ -15,7 +15,7 @@ use crate::{
     outcome,
     output::{Output, format_duration, print_error},
     quote,
-    read::absent,
+    read::{absent, receipts},
     store,
 };
 
@@ -57,6 +57,9 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
     let store = store::open(options).await?.store;
     let record = abandoned(&store, &id).await?;
     let key = quote::key(id.key());
+    if !receipts(&*store, &id, &record).await?.is_empty() {
+        return Err(unchanged(&id, Settled::HasReceipt));
+    }
     let (repeats, doubt) = match finished_steps(&record) {
         None => (String::new(), "the interrupted request did nothing"),
         Some(steps) if release.erase_steps => (format!(" and repeats {steps}"), "their effects were undone"),
@@ -70,8 +73,14 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
     let effect = format!("next request with {key} runs as attempt 1{repeats}");
     confirm(options, &format!("The {effect}. Are you sure that {doubt}?"))?;
     expect_same(&store, &id, &record).await?;
-    // Releases only that run. If a retry takes the key over at this moment, the retry keeps it.
-    expect_done(&id, store.release(&id, record.token).await?.into())?;
+    let outcome = if store.keeps_receipts().await? {
+        // This also notices a commit that is still under way.
+        IdempotencyLayer::new(store).release(&id).await?
+    } else {
+        // Releases only that run. If a retry takes the key over at this moment, the retry keeps it.
+        store.release(&id, record.token).await?.into()
+    };
+    expect_done(&id, outcome)?;
     let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "released" });
     Ok(output.print(&format!("released: the {effect}"), &document)?)
 }
@@ -129,6 +138,10 @@ fn unchanged(id: &RecordId, outcome: Settled) -> Failure {
     let key = quote::key(id.key());
     match outcome {
         Settled::Absent => absent(id),
+        Settled::HasReceipt => Failure::Unchanged(format!(
+            "the key {key} was not released, because it has the receipt of a committed transaction. Settle the key, or \
+             let a retry finish it"
+        )),
         Settled::Completed => Failure::Unchanged(format!(
             "the key {key} already has a response; nothing was changed. A completed record cannot be settled or \
              released. To run the request again, the client has to send a new key"

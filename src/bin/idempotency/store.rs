@@ -33,6 +33,8 @@ pub(crate) const PAGE: usize = 1000;
 
 const SUPPORTED: &str = "postgres://…, mysql://…, sqlite:FILE, redis://… or redis+cluster://…";
 
+const NO_RECEIPTS: &str = "only SQL stores keep receipts";
+
 /// An open store.
 pub(crate) struct Backend {
     pub(crate) store: Arc<dyn Inspect>,
@@ -78,16 +80,19 @@ async fn connect(options: &Options) -> Result<Arc<dyn Inspect>, Failure> {
 }
 
 /// Creates what the store needs, and returns a message that says what exists now.
-pub(crate) async fn migrate(options: &Options) -> Result<String, Failure> {
+pub(crate) async fn migrate(options: &Options, with_receipts: bool) -> Result<String, Failure> {
     match target(options)? {
+        target if with_receipts && !target.is_sql() => Err(Failure::Usage(NO_RECEIPTS.to_owned())),
         #[cfg(feature = "mysql")]
         Target::MySql(url) => {
-            mysql(options, Some(url)).await?.migrate().await?;
+            let store = mysql(options, Some(url)).await?;
+            if with_receipts { store.migrate_receipts().await } else { store.migrate().await }?;
             Ok("the table and its index exist".to_owned())
         }
         #[cfg(feature = "postgres")]
         Target::Postgres(url) => {
-            postgres(options, Some(url)).await?.migrate().await?;
+            let store = postgres(options, Some(url)).await?;
+            if with_receipts { store.migrate_receipts().await } else { store.migrate().await }?;
             Ok("the table and its index exist".to_owned())
         }
         #[cfg(feature = "redis")]
@@ -95,7 +100,8 @@ pub(crate) async fn migrate(options: &Options) -> Result<String, Failure> {
         #[cfg(feature = "sqlite")]
         Target::Sqlite(file) => {
             named_file(file)?;
-            sqlite(options, file)?.migrate().await?;
+            let store = sqlite(options, file)?;
+            if with_receipts { store.migrate_receipts().await } else { store.migrate().await }?;
             Ok(format!("the file {} is in WAL mode, and the table, its index and its view exist", word(file)))
         }
         #[allow(unreachable_patterns, reason = "a build has the stores that it was asked for")]
@@ -104,19 +110,27 @@ pub(crate) async fn migrate(options: &Options) -> Result<String, Failure> {
 }
 
 /// Returns the statements that create the table. Does not connect to the store.
-pub(crate) async fn schema(options: &Options) -> Result<String, Failure> {
+pub(crate) async fn schema(options: &Options, with_receipts: bool) -> Result<String, Failure> {
     match target(options)? {
+        target if with_receipts && !target.is_sql() => Err(Failure::Usage(NO_RECEIPTS.to_owned())),
         #[cfg(feature = "mysql")]
-        Target::MySql(_) => Ok(mysql(options, None).await?.ddl()),
+        Target::MySql(_) => {
+            let store = mysql(options, None).await?;
+            Ok(if with_receipts { store.ddl() + &store.receipts_ddl() } else { store.ddl() })
+        }
         #[cfg(feature = "postgres")]
-        Target::Postgres(_) => Ok(postgres(options, None).await?.ddl()),
+        Target::Postgres(_) => {
+            let store = postgres(options, None).await?;
+            Ok(if with_receipts { store.ddl() + &store.receipts_ddl() } else { store.ddl() })
+        }
         #[cfg(feature = "redis")]
         Target::Redis(_) => Err(Failure::Usage(
             "Redis has no schema; each record is a key, and nothing has to be created before".to_owned(),
         )),
         #[cfg(feature = "sqlite")]
         Target::Sqlite(_) => {
-            let ddl = sqlite(options, "")?.ddl();
+            let store = sqlite(options, "")?;
+            let ddl = if with_receipts { store.ddl() + &store.receipts_ddl() } else { store.ddl() };
             Ok(format!("-- Run this once, outside of a transaction:\npragma journal_mode = wal;\n{ddl}"))
         }
         #[allow(unreachable_patterns, reason = "a build has the stores that it was asked for")]

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     observe::{self, Event},
     run::{Attempt, Encoded, Engine},
-    store::{Fenced, StoreError, Token, TransactionMonitor},
+    store::{StoreError, Token, TransactionMonitor},
 };
 
 /// The maximum length of a name. Names are stored with the results.
@@ -32,18 +32,18 @@ tokio::task_local! {
 }
 
 pub(super) struct Call<'a> {
-    attempt: &'a Attempt,
-    engine: &'a Arc<Engine>,
-    token: Token,
-    steps: Arc<Steps>,
-    name: &'a str,
+    pub(super) attempt: &'a Attempt,
+    pub(super) engine: &'a Arc<Engine>,
+    pub(super) token: Token,
+    pub(super) steps: Arc<Steps>,
+    pub(super) name: &'a str,
     is_item: bool,
 }
 
 /// A step whose work is under way.
-struct Running<'a> {
+pub(super) struct Running<'a> {
     call: &'a Call<'a>,
-    has_returned: bool,
+    pub(super) has_returned: bool,
 }
 
 impl Drop for Running<'_> {
@@ -68,7 +68,10 @@ impl<'a> Call<'a> {
     /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
     pub(super) fn report<T, E>(&self, result: Result<Result<T, E>, Failure>) -> Result<T, StepError<E>> {
         self.steps.journal().set_failed(self.name, result.is_err());
-        if let Err(failure @ (Failure::Changed(_) | Failure::BadResult(_) | Failure::TooMany(_))) = &result {
+        if let Err(
+            failure @ (Failure::Changed(_) | Failure::BadResult(_) | Failure::TooMany(_) | Failure::NoReceipt(_)),
+        ) = &result
+        {
             observe::emit(&Event::StepsChanged(&self.attempt.id, &failure.to_string()));
         }
         result.map_err(Failure::widen)?.map_err(StepError::Failed)
@@ -111,7 +114,7 @@ impl<'a> Call<'a> {
     }
 
     /// Begins the step. Returns `None` if it has finished before.
-    async fn begin(&self) -> Result<Option<Running<'_>>, Failure> {
+    pub(super) async fn begin(&self) -> Result<Option<Running<'_>>, Failure> {
         let Self { engine, token, name, .. } = *self;
         let (id, executions) = (&self.attempt.id, &engine.executions);
         if name.is_empty() || name.len() > MAX_NAME_LENGTH {
@@ -165,10 +168,7 @@ impl<'a> Call<'a> {
     }
 
     async fn load(&self) -> Result<(), Failure> {
-        match self.engine.read_steps(&self.attempt.id, self.token, &self.steps).await.map_err(Failure::Store)? {
-            Fenced::Applied => Ok(()),
-            Fenced::Lost => Err(Failure::Lost),
-        }
+        Failure::unless_applied(self.engine.read_steps(&self.attempt.id, self.token, &self.steps).await)
     }
 
     async fn save(&self) -> Result<(), Failure> {
@@ -178,7 +178,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the result of the finished step once it is in the record.
-    async fn deliver(&self) -> Result<String, Failure> {
+    pub(super) async fn deliver(&self) -> Result<String, Failure> {
         let is_unsaved = || self.steps.journal().unsaved().iter().any(|name| name == self.name);
         if is_unsaved() {
             self.save().await?;
@@ -195,7 +195,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the JSON that is worth storing, and what is wrong with the result.
-    fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> (Option<String>, Option<String>) {
+    pub(super) fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> (Option<String>, Option<String>) {
         let limit = self.engine.policy.response_limit.max(RESULTS_LIMIT);
         match Encoded::of(value) {
             Encoded::Intact(json) | Encoded::Unreadable(json, _)
@@ -210,7 +210,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    fn decode<T: DeserializeOwned>(&self, json: &str) -> Result<T, Failure> {
+    pub(super) fn decode<T: DeserializeOwned>(&self, json: &str) -> Result<T, Failure> {
         // Without the text of the error, because that quotes the result, and this is logged.
         serde_json::from_str(json).map_err(|_| {
             Failure::Changed(format!(

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, error::Error, fmt};
 
-use crate::store::StoreError;
+use crate::store::{Fenced, StoreError};
 
 /// The reason why [`Attempt::step`](crate::Attempt::step) has no result.
 ///
@@ -30,6 +30,10 @@ pub enum StepError<E> {
     BadResult(String),
     /// The step did not run, because the run has reached this [limit](crate::IdempotencyLayer::max_steps) of steps.
     TooMany(usize),
+    /// [`commit_once`](crate::Attempt::commit_once) has no receipt because of a mistake in the set-up or the work. The
+    /// text says which. The next attempt runs the work again, so writes that were committed without the statement are
+    /// repeated.
+    NoReceipt(String),
 }
 
 /// A failure of the engine, and not of the work.
@@ -61,6 +65,7 @@ impl<E> StepError<E> {
             Self::Failed(error) => return Err(error),
             Self::Changed(why) => StepError::Changed(why),
             Self::Lost => StepError::Lost,
+            Self::NoReceipt(why) => StepError::NoReceipt(why),
             Self::Store(error) => StepError::Store(error),
             Self::BadResult(why) => StepError::BadResult(why),
             Self::TooMany(limit) => StepError::TooMany(limit),
@@ -69,6 +74,13 @@ impl<E> StepError<E> {
 }
 
 impl Failure {
+    pub(super) fn unless_applied(read: Result<Fenced, StoreError>) -> Result<(), Self> {
+        match read.map_err(Self::Store)? {
+            Fenced::Applied => Ok(()),
+            Fenced::Lost => Err(Self::Lost),
+        }
+    }
+
     pub(super) fn widen<E>(self) -> StepError<E> {
         let Ok(error) = self.split();
         error
@@ -79,7 +91,7 @@ impl<E: fmt::Display> fmt::Display for StepError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(error) => error.fmt(f),
-            Self::Changed(why) | Self::BadResult(why) => f.write_str(why),
+            Self::Changed(why) | Self::BadResult(why) | Self::NoReceipt(why) => f.write_str(why),
             Self::TooMany(limit) => write!(
                 f,
                 "this run has reached its limit of {limit} steps; run each item with `Once`, or raise `max_steps`"

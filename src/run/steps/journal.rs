@@ -15,6 +15,10 @@ pub(in crate::run) struct Journal {
     skipped: HashSet<String>,
     /// The steps whose latest call has reported a failure of the engine.
     failed: HashSet<String>,
+    /// The receipts whose transaction may commit, or may have.
+    expected: HashSet<String>,
+    /// The receipts whose work has returned an error.
+    declined: HashSet<String>,
     /// How many finished steps a write contained that timed out. It may still arrive and replace a later one, so this
     /// run can promise no further step. The next attempt has another token, which fences that write.
     pub(super) unconfirmed: Option<usize>,
@@ -130,7 +134,7 @@ impl Journal {
 
     /// Returns whether it is unknown what some step has done.
     pub(in crate::run) fn is_in_doubt(&self) -> bool {
-        self.steps.iter().any(|step| step.is_running || step.is_in_doubt)
+        self.has_commit_in_doubt() || self.steps.iter().any(|step| step.is_running || step.is_in_doubt)
     }
 
     pub(in crate::run) fn may_have_effect(&self) -> bool {
@@ -191,6 +195,55 @@ impl Journal {
             self.steps.len() - 1
         });
         &mut self.steps[index]
+    }
+}
+
+/// Receipts. They finish only by a [`merge`](Self::merge) of what the store has.
+impl Journal {
+    /// Returns a receipt. It names the unsaved steps too, so the next attempt does not take them for renamed ones.
+    pub(super) fn encode_receipt(&self, name: &str, mut result: Option<String>) -> StoredResponse {
+        let is_listed = |step: &&Step| step.stored.name == name || step.is_unsaved || !step.stored.is_finished();
+        let listed = self.steps.iter().filter(is_listed).map(|Step { stored, .. }| {
+            let (order, result) =
+                if stored.name == name { (Some(self.finished()), result.take()) } else { (None, None) };
+            StoredStep { name: stored.name.clone(), order, result, is_item: stored.is_item }
+        });
+        encode(listed.collect::<Vec<_>>().iter())
+    }
+
+    pub(super) fn merge_receipts(&mut self, mut receipts: Vec<Vec<StoredStep>>) {
+        receipts.sort_by_key(|steps| steps.iter().find_map(|step| step.order));
+        for mut steps in receipts {
+            // It finished with its commit, and other steps may have finished since its statement was made.
+            steps.iter_mut().for_each(|step| step.order = step.order.map(|_| self.finished()));
+            self.merge(steps);
+        }
+    }
+
+    pub(super) fn expect_commit(&mut self, name: &str) {
+        self.expected.insert(name.to_owned());
+    }
+
+    pub(super) fn end_transaction(&mut self, name: &str, is_ok: bool) {
+        if is_ok { &mut self.expected } else { &mut self.declined }.insert(name.to_owned());
+    }
+
+    pub(super) fn is_finished(&self, name: &str) -> bool {
+        self.position(name).is_some_and(|index| self.steps[index].stored.is_finished())
+    }
+
+    /// Returns whether a transaction may have committed without the work knowing it.
+    pub(in crate::run) fn has_commit_in_doubt(&self) -> bool {
+        self.has_undelivered(&self.expected)
+    }
+
+    /// Returns whether the work believes that a transaction has not committed. Another run can make that false.
+    pub(in crate::run) fn has_declined_commit(&self) -> bool {
+        self.has_undelivered(&self.declined)
+    }
+
+    fn has_undelivered(&self, names: &HashSet<String>) -> bool {
+        self.steps.iter().any(|step| !step.is_delivered && names.contains(&step.stored.name))
     }
 }
 

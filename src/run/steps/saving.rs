@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::{
     sync::{Mutex as AsyncMutex, OnceCell},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{error::Failure, journal::Journal};
@@ -17,7 +17,7 @@ use crate::{
         Engine,
         writes::{FIRST_PAUSE, Reclaimed},
     },
-    store::{Claim, Fenced, RecordId, StoreError, Token},
+    store::{Claim, Fenced, RecordId, StoreError, Token, steps::decode},
 };
 
 /// The steps of one run.
@@ -56,7 +56,21 @@ impl Engine {
         let record = self.with_timeout("lookup", self.store.lookup(id)).await?;
         let Some(record) = record.filter(|record| record.token == token) else { return Ok(Fenced::Lost) };
         steps.journal().merge(record.decode_steps()?);
+        if self.keeps_receipts().await? { self.read_receipts(id, token, steps).await } else { Ok(Fenced::Applied) }
+    }
+
+    /// Adds the receipts of the record to the journal, if the record is ours.
+    pub(super) async fn read_receipts(&self, id: &RecordId, token: Token, steps: &Steps) -> Result<Fenced, StoreError> {
+        let Some(receipts) = self.with_timeout("lookup", self.store.receipts(id, token)).await? else {
+            return Ok(Fenced::Lost);
+        };
+        steps.journal().merge_receipts(receipts.iter().map(decode).collect::<Result<_, _>>()?);
         Ok(Fenced::Applied)
+    }
+
+    /// This is not observed as a store call, because a store nearly always knows it.
+    pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
     }
 
     /// Writes the steps of a run and renews its lease. Takes back a lost record if it can. Repeats this for at most the

@@ -10,12 +10,13 @@ use super::{
     MySqlStore,
     protocol::{Value, fill, where_ids},
     session::{Session, Table},
-    statements::{BEGIN_PURGE, COMMIT, RESTORE, SETTINGS},
+    statements::{BEGIN_READ_COMMITTED, COMMIT, RESTORE, SETTINGS},
 };
 use crate::{
     StoredResponse,
     store::{
-        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token,
+        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
+        StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
         sql::{
@@ -83,6 +84,24 @@ impl Store for MySqlStore {
             }
         }
         Ok(removed)
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.table.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        Ok(self.table.receipt_statement(id, token, name_hash, receipt))
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.table.receipts(id, token).await
     }
 }
 
@@ -286,7 +305,7 @@ impl Table {
         let (from, most) = (self.purge_cursor.load(Ordering::Relaxed), i64::try_from(rows).unwrap_or(i64::MAX));
         let due = fill(&self.statements().due, [Value::Number(from), Value::Number(most)]);
         let settings = self.with_limits(SETTINGS, time_limit);
-        let begin = format!("{settings}; {BEGIN_PURGE}; {due}");
+        let begin = format!("{settings}; {BEGIN_READ_COMMITTED}; {due}");
         let replies = self.send(session, time_limit, begin).await?;
         let due = replies.last().map_or(&[][..], |reply| &reply.rows);
         let last = due.last().map_or(Ok(None), |row| row.number(2))?;
@@ -337,7 +356,7 @@ impl Table {
     }
 }
 
-fn as_bytes<'a>((scope, key): &'a (Cow<'a, str>, &'a str)) -> (&'a [u8], &'a [u8]) {
+pub(super) fn as_bytes<'a>((scope, key): &'a (Cow<'a, str>, &'a str)) -> (&'a [u8], &'a [u8]) {
     (scope.as_bytes(), key.as_bytes())
 }
 

@@ -9,7 +9,7 @@ use std::{
 use super::{
     protocol::where_ids,
     session::{Resolved, Session, Table},
-    statements::{BEGIN, BEGIN_PURGE, COMMIT, LIMITS, LIMITS_WITHOUT_SNAPSHOT, ROLLBACK, Statements, TAG},
+    statements::{BEGIN, BEGIN_READ_COMMITTED, COMMIT, LIMITS, LIMITS_WITHOUT_SNAPSHOT, ROLLBACK, Statements, TAG},
 };
 use crate::{
     fingerprint::hex,
@@ -17,6 +17,7 @@ use crate::{
         StoreError,
         sql::{
             FORMAT, missing,
+            receipts::Receipts,
             rows::{Columns, identity},
             server::{MAINTENANCE_TIMEOUT, MARK, check_format, failed_trial, trial_writes},
         },
@@ -75,7 +76,7 @@ impl Table {
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         let (statements, writes) = (&self.look_up().await?.statements, trial_writes());
         let mut trials: Vec<_> = writes.iter().map(|(verb, call)| (*verb, self.statement(call))).collect();
-        trials[0].1.insert_str(0, &format!("{BEGIN_PURGE}; {}", statements.insert));
+        trials[0].1.insert_str(0, &format!("{BEGIN_READ_COMMITTED}; {}", statements.insert));
         let (scope, key) = identity(&writes[0].1.id);
         let (id, mut session) = (iter::once((scope.as_bytes(), key.as_bytes())), self.acquire().await?);
         trials.push(("purge", where_ids(&statements.delete, id, session.is_logged())));
@@ -139,6 +140,7 @@ impl Table {
             connected_to,
             limits,
             max_packet,
+            receipts: Receipts::default(),
         }))))
     }
 }

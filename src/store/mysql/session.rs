@@ -19,6 +19,7 @@ use crate::store::{
     sql::{
         connections::{self, Connections, Purpose},
         missing, mysql_number,
+        receipts::Receipts,
         server::{MAX_TRIES, RETRY_DELAY, is_broken},
     },
 };
@@ -56,6 +57,7 @@ pub(super) struct Resolved {
     pub(super) limits: Option<&'static str>,
     /// The maximum size of one message in bytes.
     pub(super) max_packet: usize,
+    pub(super) receipts: Receipts,
 }
 
 impl Table {

@@ -43,8 +43,8 @@ pub(super) const LIMITS: &str =
 pub(super) const LIMITS_WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_isolation = off, \
     innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
 
-/// Begins the transaction of a purge, which locks no gaps.
-pub(super) const BEGIN_PURGE: &str = "set transaction isolation level read committed; start transaction";
+/// Begins a transaction that locks no gaps, and reads only what is committed.
+pub(super) const BEGIN_READ_COMMITTED: &str = "set transaction isolation level read committed; start transaction";
 
 /// Otherwise precedes all statements, and `RESTORE` follows them. Sets how long the server waits for the next statement,
 /// for a row, and in total, and saves the settings of the session. The value is the time limit in seconds, given twice.

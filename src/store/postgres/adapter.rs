@@ -16,7 +16,8 @@ use super::{
 use crate::{
     StoredResponse,
     store::{
-        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token,
+        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
+        StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
         sql::{
@@ -90,6 +91,24 @@ impl Store for PostgresStore {
             }
         }
         Ok(removed)
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.table.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        Ok(self.table.receipt_statement(id, token, name_hash, receipt))
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.table.receipts(id, token).await
     }
 }
 
@@ -259,7 +278,7 @@ impl Table {
 }
 
 /// Returns the parameters that identify the records of some calls.
-fn identities<'a>(ids: impl Iterator<Item = &'a RecordId>) -> [Value<'a>; 2] {
+pub(super) fn identities<'a>(ids: impl Iterator<Item = &'a RecordId>) -> [Value<'a>; 2] {
     let (scopes, keys) = ids.map(identity).map(|(scope, key)| (scope, key.into())).unzip();
     [Value::Texts(scopes), Value::Texts(keys)]
 }

@@ -15,12 +15,13 @@ use crate::store::{
     StoreError,
     sql::{
         FORMAT,
+        receipts::Receipts,
         server::{MAINTENANCE_TIMEOUT, MARK, check_format, failed_trial, trial_writes},
     },
 };
 
 /// An advisory lock, so that only one instance migrates at a time.
-const LOCK: i64 = 0x746f_7765_7269_6465;
+pub(super) const LOCK: i64 = 0x746f_7765_7269_6465;
 
 /// Lists the rights that the role lacks, because PostgreSQL's own error does not name them.
 const MISSING_RIGHTS: &str = r"
@@ -180,7 +181,12 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
         // The role that the session has taken, or `none`.
         let role = text(1)?.unwrap_or_default();
-        Ok(Some(Resolved { statements: Statements::new(&name, &role), name }))
+        Ok(Some(Resolved {
+            statements: Statements::new(&name, &role),
+            name,
+            receipts: Receipts::default(),
+            is_serializable: false.into(),
+        }))
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicI64},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicI64},
+    },
     time::Duration,
 };
 
@@ -23,6 +26,7 @@ use crate::store::{
         code,
         connections::{self, Connections, Purpose},
         missing,
+        receipts::Receipts,
         rows::micros,
         server::{MAX_TRIES, RETRY_DELAY, is_broken},
     },
@@ -61,6 +65,9 @@ pub(super) struct Table {
 pub(super) struct Resolved {
     pub(super) name: String,
     pub(super) statements: Statements,
+    pub(super) receipts: Receipts,
+    /// Whether transactions are serializable by default. Known once the table of receipts is found.
+    pub(super) is_serializable: AtomicBool,
 }
 
 impl Table {

@@ -151,6 +151,28 @@ where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
 const LOOKUP: &str = r"
 select {record} from {table} t where t.scope = $1::text and t.idempotency_key = $2::text";
 
+/// Reads the receipts of records that have no response yet. The planner is guided as in `CLAIM`.
+const RECEIPTS: &str = r"
+select m.scope, m.key, uuid_send(t.token), r.receipt
+from (select * from unnest($1::text[], $2::text[]) as m(scope, key) limit ($3::int8[])[1]) m
+cross join lateral (
+    select t.token, t.created_at from {table} t
+    where t.scope = m.scope and t.idempotency_key = m.key and t.status = 'STARTED' and t.expires_at > clock_timestamp()
+    offset 0
+) t
+left join lateral (
+    select r.receipt from {receipts} r
+    where r.scope = m.scope and r.idempotency_key = m.key and r.created_at = t.created_at
+    offset 0
+) r on true";
+
+/// Finds the table of receipts by its foreign key, because without that nothing is fenced.
+const FIND_RECEIPTS: &str = r"
+select has_table_privilege(conrelid, 'select')::int4,
+    (current_setting('default_transaction_isolation') = 'serializable')::int4
+from pg_constraint
+where conrelid = to_regclass($1::text) and confrelid = to_regclass($2::text) and cardinality(conkey) = 3";
+
 /// Reads the records after a position by the primary key, so a page costs the same wherever it begins. The length of a
 /// response is known without reading it.
 const LIST: &str = r"
@@ -194,7 +216,7 @@ const RECORD: &str = r"(t.expires_at <= clock_timestamp())::int4,
 
 /// Makes sure that an acknowledged commit is on disk, even if `synchronous_commit` is off. Otherwise a crash could
 /// erase the fact that a customer was charged.
-const DURABLE: &str = "case when current_setting('synchronous_commit') = 'off' \
+pub(super) const DURABLE: &str = "case when current_setting('synchronous_commit') = 'off' \
     then set_config('synchronous_commit', 'on', true) end";
 
 /// Limits the wait for a lock, in milliseconds, so a call with a locked row does not delay the others.
@@ -279,6 +301,8 @@ pub(super) struct Statements {
     pub(super) release: Statement,
     pub(super) confirm: Statement,
     pub(super) lookup: Statement,
+    pub(super) receipts: Statement,
+    pub(super) find_receipts: Statement,
     pub(super) list: Statement,
     pub(super) purge: Statement,
     pub(super) terminate_timed_out: Statement,
@@ -340,9 +364,16 @@ impl Statements {
             release: batch(RELEASE),
             confirm: one(CONFIRM),
             lookup: one(LOOKUP),
+            receipts: batch(&RECEIPTS.replace("{receipts}", &receipts_of(table))),
+            find_receipts: one(FIND_RECEIPTS),
             list: unmarked(LIST),
             purge: unmarked(PURGE),
             terminate_timed_out: unmarked(&TERMINATE_TIMED_OUT.replace("{tags}", &own)),
         }
     }
+}
+
+/// Returns the quoted name of the table of receipts, from that of the records.
+pub(super) fn receipts_of(table: &str) -> String {
+    format!("{}_receipts\"", table.trim_end_matches('"'))
 }

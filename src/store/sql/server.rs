@@ -3,8 +3,8 @@
 use std::{fmt, time::Duration};
 
 use http::StatusCode;
-use sqlx::{AssertSqlSafe, Database, Error, Pool, Transaction};
-use tokio::task::spawn;
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Database, Error, Pool, Transaction};
+use tokio::{task::spawn, time::timeout};
 
 #[cfg(feature = "mysql")]
 use super::mysql_number;
@@ -110,6 +110,17 @@ pub(crate) async fn begin<DB: Database>(
 ) -> Result<Transaction<'static, DB>, Error> {
     let pool = pool.clone();
     to_end(async move { pool.begin_with(AssertSqlSafe(statements)).await }).await
+}
+
+/// Creates a pool for a URL. Tries one connection first, because the pool would hide why it cannot connect.
+pub(crate) async fn open_pool<DB: Database>(url: &str) -> Result<Pool<DB>, StoreError> {
+    if !url.split_once("://").is_some_and(|(scheme, _)| DB::URL_SCHEMES.contains(&scheme)) {
+        return Err(StoreError::unavailable(format!("the URL has to start with {}://", DB::URL_SCHEMES[0])));
+    }
+    let pool = Pool::<DB>::connect_lazy(url).map_err(StoreError::unavailable)?;
+    let tried = timeout(MAINTENANCE_TIMEOUT, async { pool.connect_options().connect().await?.close().await }).await;
+    tried.map_err(StoreError::unavailable)?.map_err(StoreError::unavailable)?;
+    Ok(pool)
 }
 
 /// Reads in a task of its own. A caller that is not polled for a while would otherwise hold a connection, and the store could

@@ -24,8 +24,8 @@ use crate::{
     StoredResponse,
     fingerprint::hex,
     store::{
-        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError,
-        StoreTransaction, Token, TransactionalStore,
+        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
+        Store, StoreError, StoreTransaction, Token, TransactionalStore,
         batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
         sql::{
             rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
@@ -97,6 +97,24 @@ impl Store for SqliteStore {
             while self.table.shrink().await? {}
         }
         Ok(removed)
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.table.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        Ok(self.table.receipt_statement(id, token, name_hash, receipt))
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.table.receipts(id, token).await
     }
 }
 

@@ -24,7 +24,7 @@ use super::statements::Statements;
 use crate::store::{
     StoreError,
     error::Retry,
-    sql::{Explained, missing, sqlite_code},
+    sql::{Explained, missing, receipts::Receipts, sqlite_code},
 };
 
 /// The number of connections that read.
@@ -76,6 +76,7 @@ pub(super) struct Table {
     pub(super) settings: Settings,
     pub(super) table: String,
     pub(super) statements: Statements,
+    pub(super) receipts: Receipts,
     checked: OnceCell<()>,
     /// A single connection, so whoever has it may write. It is handed on in the order of requests, without polling.
     writer: SqlitePool,
@@ -108,6 +109,7 @@ impl Table {
             settings,
             statements: Statements::new(&format!("\"{table}\"")),
             table,
+            receipts: Receipts::default(),
             checked: OnceCell::new(),
             writer: pool.clone().max_connections(1).connect_lazy_with(writing),
             readers: pool.max_connections(READERS).connect_lazy_with(options.busy_timeout(lock_time)),

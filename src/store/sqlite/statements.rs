@@ -12,10 +12,10 @@ use std::sync::Arc;
 use crate::store::batch::Kind;
 
 /// The start of each text, which shows in logs which application a statement belongs to.
-const TAG: &str = "/* tower-idempotency */";
+pub(super) const TAG: &str = "/* tower-idempotency */";
 
 /// SQLite's clock in whole milliseconds, which is the clock of the machine.
-const NOW: &str = "cast(round(unixepoch('subsec') * 1000) as integer)";
+pub(super) const NOW: &str = "cast(round(unixepoch('subsec') * 1000) as integer)";
 
 /// Stands for forever.
 const FOREVER: i64 = i64::MAX;

@@ -9,8 +9,8 @@ use super::process::{ENDED, Process};
 use crate::{
     response::StoredResponse,
     store::{
-        Claim, Claimed, Committed, Fenced, Lease, Record, RecordId, State, Store, StoreError, StoreTransaction, Token,
-        TransactionalStore, steps::decode,
+        Claim, Claimed, Committed, Fenced, Lease, ReceiptStatement, Record, RecordId, State, Store, StoreError,
+        StoreTransaction, Token, TransactionalStore, steps::decode,
     },
 };
 
@@ -106,6 +106,26 @@ impl<S: Store> Store for Watched<S> {
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         self.store.purge(limit).await
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.store.keeps_receipts().await
+    }
+
+    fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> Result<ReceiptStatement, StoreError> {
+        self.store.receipt_statement(id, token, name_hash, receipt)
+    }
+
+    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        // This read follows each commit, so the process dies on both sides of it.
+        let has_receipt = |found: &Result<Option<Vec<_>>, _>| matches!(found, Ok(Some(found)) if !found.is_empty());
+        self.process.write_if("a receipt".into(), self.store.receipts(id, token), has_receipt).await
     }
 }
 

@@ -1,0 +1,85 @@
+//! Runs each recipe against an empty PostgreSQL database: `drivers-check URL ROOT_CERTIFICATE`.
+
+mod with_deadpool;
+mod with_diesel;
+mod with_diesel_async;
+mod with_sea_orm_1;
+mod with_sea_orm_2;
+mod with_sqlx_0_8;
+mod with_sqlx_0_9;
+
+use std::{env, error::Error, fmt::Debug, time::Duration};
+
+use deadpool_postgres::{Manager, tokio_postgres::NoTls};
+use diesel::r2d2;
+use diesel_async::{AsyncConnection, AsyncPgConnection};
+use sqlx_0_9::{Executor, PgPool, query_scalar};
+use tower_idempotency::{Attempt, Once, OnceError, PostgresStore, StepError};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let [_, url, root] = &env::args().collect::<Vec<_>>()[..] else { return Err("expected two arguments".into()) };
+    let with_tls = format!("{url}?sslmode=verify-full");
+    PostgresStore::connect(&with_tls).await.expect_err("the certificate is unknown");
+    let store = PostgresStore::connect(&format!("{with_tls}&sslrootcert={root}")).await?;
+    store.migrate_receipts().await?;
+    let once = Once::new(store).lease(Duration::from_secs(600)).store_timeout(Duration::from_secs(60));
+    let shop = Shop { once, pool: PgPool::connect(url).await? };
+    shop.pool.execute("create table charges (id bigserial primary key, amount int8 not null)").await?;
+
+    shop.check("sqlx 0.8", sqlx_0_8::PgPool::connect(url).await?, with_sqlx_0_8::charge).await?;
+    shop.check("sqlx 0.9", shop.pool.clone(), with_sqlx_0_9::charge).await?;
+    shop.check("SeaORM 1", sea_orm_1::Database::connect(url).await?, with_sea_orm_1::charge).await?;
+    shop.check("SeaORM 2", sea_orm_2::Database::connect(url).await?, with_sea_orm_2::charge).await?;
+    let pool = deadpool_postgres::Pool::builder(Manager::new(url.parse()?, NoTls)).build()?;
+    shop.check("deadpool", pool, with_deadpool::charge).await?;
+    shop.check("Diesel", r2d2::Pool::new(r2d2::ConnectionManager::new(url))?, with_diesel::charge).await?;
+    shop.check("diesel-async", url.clone(), |attempt, url: String, amount| async move {
+        let mut connection = AsyncPgConnection::establish(&url).await.expect("the server runs");
+        with_diesel_async::charge(attempt, &mut connection, amount).await
+    })
+    .await
+}
+
+struct Shop {
+    once: Once,
+    pool: PgPool,
+}
+
+impl Shop {
+    /// Runs a recipe three times: after it has lost its key, with an interruption after its commit, and to the end.
+    async fn check<P, F, E>(
+        &self,
+        name: &str,
+        driver: P,
+        recipe: fn(Attempt, P, i64) -> F,
+    ) -> Result<(), Box<dyn Error>>
+    where
+        P: Clone + Send + 'static,
+        F: Future<Output = Result<i64, StepError<E>>> + Send + 'static,
+        E: Debug + Send + 'static,
+    {
+        self.pool.execute("delete from charges; delete from idempotency_keys").await?;
+        for round in 0..3 {
+            let (driver, pool) = (driver.clone(), self.pool.clone());
+            let ran = self.once.key("drivers", name).run(async move |attempt| {
+                if round == 0 {
+                    let take_over = "update idempotency_keys set token = gen_random_uuid(), lease_until = now()";
+                    pool.execute(take_over).await.expect("the server runs");
+                }
+                let id = recipe(attempt, driver, 100).await.map_err(Some)?;
+                if round == 1 { Err(None) } else { Ok(id) }
+            });
+            let ran = ran.await.map(|ran| ran.into_result());
+            // A crash would have saved no steps.
+            self.pool.execute("update idempotency_keys set response_body = null where status = 'STARTED'").await?;
+            let ids: Vec<i64> = query_scalar("select id from charges").fetch_all(&self.pool).await?;
+            match (round, ran, &ids[..]) {
+                (0, Err(OnceError::Failed(Some(StepError::Lost))), []) | (1, Err(OnceError::Failed(None)), [_]) => {}
+                (2, Ok(id), [charged]) if id == *charged => println!("{name}: one charge"),
+                other => return Err(format!("{name}: {other:?}").into()),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+//! Receipts: steps whose result is written by a transaction of the application.
+
+use std::{
+    error::Error,
+    fmt,
+    marker::PhantomData,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use serde_core::{Serialize, de::DeserializeOwned};
+
+use super::{
+    call::Call,
+    error::{Failure, StepError},
+};
+use crate::{
+    run::Attempt,
+    store::{ReceiptStatement, StoreError},
+};
+
+/// Makes the statement that records the result of your transaction. See [`Attempt::commit_once`].
+pub struct Receipt<T> {
+    attempt: Attempt,
+    name: String,
+    issue: Arc<Mutex<Issue>>,
+    result: PhantomData<fn(T)>,
+}
+
+/// What has become of a [`Receipt`].
+enum Issue {
+    Unused,
+    Issued,
+    Refused(Failure),
+    /// Its call has ended, so nobody would notice a commit.
+    Closed,
+}
+
+/// Closes a receipt when its call ends or is dropped.
+struct Open(Arc<Mutex<Issue>>);
+
+impl Attempt {
+    /// Runs a transaction of your own, unless an earlier attempt has committed it, and returns its result.
+    ///
+    /// Use any driver, on the database of the store. Just before the commit, execute the
+    /// [statement](Receipt::statement) for your result. Then your writes and the result commit together, once for each
+    /// key. The store needs `migrate_receipts`. The [guide](crate::guide::receipts) has recipes for other drivers.
+    ///
+    /// ```
+    /// # #[cfg(feature = "postgres")] {
+    /// use sqlx::{AssertSqlSafe, PgPool};
+    /// use tower_idempotency::{Attempt, StepError};
+    ///
+    /// async fn charge(attempt: Attempt, pool: PgPool) -> Result<i64, StepError<sqlx::Error>> {
+    ///     attempt.commit_once("charge", async move |receipt| {
+    ///         let mut tx = pool.begin().await?;
+    ///         let id = sqlx::query_scalar("insert into charges default values returning id").fetch_one(&mut *tx).await?;
+    ///         let statement = receipt.statement(&id);
+    ///         sqlx::query(AssertSqlSafe(statement.sql)).bind(statement.parameter).execute(&mut *tx).await?;
+    ///         tx.commit().await?;
+    ///         Ok(id)
+    ///     }).await
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// This is a [`step`](Self::step), with the same rules for names and results. Within an [`item`](Self::item), it is
+    /// an item.
+    ///
+    /// The result is always read from the committed receipt, whatever `work` returns. So a commit whose reply was lost
+    /// is a success. If you made a statement and there is no receipt, the commit may still be on its way. Then the run
+    /// ends as interrupted, whatever it responds, unless another call with the same name succeeds.
+    ///
+    /// # Errors
+    ///
+    /// [`StepError::NoReceipt`] if the store keeps no receipts, or if `work` returns `Ok` without a committed one.
+    /// [`StepError::Store`] if the run is not [protected](Self::is_protected). See [`StepError`] for the others.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, statements that are made later fail, and an earlier one interrupts the run.
+    pub fn commit_once<'a, T, E, W, F>(
+        &'a self,
+        name: &str,
+        work: W,
+    ) -> impl Future<Output = Result<T, StepError<E>>> + use<'a, T, E, W, F>
+    where
+        T: Serialize + DeserializeOwned,
+        W: FnOnce(Receipt<T>) -> F,
+        F: Future<Output = Result<T, E>>,
+    {
+        let name = name.to_owned();
+        async move {
+            if !self.is_protected() {
+                return Err(StepError::Store(StoreError::unavailable("this run has no record for a receipt")));
+            }
+            let call = Call::new(self, &name, false).ok_or(StepError::Lost)?;
+            // Boxed, because each future around the work would contain it again.
+            let result = Box::pin(call.commit(work)).await;
+            call.report(result)
+        }
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Receipt<T> {
+    /// Returns the statement that records this result. You can call it again if you retry the transaction.
+    ///
+    /// The statement fails if the run has lost its key, if this name has committed before, or if the result cannot be
+    /// stored. **Never commit after it has failed.** Only PostgreSQL prevents that by itself.
+    pub fn statement(&self, result: &T) -> ReceiptStatement {
+        let Some(call) = Call::new(&self.attempt, &self.name, false) else { return ReceiptStatement::refused() };
+        let statement = call.statement(result);
+        let mut issue = lock(&self.issue);
+        match statement {
+            _ if matches!(*issue, Issue::Closed) => {}
+            Ok(statement) => {
+                *issue = Issue::Issued;
+                call.steps.journal().expect_commit(&self.name);
+                return statement;
+            }
+            Err(failure) => *issue = Issue::Refused(failure),
+        }
+        ReceiptStatement::refused()
+    }
+}
+
+impl<T> Clone for Receipt<T> {
+    fn clone(&self) -> Self {
+        Self {
+            attempt: self.attempt.clone(),
+            name: self.name.clone(),
+            issue: Arc::clone(&self.issue),
+            result: PhantomData,
+        }
+    }
+}
+
+impl<T> fmt::Debug for Receipt<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Receipt").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Open {
+    fn close(&self) -> Issue {
+        std::mem::replace(&mut lock(&self.0), Issue::Closed)
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Call<'_> {
+    async fn commit<T, E, F>(&self, work: impl FnOnce(Receipt<T>) -> F) -> Result<Result<T, E>, Failure>
+    where
+        T: DeserializeOwned,
+        F: Future<Output = Result<T, E>>,
+    {
+        if !self.engine.keeps_receipts().await.map_err(|error| self.store_failed(error))? {
+            return Err(self.no_receipt(
+                "the store keeps none; use a SQL store, run its `migrate_receipts`, and let it read that table",
+            ));
+        }
+        if let Some(mut running) = self.begin().await? {
+            let open = Open(Arc::new(Mutex::new(Issue::Unused)));
+            let (attempt, name) = (self.attempt.clone(), self.name.to_owned());
+            let error = work(Receipt { attempt, name, issue: Arc::clone(&open.0), result: PhantomData }).await.err();
+            let issue = open.close();
+            self.steps.journal().end_transaction(self.name, error.is_none());
+            // Also without a statement, because the work may have failed on what another run has committed.
+            let read = self.read_receipts().await;
+            running.has_returned = true;
+            read?;
+            if !self.steps.journal().is_finished(self.name) {
+                return match (issue, error) {
+                    (Issue::Refused(failure), _) => Err(failure),
+                    (_, Some(error)) => Ok(Err(error)),
+                    (Issue::Issued, None) => Err(self
+                        .no_receipt("its statement was not executed, or not committed in the database of the store")),
+                    (_, None) => Err(self.no_receipt("it returned `Ok` without calling `Receipt::statement`")),
+                };
+            }
+        }
+        self.decode(&self.deliver().await?).map(Ok)
+    }
+
+    async fn read_receipts(&self) -> Result<(), Failure> {
+        Failure::unless_applied(self.engine.read_receipts(&self.attempt.id, self.token, &self.steps).await)
+    }
+
+    fn statement<T: Serialize + DeserializeOwned>(&self, result: &T) -> Result<ReceiptStatement, Failure> {
+        let (json, flaw) = self.encode(result);
+        if let Some(flaw) = flaw {
+            return Err(self.no_receipt(format_args!("its result {flaw}")));
+        }
+        let receipt = self.steps.journal().encode_receipt(self.name, json);
+        let name_hash = self.attempt.stable_key(self.name);
+        let statement = self.engine.store.receipt_statement(&self.attempt.id, self.token, &name_hash, &receipt);
+        statement.map_err(|error| self.store_failed(error))
+    }
+
+    /// Tells a mistake in the set-up from an outage.
+    fn store_failed(&self, error: StoreError) -> Failure {
+        match error.source() {
+            Some(why) if error.is_rejected() => self.no_receipt(why),
+            _ => Failure::Store(error),
+        }
+    }
+
+    fn no_receipt(&self, why: impl fmt::Display) -> Failure {
+        Failure::NoReceipt(format!("the transaction {:?} has no receipt, because {why}", self.name))
+    }
+}
+
+// No code of the user runs under the lock.
+fn lock(issue: &Mutex<Issue>) -> MutexGuard<'_, Issue> {
+    issue.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,156 @@
+//! Receipts in MySQL and MariaDB.
+//!
+//! A locking read is the fence. It sees the latest token at any isolation level, and a takeover waits for its commit.
+
+use sqlx::mysql::MySqlRow;
+
+use super::{
+    MySqlStore,
+    adapter::as_bytes,
+    protocol::where_ids,
+    session::Table,
+    statements::{BEGIN_READ_COMMITTED, COMMIT, LIMITS_WITHOUT_SNAPSHOT, RESTORE, SETTINGS, TAG},
+};
+use crate::{
+    fingerprint::hex,
+    response::StoredResponse,
+    store::{
+        ReceiptStatement, RecordId, StoreError, Token,
+        sql::{
+            connections::Purpose,
+            receipts::{Found, ReceiptTable, check_migrated},
+            rows::identity,
+            server::MAINTENANCE_TIMEOUT,
+        },
+    },
+};
+
+impl MySqlStore {
+    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
+    /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
+    ///
+    /// # Errors
+    ///
+    /// Fails as `migrate` does.
+    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
+        self.migrate().await?;
+        if !self.table.find_receipts().await? {
+            self.table.create_receipts().await?;
+        }
+        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
+    }
+
+    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    #[must_use]
+    pub fn receipts_ddl(&self) -> String {
+        self.table.receipts_ddl()
+    }
+}
+
+impl Table {
+    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.resolve().await?.receipts.has_table(self.find_receipts()).await
+    }
+
+    /// Without a record, the row has nulls. Strict mode refuses them, and otherwise the foreign key does. The fields of
+    /// the parameter are hexadecimal, so the character set of the session does not matter.
+    ///
+    /// MySQL silently cuts the parameter at 64 KiB without the cast, which MariaDB skips. The token is the last field, so
+    /// a parameter that is cut all the same finds no record.
+    pub(super) fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> ReceiptStatement {
+        let (records, receipts, (scope, key)) = (self.name(), self.receipts_name(), identity(id));
+        let parameter = [
+            hex(scope.as_bytes()),
+            hex(key.as_bytes()),
+            name_hash.to_owned(),
+            hex(receipt.as_encoded()),
+            hex(token.as_uuid().as_bytes()),
+        ];
+        let [scope, key, name_hash, receipt, token] =
+            [1, 2, 3, 4, 5].map(|field| format!("unhex(substring_index(substring_index(m.p, ',', {field}), ',', -1))"));
+        // Snapshot isolation would refuse a record that was renewed after the transaction's first read.
+        let has_snapshots =
+            self.last_resolved().is_some_and(|resolved| resolved.limits == Some(LIMITS_WITHOUT_SNAPSHOT));
+        let settings = if has_snapshots { "set statement innodb_snapshot_isolation = off for " } else { "" };
+        let sql = format!(
+            "{TAG}{settings}insert into {receipts} (scope, idempotency_key, created_at, name_hash, receipt) \
+             select t.scope, t.idempotency_key, t.created_at, {name_hash}, {receipt} \
+             from (select /*!80000 cast( */ ? /*!80000 as char(16777215)) */ as p) m \
+             left join {records} t force index (primary) on t.scope = {scope} and t.idempotency_key = {key} \
+             and t.token = {token} and t.status = 'STARTED' and t.expires_at > utc_timestamp(6) lock in share mode"
+        );
+        ReceiptStatement::new(sql, parameter.join(","))
+    }
+
+    pub(super) async fn receipts(&self, id: &RecordId, token: Token) -> Found {
+        self.resolve().await?.receipts.read(self, id, token).await
+    }
+
+    fn receipts_name(&self) -> String {
+        format!("{}_receipts`", self.name().trim_end_matches('`'))
+    }
+
+    fn receipts_ddl(&self) -> String {
+        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        format!(
+            "create table if not exists {receipts} (
+    scope varbinary(512) not null,
+    idempotency_key varbinary(1024) not null,
+    created_at datetime(6) not null,
+    name_hash binary(16) not null,
+    receipt longblob not null,
+    primary key (scope, idempotency_key, created_at, name_hash),
+    constraint `{table}_record` foreign key (scope, idempotency_key)
+        references {records} (scope, idempotency_key) on delete cascade
+) engine = InnoDB row_format = dynamic;
+"
+        )
+    }
+
+    async fn create_receipts(&self) -> Result<(), StoreError> {
+        let mut session = self.acquire().await?;
+        self.send(&mut session, MAINTENANCE_TIMEOUT, format!("{TAG}{}", self.receipts_ddl())).await?;
+        session.is_busy = false;
+        Ok(())
+    }
+
+    /// The server does not tell a user without rights whether the table exists.
+    async fn find_receipts(&self) -> Result<bool, StoreError> {
+        let schema = hex(self.resolve().await?.schema.as_bytes());
+        let find = format!(
+            "{TAG}select 1 from information_schema.columns where table_schema = _utf8mb4 0x{schema} \
+             and table_name = '{}_receipts' and column_name = 'name_hash' and privileges like '%select%'",
+            self.table
+        );
+        let replies = self.transact(&mut self.acquire().await?, &[find]).await?;
+        Ok(replies.iter().any(|reply| !reply.rows.is_empty()))
+    }
+}
+
+impl ReceiptTable for Table {
+    type Row = MySqlRow;
+
+    /// Reads at read committed, because the level of the session might show a receipt before its commit, or wait for it.
+    async fn read_receipts(&self, ids: &[&RecordId]) -> Result<Vec<MySqlRow>, StoreError> {
+        let mut session = self.acquire_untested(Purpose::General).await?;
+        let select = format!(
+            "{TAG}select scope, idempotency_key, token, receipt from {} left join {} \
+             using (scope, idempotency_key, created_at) where status = 'STARTED' and expires_at > utc_timestamp(6) and ",
+            self.name(),
+            self.receipts_name()
+        );
+        let ids: Vec<_> = ids.iter().map(|id| identity(id)).collect();
+        let select = where_ids(&select, ids.iter().map(as_bytes), session.is_logged());
+        let settings = self.with_limits(SETTINGS, self.statement_time);
+        let text = format!("{settings}; {BEGIN_READ_COMMITTED}; {select}; {COMMIT}; {RESTORE}");
+        let replies = self.send(&mut session, self.statement_time, text).await?;
+        session.is_busy = false;
+        Ok(replies.into_iter().flat_map(|reply| reply.rows).collect())
+    }
+}

@@ -1,0 +1,158 @@
+//! Receipts in PostgreSQL.
+//!
+//! A foreign key that includes the token is the fence. Its check locks the record `for key share` until the commit. A
+//! takeover changes the key, so it waits for that lock, and a transaction whose snapshot still shows the old token fails.
+//! A renewal changes no key, so it neither waits nor disturbs a transaction at any isolation level.
+
+use std::sync::atomic::Ordering;
+
+use serde_json::json;
+use sqlx::{AssertSqlSafe, postgres::PgRow};
+
+use super::{
+    PostgresStore,
+    adapter::{batch_settings, identities},
+    protocol::Value,
+    schema::LOCK,
+    session::Table,
+    statements::{DURABLE, TAG, receipts_of},
+};
+use crate::{
+    fingerprint::hex,
+    response::StoredResponse,
+    store::{
+        ReceiptStatement, RecordId, StoreError, Token,
+        sql::{
+            connections::Purpose,
+            receipts::{Found, ReceiptTable, check_migrated},
+            rows::{Columns, identity},
+        },
+    },
+};
+
+impl PostgresStore {
+    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
+    /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
+    ///
+    /// The first call also adds an index to the table of records, and writes wait until it is built. For a large table,
+    /// run the first statement of [`receipts_ddl`](Self::receipts_ddl) with `concurrently` before.
+    ///
+    /// # Errors
+    ///
+    /// Fails as `migrate` does.
+    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
+        self.migrate().await?;
+        if !self.table.find_receipts().await? {
+            self.table.create_receipts().await?;
+        }
+        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
+    }
+
+    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    #[must_use]
+    pub fn receipts_ddl(&self) -> String {
+        self.table.receipts_ddl()
+    }
+}
+
+impl Table {
+    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.resolve().await?.receipts.has_table(self.find_receipts()).await
+    }
+
+    /// Without a record, the cast fails, which is how plain SQL raises an error. The expiry is compared with the start of
+    /// the transaction, because its snapshot may show no later renewal. If the commit never arrives, the server ends the
+    /// session, so a takeover can go on.
+    pub(super) fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> ReceiptStatement {
+        let (records, receipts, (scope, key)) = (self.name(), self.receipts_name(), identity(id));
+        let sql = format!(
+            "{TAG} with added as (
+    insert into {receipts} (scope, idempotency_key, created_at, token, name_hash, receipt)
+    select t.scope, t.idempotency_key, t.created_at, t.token, decode(m.p ->> 3, 'hex'), decode(m.p ->> 4, 'hex')
+    from (select $1::text::jsonb as p, {DURABLE},
+        set_config('idle_in_transaction_session_timeout', '10s', true) offset 0) m
+    join {records} t on t.scope = m.p ->> 0 and t.idempotency_key = m.p ->> 1 and t.token = (m.p ->> 2)::uuid
+    where t.status = 'STARTED' and t.expires_at > now()
+    returning 1
+)
+select (case when count(*) = 1 then '1'
+    else 'tower-idempotency: the run has lost its key, or its store is in another database' end)::int4 from added"
+        );
+        let parameter = json!([scope, key, token.as_uuid().to_string(), name_hash, hex(receipt.as_encoded())]);
+        ReceiptStatement::new(sql, parameter.to_string())
+    }
+
+    pub(super) async fn receipts(&self, id: &RecordId, token: Token) -> Found {
+        self.resolve().await?.receipts.read(self, id, token).await
+    }
+
+    fn receipts_name(&self) -> String {
+        receipts_of(&self.name())
+    }
+
+    fn receipts_ddl(&self) -> String {
+        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        format!(
+            r#"create unique index if not exists "{table}_token" on {records} (scope, idempotency_key, token);
+create table if not exists {receipts} (
+    scope text collate "C" not null,
+    idempotency_key text collate "C" not null,
+    created_at timestamptz not null,
+    token uuid not null,
+    name_hash bytea not null,
+    receipt bytea not null,
+    primary key (scope, idempotency_key, created_at, name_hash),
+    foreign key (scope, idempotency_key, token) references {records} (scope, idempotency_key, token)
+        on update cascade on delete cascade
+);
+"#
+        )
+    }
+
+    async fn create_receipts(&self) -> Result<(), StoreError> {
+        // One message is one transaction.
+        let create = format!("select pg_advisory_xact_lock({LOCK}); {}", self.receipts_ddl());
+        let mut session = self.acquire().await?;
+        sqlx::raw_sql(AssertSqlSafe(create)).execute(session.start()?).await.map_err(|error| self.failed(error))?;
+        session.is_busy = false;
+        Ok(())
+    }
+
+    async fn find_receipts(&self) -> Result<bool, StoreError> {
+        let mut session = self.acquire().await?;
+        let names = [self.receipts_name(), self.name()].map(|name| Value::Texts(vec![name.into()]));
+        let Some(row) = self.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop() else {
+            return Ok(false);
+        };
+        if row.number(0)? != Some(1) {
+            return Err(StoreError::rejected(format!(
+                "the role of the store lacks SELECT on {}",
+                self.receipts_name()
+            )));
+        }
+        self.resolve().await?.is_serializable.store(row.number(1)? == Some(1), Ordering::Relaxed);
+        Ok(true)
+    }
+}
+
+impl ReceiptTable for Table {
+    type Row = PgRow;
+
+    async fn read_receipts(&self, ids: &[&RecordId]) -> Result<Vec<PgRow>, StoreError> {
+        let [scopes, keys] = identities(ids.iter().copied());
+        let values = [scopes, keys, batch_settings(0)];
+        if self.resolve().await?.is_serializable.load(Ordering::Relaxed) {
+            // A serializable read would abort slow transactions that add a receipt to the same page of the index.
+            let begin = "begin isolation level read committed".to_owned();
+            let rows = self.fetch_in_transaction(begin, self.statement_time, |all| &all.receipts, &values).await?;
+            return rows.map_err(|error| self.failed(error));
+        }
+        self.fetch(&mut self.acquire_untested(Purpose::General).await?, &self.statements().receipts, &values).await
+    }
+}

@@ -1,0 +1,129 @@
+//! Receipts in SQLite. The write lock of the file is the fence, because a writer always sees the latest token.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use sqlx::sqlite::{SqliteArguments, SqliteRow};
+
+use super::{
+    SqliteStore,
+    file::Table,
+    statements::{NOW, TAG},
+};
+use crate::{
+    fingerprint::hex,
+    response::StoredResponse,
+    store::{
+        ReceiptStatement, RecordId, StoreError, Token,
+        sql::{
+            receipts::{Found, ReceiptTable, check_migrated},
+            rows::identity,
+        },
+    },
+};
+
+/// Finds the table of receipts by one of its columns, and the trigger that empties it.
+const FIND: &str = "select 1 from pragma_table_info($1 || '_receipts', 'main') where name = 'name_hash' \
+    and exists (select 1 from main.sqlite_schema where type = 'trigger' and name = $1 || '_removed')";
+
+impl SqliteStore {
+    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
+    /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
+    ///
+    /// # Errors
+    ///
+    /// Fails as `migrate` does.
+    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
+        self.migrate().await?;
+        self.table.create_receipts().await?;
+        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
+    }
+
+    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    #[must_use]
+    pub fn receipts_ddl(&self) -> String {
+        self.table.receipts_ddl()
+    }
+}
+
+impl Table {
+    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        self.receipts.has_table(self.find_receipts()).await
+    }
+
+    /// Without a record, the row has nulls, which the table refuses.
+    pub(super) fn receipt_statement(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+        receipt: &StoredResponse,
+    ) -> ReceiptStatement {
+        let (records, receipts, (scope, key)) = (self.name(), self.receipts_name(), identity(id));
+        let sql = format!(
+            "{TAG} insert into main.{receipts} (scope, idempotency_key, created_at, name_hash, receipt) \
+             select t.scope, t.idempotency_key, t.created_at, unhex(m.p ->> 3), unhex(m.p ->> 4) from (select ? as p) m \
+             left join main.{records} t on t.scope = m.p ->> 0 and t.idempotency_key = m.p ->> 1 \
+             and t.token = unhex(m.p ->> 2) and t.status = 'STARTED' and t.expires_at > {NOW}"
+        );
+        let parameter = json!([scope, key, hex(token.as_uuid().as_bytes()), name_hash, hex(receipt.as_encoded())]);
+        ReceiptStatement::new(sql, parameter.to_string())
+    }
+
+    pub(super) async fn receipts(self: &Arc<Self>, id: &RecordId, token: Token) -> Found {
+        self.receipts.read(self, id, token).await
+    }
+
+    fn receipts_name(&self) -> String {
+        format!("\"{}_receipts\"", self.table)
+    }
+
+    /// A trigger removes the receipts of a record, because each connection can turn foreign keys off.
+    fn receipts_ddl(&self) -> String {
+        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        format!(
+            r#"create table if not exists {receipts} (
+    scope text not null,
+    idempotency_key text not null,
+    created_at integer not null,
+    name_hash blob not null,
+    receipt blob not null,
+    primary key (scope, idempotency_key, created_at, name_hash)
+) strict, without rowid;
+create trigger if not exists "{table}_removed" after delete on {records} begin
+    delete from {receipts} where scope = old.scope and idempotency_key = old.idempotency_key;
+end;
+"#
+        )
+    }
+
+    async fn create_receipts(&self) -> Result<(), StoreError> {
+        // The query fails for another table of this name, which must not get the trigger.
+        let create = format!("{}select name_hash from {} limit 0; commit", self.receipts_ddl(), self.receipts_name());
+        let created = async {
+            self.transact(&mut self.writer_between_batches().await?, &create.into(), SqliteArguments::default()).await
+        };
+        created.await.map(drop).map_err(|error| self.failed(error))
+    }
+
+    async fn find_receipts(&self) -> Result<bool, StoreError> {
+        Ok(!self.read(&FIND.into(), &[&self.table], None).await?.is_empty())
+    }
+}
+
+impl ReceiptTable for Arc<Table> {
+    type Row = SqliteRow;
+
+    async fn read_receipts(&self, ids: &[&RecordId]) -> Result<Vec<SqliteRow>, StoreError> {
+        let select = format!(
+            "{TAG} select t.scope, t.idempotency_key, t.token, r.receipt from json_each($1) m \
+             cross join main.{} t on t.scope = m.value ->> 0 and t.idempotency_key = m.value ->> 1 \
+             left join main.{} r using (scope, idempotency_key, created_at) \
+             where t.status = 'STARTED' and t.expires_at > {NOW}",
+            self.name(),
+            self.receipts_name()
+        );
+        let ids: Vec<_> = ids.iter().map(|id| identity(id)).collect();
+        self.read(&select.into(), &[&json!(ids).to_string()], None).await
+    }
+}

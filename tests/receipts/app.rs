@@ -1,0 +1,203 @@
+//! A shop that commits its own transactions, on each database.
+
+use std::{any::Any, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use axum::{Router, body::Body, response::IntoResponse, routing::post};
+use http::Request;
+use sqlx::{AssertSqlSafe, MySql, Pool, Postgres, Sqlite, pool::PoolOptions};
+use tower::ServiceExt;
+use tower_idempotency::{
+    Attempt, IdempotencyLayer, MySqlStore, PostgresStore, Receipt, Scope, SqliteStore, Store,
+    store::{Fenced, Lease, ReceiptStatement, StoreError, Token},
+};
+
+use crate::support::{
+    calls::{LONG, answer, id},
+    mysql, postgres,
+    sql::{Kind, SqlPool, SqlStore, Stored},
+    sqlite::{Folder, PATIENCE},
+};
+
+#[derive(Clone)]
+pub(super) struct Shop {
+    pub(super) url: String,
+    pub(super) pool: Arc<dyn Driver>,
+    pub(super) store: Arc<dyn SqlStore>,
+    database: Arc<dyn Any + Send + Sync>,
+}
+
+impl Shop {
+    pub(super) async fn each() -> impl Iterator<Item = Self> {
+        let shops = Self::without_receipts().await;
+        for shop in &shops {
+            shop.pool.migrate_receipts().await.unwrap();
+        }
+        shops.into_iter().inspect(|shop| println!("on {:?}", shop.pool.kind()))
+    }
+
+    pub(super) async fn servers() -> impl Iterator<Item = Self> {
+        Self::each().await.filter(|shop| shop.pool.kind() != Kind::Sqlite)
+    }
+
+    pub(super) async fn without_receipts() -> Vec<Self> {
+        let folder = Folder::new();
+        let mut shops = vec![Self::create(format!("sqlite:{}", folder.file().display()), folder).await];
+        if let Some(server) = postgres::Server::shared() {
+            let database = server.database().await;
+            shops.push(Self::create(database.url().to_owned(), database).await);
+        }
+        if let Some(server) = mysql::Server::shared() {
+            let database = server.database().await;
+            shops.push(Self::create(database.url().to_owned(), database).await);
+        }
+        shops
+    }
+
+    pub(super) async fn create(url: String, database: impl Any + Send + Sync) -> Self {
+        let mut shop = Self::open(&url);
+        shop.database = Arc::new(database);
+        shop.store.migrate().await.unwrap();
+        shop.pool.run("create table charges (name varchar(100))").await;
+        shop
+    }
+
+    pub(super) fn open(url: &str) -> Self {
+        fn options<DB: sqlx::Database>() -> PoolOptions<DB> {
+            PoolOptions::new().max_connections(4).acquire_timeout(PATIENCE)
+        }
+        let pool: Arc<dyn Driver> = match url.split_once(':').unwrap() {
+            ("sqlite", file) => {
+                Arc::new(options::<Sqlite>().connect_lazy_with(SqliteStore::options(file).busy_timeout(PATIENCE)))
+            }
+            ("mysql", _) => Arc::new(options::<MySql>().connect_lazy(url).unwrap()),
+            _ => Arc::new(options::<Postgres>().connect_lazy(url).unwrap()),
+        };
+        Self { url: url.to_owned(), store: pool.store(), pool, database: Arc::new(()) }
+    }
+
+    pub(super) fn layer(&self) -> IdempotencyLayer<Arc<dyn SqlStore>> {
+        layer(self.store.clone())
+    }
+
+    /// Sends a request to a new instance with this handler, and returns the status.
+    pub(super) async fn post<F>(
+        &self,
+        key: &str,
+        handler: impl Fn(Self, Attempt) -> F + Clone + Send + Sync + 'static,
+    ) -> u16
+    where
+        F: Future<Output: IntoResponse> + Send + 'static,
+    {
+        let shop = self.clone();
+        send(self.layer(), key, move |attempt| handler(shop.clone(), attempt)).await
+    }
+
+    /// Begins a transaction, and inserts a charge.
+    pub(super) async fn begin(&self, name: &str) -> sqlx::Result<Box<dyn Transaction>> {
+        self.pool.start(format!("begin; insert into charges values ('{name}')")).await
+    }
+
+    /// Commits a charge with its receipt, and returns its name.
+    pub(super) async fn charge(&self, name: &str, receipt: Receipt<String>) -> sqlx::Result<String> {
+        let mut tx = self.begin(name).await?;
+        tx.execute(receipt.statement(&name.to_owned())).await?;
+        tx.commit().await?;
+        Ok(name.to_owned())
+    }
+
+    pub(super) async fn charges(&self) -> Vec<String> {
+        self.pool.column("select name from charges order by name", 0).await
+    }
+
+    /// Returns a statement of the store, always for the same name.
+    pub(super) async fn statement(&self, key: &str, token: Token) -> ReceiptStatement {
+        assert!(self.store.keeps_receipts().await.unwrap());
+        self.store.receipt_statement(&id(key), token, &"ab".repeat(16), &answer(key)).unwrap()
+    }
+
+    /// Returns a transaction that lacks only its commit.
+    pub(super) async fn prepare(&self, key: &str, token: Token) -> sqlx::Result<Box<dyn Transaction>> {
+        let mut tx = self.begin(key).await?;
+        tx.execute(self.statement(key, token).await).await?;
+        Ok(tx)
+    }
+
+    pub(super) async fn end_lease(&self, key: &str) {
+        let token = self.store.lookup(&id(key)).await.unwrap().unwrap().token;
+        let ended = self.store.renew(&id(key), token, Lease { term: Duration::ZERO, ..LONG }, None).await;
+        assert_eq!(ended.unwrap(), Fenced::Applied);
+    }
+}
+
+pub(super) fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
+    IdempotencyLayer::new(store).scope(|_| Some(Scope::new("tenant"))).lease(10 * PATIENCE).store_timeout(PATIENCE)
+}
+
+pub(super) async fn send<F>(
+    layer: IdempotencyLayer<impl Store>,
+    key: &str,
+    handler: impl Fn(Attempt) -> F + Clone + Send + Sync + 'static,
+) -> u16
+where
+    F: Future<Output: IntoResponse> + Send + 'static,
+{
+    let request = Request::post("/").header("idempotency-key", key).body(Body::empty()).unwrap();
+    Router::new().route("/", post(handler)).route_layer(layer).oneshot(request).await.unwrap().status().as_u16()
+}
+
+/// A correct handler. Its charge has the name of the key.
+pub(super) async fn charge(shop: Shop, attempt: Attempt) {
+    let key = attempt.key().as_str();
+    assert_eq!(attempt.commit_once("charge", |receipt| shop.charge(key, receipt)).await.unwrap(), key);
+}
+
+/// The same, but then it claims that it did nothing.
+pub(super) async fn charge_and_fail(shop: Shop, attempt: Attempt) -> http::StatusCode {
+    charge(shop, attempt).await;
+    http::StatusCode::SERVICE_UNAVAILABLE
+}
+
+#[async_trait]
+pub(super) trait Driver: SqlPool {
+    async fn start(&self, statements: String) -> sqlx::Result<Box<dyn Transaction>>;
+    async fn migrate_receipts(&self) -> Result<(), StoreError>;
+}
+
+#[async_trait]
+pub(super) trait Transaction: Send {
+    async fn execute(&mut self, statement: ReceiptStatement) -> sqlx::Result<()>;
+    async fn commit(self: Box<Self>) -> sqlx::Result<()>;
+}
+
+macro_rules! driver {
+    ($database:ty, $store:expr) => {
+        #[async_trait]
+        impl Driver for Pool<$database> {
+            async fn start(&self, statements: String) -> sqlx::Result<Box<dyn Transaction>> {
+                Ok(Box::new(self.begin_with(AssertSqlSafe(statements)).await?))
+            }
+
+            async fn migrate_receipts(&self) -> Result<(), StoreError> {
+                $store(self.clone()).migrate_receipts().await
+            }
+        }
+
+        #[async_trait]
+        impl Transaction for sqlx::Transaction<'static, $database> {
+            async fn execute(&mut self, statement: ReceiptStatement) -> sqlx::Result<()> {
+                // Without a name on PostgreSQL, for PgBouncer.
+                let query = sqlx::query(AssertSqlSafe(statement.sql)).persistent(<$database>::KIND != Kind::Postgres);
+                query.bind(statement.parameter).execute(&mut **self).await.map(drop)
+            }
+
+            async fn commit(self: Box<Self>) -> sqlx::Result<()> {
+                (*self).commit().await
+            }
+        }
+    };
+}
+
+driver!(MySql, MySqlStore::new);
+driver!(Postgres, PostgresStore::new);
+driver!(Sqlite, crate::support::sqlite::patient);

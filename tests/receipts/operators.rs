@@ -1,0 +1,87 @@
+//! What operators and other releases do with receipts.
+
+use std::{env, fs, process::Command};
+
+use http::Request;
+use serde_json::{Value, json};
+use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyKey, Scope, Settled, Store, store::RecordId};
+
+use super::app::{Shop, charge, charge_and_fail, layer, send};
+use crate::support::{
+    calls::{answer, claimed, id},
+    example::Running,
+    root,
+    sockets::{Http, Version},
+};
+
+/// Returns all that the program prints.
+fn idempotency(shop: &Shop, arguments: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+    let output = command.env("IDEMPOTENCY_STORE", &shop.url).args(arguments.split(' ')).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
+    for shop in Shop::without_receipts().await {
+        shop.pool.run(&idempotency(&shop, "schema --receipts")).await;
+        shop.pool.run("drop table idempotency_keys_receipts").await;
+        assert!(idempotency(&shop, "migrate --receipts").contains("so does the table for receipts"));
+        shop.post("k", charge_and_fail).await;
+        let shown = idempotency(&shop, "show k --scope tenant");
+        assert!(shown.contains("receipt   charge: committed"), "{shown}");
+        let shown: Value = idempotency(&shop, "show k --scope tenant --json --body").parse().unwrap();
+        assert_eq!(shown["receipts"], json!([{ "name": "charge", "is_finished": true, "result": "k" }]));
+        assert!(idempotency(&shop, "release k --scope tenant --erase-steps --yes").contains("not released"));
+        assert_eq!(shop.layer().release(&id("k")).await.unwrap(), Settled::HasReceipt);
+        assert_eq!((shop.post("k", charge).await, shop.charges().await.len()), (200, 1));
+
+        claimed(&shop.store, "empty").await;
+        shop.end_lease("empty").await;
+        assert!(idempotency(&shop, "release empty --scope tenant --yes").starts_with("released"));
+        assert_eq!(shop.store.lookup(&id("empty")).await.unwrap(), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_receipts_keep_their_names_and_can_be_read() {
+    let folder = crate::support::sqlite::Folder::new();
+    let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
+    shop.pool.migrate_receipts().await.unwrap();
+    let store = EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32]));
+    let (first, retry) = (shop.clone(), shop.clone());
+    send(layer(store.clone()), "k", move |attempt| charge_and_fail(first.clone(), attempt)).await;
+    let path = root().join("tests/golden/encrypted-receipt.txt");
+    let golden = fs::read_to_string(path).unwrap();
+    let (name_hash, receipt) = golden.trim().split_once(' ').unwrap();
+    assert_eq!(shop.pool.text("select hex(name_hash) from idempotency_keys_receipts").await, name_hash);
+    shop.pool.run(&format!("update idempotency_keys_receipts set receipt = x'{receipt}'")).await;
+    shop.pool.run("update idempotency_keys set response_body = null").await;
+    assert_eq!(send(layer(store), "k", move |attempt| charge(retry.clone(), attempt)).await, 200);
+    assert_eq!(shop.charges().await, ["k"]);
+}
+
+#[ignore = "scripts/check-releases builds the release"]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_build_of_61e1f3f_keeps_receipts_in_a_takeover_and_starts_an_expired_key_without_them() {
+    for shop in Shop::each().await {
+        let program = env::var("TOWER_IDEMPOTENCY_RELEASES").unwrap() + "/shop-61e1f3f";
+        let old = Running::start(Command::new(program).args([shop.url.as_str(), "--migrate"]));
+        let url = old.next_line().unwrap().replace("listening on ", "");
+        let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
+        let order = async |ending| {
+            let request = Request::post(&url).header("idempotency-key", "k").header("x-ending", ending);
+            Http::new(Version::Http2).send(request.body(String::new().into()).unwrap()).await.unwrap();
+            let record = shop.store.lookup(&id).await.unwrap().unwrap();
+            (record.attempt, shop.store.receipts(&id, record.token).await.unwrap())
+        };
+        assert_eq!(order("interrupted").await, (1, Some(Vec::new())));
+        let (token, mut tx) = (shop.store.lookup(&id).await.unwrap().unwrap().token, shop.begin("k").await.unwrap());
+        tx.execute(shop.store.receipt_statement(&id, token, &"ab".repeat(16), &answer("7")).unwrap()).await.unwrap();
+        tx.commit().await.unwrap();
+        assert_eq!(order("interrupted").await, (2, Some(vec![answer("7")])));
+        shop.pool.run("update idempotency_keys set expires_at = created_at").await;
+        assert_eq!(order("interrupted").await, (1, Some(Vec::new())));
+        assert_eq!(order("paid").await, (2, None));
+    }
+}
