@@ -5,6 +5,7 @@
 //!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
 //!   [webhooks and other senders](senders),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
+//! * Other frameworks: [actix-web](actix).
 //! * Run: [running in production](production), [metrics, spans and events](observability),
 //!   [migrating keys](migrating), [upgrading this crate](upgrading).
 //! * Evaluate: [what is guaranteed](guarantees), [what is tested](tested), [what it costs](costs),
@@ -12,6 +13,10 @@
 
 // The first definition of a link wins. So `links.md`, which points into rustdoc, overrides the definitions at the end of
 // each page, which point to files in the repository.
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/actix.md")]
+pub mod actix {}
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/behaviour.md")]

@@ -1,14 +1,19 @@
 //! The HTTP front end: `IdempotencyLayer` and its options, in reading order.
 
+#[cfg(feature = "actix-web")]
+pub(crate) mod actix;
 pub(crate) mod body;
 mod capture;
 pub(crate) mod config;
 #[cfg(feature = "axum")]
 pub(crate) mod extract;
+#[cfg(any(feature = "actix-web", feature = "axum"))]
+pub(crate) mod failure;
 pub(crate) mod fingerprinter;
 mod framing;
 mod guard;
 pub(crate) mod key_source;
+mod keyless;
 #[cfg(feature = "utoipa")]
 mod openapi;
 mod operate;
@@ -217,7 +222,8 @@ impl<S> IdempotencyLayer<S> {
     }
 
     /// Refuses guarded methods without a key with 400. Default: a request without a key passes through. In axum, a
-    /// handler that takes its [`Attempt`](crate::Attempt) refuses them in any case.
+    /// handler that takes its [`Attempt`](crate::Attempt) refuses them too, unless you set
+    /// [`guard_keyless`](Self::guard_keyless).
     ///
     /// The layer does not know which methods a route supports. So in axum, add it to the method instead of the route.
     /// Then the router still responds to other methods with 405:
@@ -235,6 +241,17 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     pub fn require_key(self) -> Self {
         self.set(|config| config.require_key = true)
+    }
+
+    /// Gives each request without a key a random one, so a handler that needs an [`Attempt`](crate::Attempt) or a
+    /// transaction can serve it too. Default: off. [`require_key`](Self::require_key) takes precedence.
+    ///
+    /// **A retry of such a request runs again.** In all other respects it is guarded: it needs the store and a
+    /// [scope](Self::scope) if you set one, and the limits apply. Its key begins with `keyless-`. Its response is kept
+    /// for at most 5 minutes, and its record never waits to be settled.
+    #[must_use]
+    pub fn guard_keyless(self) -> Self {
+        self.set(|config| config.guard_keyless = true)
     }
 
     /// Sets the owner of a key, such as a tenant, an account or a user. If the function returns `None` or an empty

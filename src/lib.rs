@@ -57,6 +57,7 @@
 //! * `memory` (default): [`MemoryStore`], for a single instance, for tests and for development.
 //! * `axum` (default): [`Attempt`] as an extractor, and axum's `OriginalUri` in the fingerprint. Without it, two routes
 //!   in nested routers could look like one, because a nested router hides the start of the path.
+//! * `actix-web`: the layer as middleware for actix-web 4, with extractors; see [`guide::actix`].
 //! * `cache`: `CachedStore`, which answers retries of requests that this process completed without asking the store
 //!   again.
 //! * `client`: layers for clients, which add a key to each unsafe request and retry what is safe to retry.
@@ -81,6 +82,9 @@
 //! Guarded requests need a Tokio runtime with its time driver, for leases, for time limits, and for runs whose client
 //! has disconnected. While such requests run, a thread wakes up their runtime a few times per lease. So the timers
 //! still run if a handler blocks a thread.
+//!
+//! With Tokio older than 1.49, runtimes that take turns on one thread must not share a layer, because only one of them
+//! would renew leases.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -108,8 +112,12 @@ pub mod testing;
 pub use deprecated::names::*;
 pub use fingerprint::Fingerprint;
 pub use key::{IdempotencyKey, KeyError, KeySyntax, Profile, Scope, UnknownProfile};
+#[cfg(feature = "actix-web")]
+pub use layer::actix::ActixMiddleware;
 #[cfg(feature = "axum")]
-pub use layer::extract::{Checked, Unguarded};
+pub use layer::extract::Checked;
+#[cfg(any(feature = "actix-web", feature = "axum"))]
+pub use layer::failure::Unguarded;
 pub use layer::{
     IdempotencyLayer,
     body::Body,

@@ -232,7 +232,7 @@ impl std::error::Error for Rejection {}
 
 impl Rejection {
     /// Creates the response in the given profile.
-    #[cfg(any(test, feature = "axum"))]
+    #[cfg(any(test, feature = "actix-web", feature = "axum"))]
     pub(crate) fn response(&self, profile: Profile) -> Response<Bytes> {
         self.response_with(profile, &self.detail())
     }

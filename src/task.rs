@@ -4,6 +4,7 @@ use std::{
     any::Any,
     fmt,
     future::{Future, poll_fn},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
@@ -11,6 +12,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll},
+    thread::{self, ThreadId},
 };
 
 use pin_project_lite::pin_project;
@@ -58,27 +60,24 @@ impl<T: 'static> Future for RunToEndFuture<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        // Taken out while it is polled, so that a future that panics is not polled again when this is dropped.
-        let mut future = self.future.take().expect("a future is not polled after it was ready");
-        let poll = future.as_mut().poll(cx);
-        if poll.is_pending() {
-            self.future = Some(future);
-        }
-        poll
+        poll_in_slot(&mut self.future, cx)
     }
+}
+
+/// Polls a future, and leaves it in its slot only if it is pending. So one that has panicked is not polled again.
+pub(crate) fn poll_in_slot<F: Future + Unpin>(slot: &mut Option<F>, cx: &mut Context<'_>) -> Poll<F::Output> {
+    let mut future = slot.take().expect("a future is not polled after it was ready");
+    let poll = Pin::new(&mut future).poll(cx);
+    if poll.is_pending() {
+        *slot = Some(future);
+    }
+    poll
 }
 
 impl<T: 'static> Drop for RunToEndFuture<T> {
     fn drop(&mut self) {
-        if let Some(mut future) = self.future.take()
-            && self.must_finish.get()
-        {
-            let must_finish = self.must_finish.clone();
-            // Nothing waits for the output, so the task ends as soon as the future no longer has to finish.
-            self.runtime.spawn(poll_fn(move |cx| match future.as_mut().poll(cx) {
-                Poll::Pending if must_finish.get() => Poll::Pending,
-                Poll::Pending | Poll::Ready(_) => Poll::Ready(()),
-            }));
+        if let Some(rest) = self.must_finish.rest_of(self.future.take()) {
+            self.runtime.spawn(rest);
         }
     }
 }
@@ -98,8 +97,39 @@ impl MustFinish {
         self.0.store(must_finish, Ordering::Release);
     }
 
+    /// Returns the task that continues a dropped future, if it has to finish.
+    pub(crate) fn rest_of<F: Future + Unpin>(&self, future: Option<F>) -> Option<impl Future<Output = ()> + use<F>> {
+        let (mut future, must_finish) = (future.filter(|_| self.get())?, self.clone());
+        // Nothing waits for the output, so the task ends as soon as the future no longer has to finish.
+        Some(poll_fn(move |cx| match Pin::new(&mut future).poll(cx) {
+            Poll::Pending if must_finish.get() => Poll::Pending,
+            Poll::Pending | Poll::Ready(_) => Poll::Ready(()),
+        }))
+    }
+
     fn get(&self) -> bool {
         self.0.load(Ordering::Acquire)
+    }
+}
+
+/// Identifies a Tokio runtime.
+///
+/// Before Tokio 1.49, runtimes have no identity, and the current thread stands in for it. One runtime can then have
+/// several identities, and runtimes that take turns on one thread share one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RuntimeId(u64);
+
+impl RuntimeId {
+    /// Returns the identity of the runtime that the caller is on.
+    pub(crate) fn current() -> Self {
+        #[allow(dead_code, reason = "the inherent method takes precedence where it exists")]
+        trait Fallback {
+            fn id(&self) -> ThreadId {
+                thread::current().id()
+            }
+        }
+        impl Fallback for Handle {}
+        Self(BuildHasherDefault::<DefaultHasher>::new().hash_one(Handle::current().id()))
     }
 }
 

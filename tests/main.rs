@@ -58,6 +58,7 @@ mod http {
     mod detach;
     mod framing;
     mod key_syntax;
+    mod keyless;
     mod late_claim;
     mod late_runs;
     mod layering;

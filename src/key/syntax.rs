@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use http::HeaderValue;
+use uuid::{Uuid, fmt::Hyphenated};
 
 use super::{IdempotencyKey, error::KeyError, item::Cursor, profile::Profile};
 
@@ -92,7 +93,7 @@ impl KeySyntax {
         if key.as_str().len() > self.max_length {
             return Err(KeyError::TooLong);
         }
-        if self.uuid_only && key.as_str().parse::<uuid::fmt::Hyphenated>().is_err() {
+        if self.uuid_only && (key.as_str().len() != Hyphenated::LENGTH || Uuid::try_parse(key.as_str()).is_err()) {
             return Err(KeyError::NotUuid);
         }
         Ok(key)

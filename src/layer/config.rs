@@ -40,6 +40,9 @@ pub(crate) struct Shared {
     has_warned_unscoped: Arc<AtomicBool>,
     /// Whether the usual causes of a mismatch were already logged.
     has_explained_mismatch: Arc<AtomicBool>,
+    /// Whether actix-web is about to stop, so no more runs may start on its workers.
+    #[cfg(feature = "actix-web")]
+    pub(crate) is_stopping: Arc<AtomicBool>,
 }
 
 impl Shared {
@@ -49,6 +52,8 @@ impl Shared {
             config: Config::default(),
             has_warned_unscoped: Arc::default(),
             has_explained_mismatch: Arc::default(),
+            #[cfg(feature = "actix-web")]
+            is_stopping: Arc::default(),
         }
     }
 
@@ -82,6 +87,8 @@ impl Shared {
 }
 
 type ScopeOf = dyn Fn(&request::Parts) -> Option<Scope> + Send + Sync;
+#[cfg(feature = "actix-web")]
+type ActixScopeOf = dyn Fn(&actix_web::HttpRequest) -> Option<Scope> + Send + Sync;
 type OutcomeOf = dyn Fn(&response::Parts) -> Outcome + Send + Sync;
 type Commits = dyn Fn(&response::Parts) -> bool + Send + Sync;
 type Customize = dyn Fn(&Rejection, &mut Response<Bytes>) + Send + Sync;
@@ -93,7 +100,10 @@ pub(crate) struct Config {
     pub(crate) key_source: Option<KeySource>,
     pub(crate) key_syntax: KeySyntax,
     pub(crate) require_key: bool,
+    pub(crate) guard_keyless: bool,
     pub(crate) scope: Option<Function<ScopeOf>>,
+    #[cfg(feature = "actix-web")]
+    pub(crate) actix_scope: Option<Function<ActixScopeOf>>,
     pub(crate) fingerprint: Fingerprinter,
     pub(crate) request_limit: usize,
     pub(crate) response_time: Option<Duration>,
@@ -125,7 +135,10 @@ impl Default for Config {
             key_source: None,
             key_syntax: KeySyntax::new(),
             require_key: false,
+            guard_keyless: false,
             scope: None,
+            #[cfg(feature = "actix-web")]
+            actix_scope: None,
             fingerprint: Fingerprinter::new(),
             request_limit: 1024 * 1024,
             response_time: None,
@@ -144,7 +157,10 @@ impl Config {
     /// Returns whether a request has a key, needs one, or has to be read to find out.
     pub(crate) fn guards(&self, method: &str, has_header: impl Fn(&HeaderName) -> bool) -> bool {
         self.methods.iter().any(|guarded| guarded == method)
-            && (self.require_key || !self.is_key_in_header() || self.key_headers.iter().any(has_header))
+            && (self.require_key
+                || self.guard_keyless
+                || !self.is_key_in_header()
+                || self.key_headers.iter().any(has_header))
     }
 
     pub(crate) fn is_key_in_header(&self) -> bool {
@@ -166,6 +182,11 @@ impl Config {
         let Some(key) = key.map_err(Rejection::KeyMalformed)? else {
             return if self.require_key { Err(Rejection::KeyMissing) } else { Ok(None) };
         };
+        self.scoped(head, key).map(Some)
+    }
+
+    /// Returns the identity of the record for this key and the caller of this request.
+    pub(crate) fn scoped(&self, head: &request::Parts, key: IdempotencyKey) -> Result<RecordId, Rejection> {
         let scope = match &self.scope {
             None => Scope::NONE,
             // An empty scope identifies no caller.
@@ -176,7 +197,7 @@ impl Config {
             Preset::AgenticCommerce => Scope::new(format!("{} {}", sent_uri(head).path(), scope.as_str())),
             _ => scope,
         };
-        Ok(Some(RecordId::new(scope, key)))
+        Ok(RecordId::new(scope, key))
     }
 
     /// Returns the credentials for the fingerprint, unless a scope distinguishes callers.

@@ -8,12 +8,13 @@ use axum::{
     extract::{FromRequest, FromRequestParts, OptionalFromRequestParts, Request},
     response::{IntoResponse, IntoResponseParts, Response, ResponseParts},
 };
-use http::{StatusCode, header, request::Parts};
+use http::request::Parts;
 
 use crate::{
-    key::{self, Profile},
-    layer::outcome::Outcome,
-    reject::Rejection,
+    layer::{
+        failure::{Unguarded, attempt_or_unguarded},
+        outcome::Outcome,
+    },
     run::{Attempt, StepError},
 };
 
@@ -28,8 +29,7 @@ impl<State: Sync> FromRequestParts<State> for Attempt {
     type Rejection = Unguarded;
 
     async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, Unguarded> {
-        let has_key = key::HEADERS.iter().any(|name| head.headers.contains_key(name));
-        head.extensions.get::<Self>().cloned().ok_or(if has_key { Unguarded::NoLayer } else { Unguarded::NoKey })
+        attempt_or_unguarded(head.extensions.get(), |name| head.headers.contains_key(name))
     }
 }
 
@@ -42,34 +42,9 @@ impl<State: Sync> OptionalFromRequestParts<State> for Attempt {
     }
 }
 
-/// The rejection of [`Attempt`] as an extractor: the request is not guarded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unguarded {
-    /// The request has no key. 400.
-    NoKey,
-    /// The request has a key, but no layer has read it. 500.
-    NoLayer,
-}
-
-/// The problem document of [`Unguarded::NoLayer`].
-const NO_LAYER: &str = concat!(
-    r#"{"type":"urn:tower-idempotency:problem:unguarded","title":"This request is not guarded","status":500,"#,
-    r#""detail":"The request has an idempotency key, but no IdempotencyLayer has read it. Either no layer guards "#,
-    r#"this route and method, or the layer reads another header. The request was not executed."}"#
-);
-
 impl IntoResponse for Unguarded {
     fn into_response(self) -> Response {
-        let response = match self {
-            Self::NoKey => Rejection::KeyMissing.response(Profile::Default).map(Body::from),
-            Self::NoLayer => {
-                let headers = [(header::CONTENT_TYPE, "application/problem+json"), (header::CACHE_CONTROL, "no-store")];
-                (StatusCode::INTERNAL_SERVER_ERROR, headers, NO_LAYER).into_response()
-            }
-        };
-        // If a layer guards the route but reads another header, it must not store the response to a configuration
-        // error.
-        (Outcome::NothingDone, response).into_response()
+        self.response().map(Body::from)
     }
 }
 
@@ -96,10 +71,7 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
     fn into_response(self) -> Response {
         match self {
             Self::Failed(error) => error.into_response(),
-            Self::Changed(_) | Self::BadResult(_) | Self::TooMany(_) | Self::NoReceipt(_) => {
-                (StatusCode::INTERNAL_SERVER_ERROR, Outcome::Interrupted).into_response()
-            }
-            Self::Lost | Self::Store(_) => (StatusCode::SERVICE_UNAVAILABLE, Outcome::Interrupted).into_response(),
+            error => error.interruption().map(Body::from),
         }
     }
 }
@@ -162,11 +134,10 @@ pub(crate) mod sql {
         extract::{FromRequestParts, OptionalFromRequestParts},
         response::{IntoResponse, Response},
     };
-    use http::{StatusCode, header, request::Parts};
+    use http::request::Parts;
     use sqlx::Database;
 
     use crate::{
-        layer::outcome::Outcome,
         run::{Attempt, NoTransaction},
         store::sql::{SqlTransaction, TransactionError},
     };
@@ -191,41 +162,15 @@ pub(crate) mod sql {
         }
     }
 
-    const NO_TRANSACTION: &str = concat!(
-        r#"{"type":"urn:tower-idempotency:problem:no-transaction","title":"This request has no transaction","status":500,"#,
-        r#""detail":"This handler needs a transaction. Either the request has no idempotency key, or no "#,
-        r#"IdempotencyLayer in transactional mode guards this route and method. The request was not executed."}"#
-    );
-    const TRANSIENT: &str = concat!(
-        r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":503,"#,
-        r#""detail":"The transaction was rolled back. Retry with the same key."}"#
-    );
-    const FAILED: &str = concat!(
-        r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":500,"#,
-        r#""detail":"Nothing was changed. A retry of the same request will fail again."}"#
-    );
-
-    fn problem(status: StatusCode, document: &'static str) -> Response {
-        let headers = [(header::CONTENT_TYPE, "application/problem+json"), (header::CACHE_CONTROL, "no-store")];
-        (status, headers, document).into_response()
-    }
-
     impl IntoResponse for NoTransaction {
         fn into_response(self) -> Response {
-            // Not stored, so the same key works once the layer is in transactional mode.
-            (Outcome::NothingDone, problem(StatusCode::INTERNAL_SERVER_ERROR, NO_TRANSACTION)).into_response()
+            self.response().map(Into::into)
         }
     }
 
     impl IntoResponse for TransactionError {
         fn into_response(self) -> Response {
-            if !self.is_transient() {
-                return problem(StatusCode::INTERNAL_SERVER_ERROR, FAILED);
-            }
-            let mut response = problem(StatusCode::SERVICE_UNAVAILABLE, TRANSIENT);
-            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
-            // The handler may have called a gateway before, and only it can say that it has not.
-            (Outcome::Interrupted, response).into_response()
+            self.response().map(Into::into)
         }
     }
 }

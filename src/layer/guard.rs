@@ -15,6 +15,7 @@ use crate::{
         capture::{Captured, Flow, capture, whole},
         config::{Shared, is_interruption},
         framing::{frame, unmark},
+        keyless,
         outcome::Outcome,
         stream,
         upload::{collect, discard},
@@ -145,8 +146,12 @@ where
         };
         let id =
             if config.identifies_by_body() { config.identify(head, &data)?.inspect(observe::identified) } else { id };
-        let run =
-            id.map(|id| Run::new(&shared.engine, id, hashing.finish(&config.fingerprint, head, &data), must_finish));
+        let fingerprint = || hashing.finish(&config.fingerprint, head, &data);
+        let run = match id {
+            Some(id) => Some(Run::new(&shared.engine, id, fingerprint(), must_finish)),
+            None => keyless::identify(config, head)?
+                .map(|id| Run::new(&keyless::engine(&shared.engine), id, fingerprint(), must_finish)),
+        };
         return Ok((run, data, trailers));
     };
     if rejection != Rejection::BodyIncomplete {

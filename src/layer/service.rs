@@ -23,7 +23,8 @@ use crate::{
 /// Runs each unsafe request with a key once, and replays its response to retries.
 ///
 /// Created by [`IdempotencyLayer`](crate::IdempotencyLayer). Requests with other methods pass through to the inner
-/// service unchanged. So do requests without a key, unless a key is required.
+/// service unchanged. So do requests without a key, unless a key is required or
+/// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless) is set.
 ///
 /// # Panics
 ///

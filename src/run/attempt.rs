@@ -13,7 +13,7 @@ use crate::{
 
 /// The key, scope and attempt number of the current request.
 ///
-/// The layer adds it to the extensions of each guarded request. With the feature `axum` it is also an extractor; take
+/// The layer adds it to the extensions of each guarded request. In axum and actix-web it is also an extractor; take
 /// `Option<Attempt>` where the key is optional.
 ///
 /// Call your payment gateway in a [`step`](Self::step). If an earlier run was interrupted (see
@@ -51,7 +51,7 @@ impl Attempt {
         Self { id: id.clone(), number: 1, token: None, transaction: Extensions::new(), fingerprint, engine: None }
     }
 
-    /// Returns the key that the client sent.
+    /// Returns the key that the client sent, or the random one of [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
     #[must_use]
     pub fn key(&self) -> &IdempotencyKey {
         self.id.key()

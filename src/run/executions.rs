@@ -11,8 +11,7 @@ use std::{
 
 use hashbrown::HashTable;
 use tokio::{
-    runtime::{self, Handle},
-    sync::{Notify, OwnedSemaphorePermit, futures::OwnedNotified, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
     time::{Instant, timeout},
 };
 
@@ -20,6 +19,7 @@ use super::{Ending, Engine, leases::RENEWALS_PER_LEASE, steps::Steps, waiters::W
 use crate::{
     observe,
     store::{Claim, RecordId, Token},
+    task::RuntimeId,
 };
 
 /// The executions of one layer and its clones.
@@ -42,7 +42,7 @@ struct Held {
 }
 
 /// The leases that one task renews: those of one runtime with one term.
-pub(super) type Schedule = (runtime::Id, Duration);
+pub(super) type Schedule = (RuntimeId, Duration);
 
 /// A lease that has to be renewed now.
 pub(super) type Due = (Arc<Engine>, RecordId, Claim);
@@ -76,7 +76,8 @@ struct Entry {
     is_shared: bool,
     /// What the run has done, if it uses steps.
     steps: Option<Arc<Steps>>,
-    waiters: Option<Arc<Notify>>,
+    /// Has no permits, and is closed to wake up the retries that wait.
+    waiters: Option<Arc<Semaphore>>,
 }
 
 /// The progress of an execution.
@@ -141,10 +142,12 @@ impl Executions {
 
     /// Resolves when the execution with this token ends or loses its record. Returns `None` if that has already
     /// happened, or if the execution belongs to another process.
-    pub(crate) fn watch(&self, id: &RecordId, token: Token) -> Option<OwnedNotified> {
+    pub(crate) fn watch(&self, id: &RecordId, token: Token) -> Option<impl Future<Output = ()> + use<>> {
         self.with_entry(id, token, |entry| {
             let is_awaited = entry.stage != Stage::Ending && !entry.is_lost;
-            is_awaited.then(|| Arc::clone(entry.waiters.get_or_insert_default()).notified_owned())
+            let waiters =
+                is_awaited.then(|| Arc::clone(entry.waiters.get_or_insert_with(|| Arc::new(Semaphore::new(0)))))?;
+            Some(async move { drop(waiters.acquire().await) })
         })?
     }
 
@@ -189,7 +192,7 @@ impl Executions {
             entry.renew_at = next.filter(|_| entry.stage != Stage::Ending);
             entry.is_lost = is_lost;
             if is_lost && let Some(waiters) = entry.waiters.take() {
-                waiters.notify_waiters();
+                waiters.close();
             }
         });
     }
@@ -316,7 +319,7 @@ impl Execution {
         claim: Claim,
         lease_start: Option<Instant>,
     ) -> Registered {
-        let (hash, schedule) = (self.executions.hasher.hash_one(&id), (Handle::current().id(), claim.lease.term));
+        let (hash, schedule) = (self.executions.hasher.hash_one(&id), (RuntimeId::current(), claim.lease.term));
         let renew_at = lease_start.map(|start| start + claim.lease.term / RENEWALS_PER_LEASE);
         let stage = if renew_at.is_some() { Stage::Running } else { Stage::Freeing };
         let mut held = self.executions.lock();
@@ -352,7 +355,7 @@ impl Drop for Execution {
             let ended = ended.ok().map(|ended| ended.remove().0);
             drop(held);
             if let Some(waiters) = ended.and_then(|ended| ended.waiters) {
-                waiters.notify_waiters();
+                waiters.close();
             }
         }
         // Done before a drain is woken up, so that metrics exported after the drain are correct.

@@ -18,8 +18,11 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Engine, Executions, StepError, writes::Reclaimed};
-use crate::store::{Claim, Fenced, RecordId, StoreError, Token};
+use super::{Engine, Executions, StepError, executions::Schedule, writes::Reclaimed};
+use crate::{
+    store::{Claim, Fenced, RecordId, StoreError, Token},
+    task::RuntimeId,
+};
 
 /// The maximum number of renewals that start at the same time. A slow renewal passes its turn on, so if a part of the
 /// store hangs, the other leases are still renewed.
@@ -35,7 +38,8 @@ pub(super) const RENEWALS_PER_LEASE: u32 = 3;
 pub(super) async fn start(engine: &Arc<Engine>, dropped: oneshot::Receiver<()>) {
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
     let awake = has_workers.then(|| keep_awake(engine.policy.lease / (4 * RENEWALS_PER_LEASE)));
-    tokio::spawn(run(Arc::downgrade(&engine.executions), engine.policy.lease, dropped, awake));
+    let schedule = (RuntimeId::current(), engine.policy.lease);
+    tokio::spawn(run(Arc::downgrade(&engine.executions), schedule, dropped, awake));
     // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
     // would start the task.
     yield_now().await;
@@ -44,11 +48,11 @@ pub(super) async fn start(engine: &Arc<Engine>, dropped: oneshot::Receiver<()>) 
 /// Renews leases until there are none, or until the last layer is dropped. It keeps no store alive while it sleeps.
 async fn run(
     executions: Weak<Executions>,
-    term: Duration,
+    schedule: Schedule,
     mut dropped: oneshot::Receiver<()>,
     _awake: Option<Sender<()>>,
 ) {
-    let schedule = (Handle::current().id(), term);
+    let (_, term) = schedule;
     let permits = Arc::new(Semaphore::new(CONCURRENT));
     let mut renewals = JoinSet::new();
     while let Some(executions) = executions.upgrade() {

@@ -15,7 +15,9 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use tokio::runtime::{Builder, Handle, Id};
+use tokio::runtime::{Builder, Handle};
+
+use crate::task::RuntimeId;
 
 /// How many more turns each task gets after the main future has finished. Some tasks never rest.
 const LAST_TURNS: usize = 100;
@@ -24,7 +26,7 @@ const LAST_TURNS: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Scheduler {
     /// The runtime, and the waker of its `block_on`.
-    running: OnceLock<(Id, Waker)>,
+    running: OnceLock<(RuntimeId, Waker)>,
     is_main_waiting: AtomicBool,
 }
 
@@ -47,7 +49,7 @@ impl Scheduler {
             .expect("a runtime can be started");
         let mut output = None;
         let _ = runtime.block_on(async {
-            poll_fn(|cx| Poll::Ready(self.running.get_or_init(|| (Handle::current().id(), cx.waker().clone())))).await;
+            poll_fn(|cx| Poll::Ready(self.running.get_or_init(|| (RuntimeId::current(), cx.waker().clone())))).await;
             let (mut main, mut last_turns) = (pin!(main), 0);
             while last_turns < LAST_TURNS {
                 if output.is_some() {
@@ -81,7 +83,7 @@ impl Scheduler {
 
     /// Returns whether the caller is on this runtime.
     pub(super) fn is_current(&self) -> bool {
-        self.running.get().is_some_and(|(id, _)| Handle::try_current().is_ok_and(|runtime| runtime.id() == *id))
+        self.running.get().is_some_and(|(id, _)| Handle::try_current().is_ok() && RuntimeId::current() == *id)
     }
 
     /// Gives each ready task a turn, and returns how many there were.

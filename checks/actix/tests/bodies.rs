@@ -1,0 +1,106 @@
+//! Limits, streams and broken bodies.
+
+use actix_web::body::SizedStream;
+
+use crate::support::*;
+
+const CHUNKED: &str = "transfer-encoding: chunked\r\n";
+
+#[actix_web::test]
+async fn an_unguarded_request_is_neither_buffered_nor_limited() {
+    let server = guarded(&layer().request_limit(1), async |body: web::Payload| HttpResponse::Ok().streaming(body));
+    let mut client = server.begin("/", CHUNKED, "5\r\nfirst\r\n").await;
+    client.read_until("first").await;
+    client.send("6\r\nsecond\r\n0\r\n\r\n").await;
+    assert!(client.response().await.body.contains("second"));
+}
+
+#[actix_web::test]
+async fn a_large_or_broken_upload_runs_nothing_and_leaves_the_key_free() {
+    let layer = layer().request_limit(4);
+    let server = serve_with(true, move |app| {
+        app.service(web::resource("/").to(gated).wrap(layer.clone()));
+    });
+    server.gate.open();
+    assert_eq!(server.post("/", KEY, &"x".repeat(2 << 20)).await.status, 413);
+    let chunked = server.begin("/", &format!("{KEY}{CHUNKED}"), "5\r\n12345\r\n0\r\n\r\n").await;
+    assert_eq!(chunked.response().await.status, 413);
+    server.begin("/", &format!("{KEY}content-length: 4\r\n"), "12").await.disconnect().await;
+    server.begin("/", &format!("{KEY}{CHUNKED}"), "2\r\n12\r\n").await.disconnect().await;
+    assert_eq!(server.post("/", KEY, "1234").await.body, "run 1");
+}
+
+#[actix_web::test]
+async fn a_response_over_the_limit_arrives_whole_and_does_not_run_again() {
+    let server = guarded(&layer().response_limit(16), async || {
+        let pieces = stream::repeat(Bytes::from("x".repeat(1000))).take(300).map(io::Result::Ok);
+        HttpResponse::Ok().body(SizedStream::new(300_000, pieces))
+    });
+    assert_eq!(server.pay().await.body.len(), 300_000);
+    assert_eq!(server.pay().await.status, 409);
+}
+
+/// A stream that is not `Send`, and waits at the gate after its first event.
+async fn events(gate: Data<Gate>) -> HttpResponse {
+    let events = stream::iter(["first, ".to_owned()]).chain(stream::once(gated(gate)));
+    HttpResponse::Ok()
+        .content_type("text/event-stream")
+        .streaming(events.map(|event| io::Result::Ok(Bytes::from(event))))
+}
+
+#[actix_web::test]
+async fn a_stream_is_sent_at_once_and_stored_at_its_end_even_without_its_client() {
+    for disconnects in [false, true] {
+        let layer = layer();
+        let server = guarded(&layer, events);
+        let mut client = server.begin("/", KEY, "").await;
+        client.read_until("first").await;
+        assert_eq!(server.pay().await.status, 409);
+        if disconnects {
+            client.disconnect().await;
+            server.gate.open();
+            assert_eq!(layer.drain(PATIENCE).await, 0);
+        } else {
+            server.gate.open();
+            assert!(client.response().await.body.ends_with("run 1\r\n0\r\n\r\n"));
+        }
+        assert_eq!(server.pay().await.replayed(), Some("first, run 1"));
+    }
+}
+
+#[actix_web::test]
+async fn an_endless_stream_is_dropped_after_its_grace_period() {
+    let (alive, mut dropped) = tokio::sync::mpsc::unbounded_channel();
+    let server = guarded(&layer().stream_grace_period(Duration::from_millis(1)), move || {
+        let (held, watched) = tokio::sync::oneshot::channel::<()>();
+        alive.send(watched).unwrap();
+        let events = stream::iter(["first"]).chain(stream::pending()).map(move |event| {
+            let _held = &held;
+            io::Result::Ok(Bytes::from(event))
+        });
+        async { HttpResponse::Ok().content_type("text/event-stream").streaming(events) }
+    });
+    let mut client = server.begin("/", KEY, "").await;
+    client.read_until("first").await;
+    client.disconnect().await;
+    assert!(tokio::time::timeout(PATIENCE, dropped.recv().await.unwrap()).await.is_ok());
+    assert_eq!(server.pay().await.status, 409);
+}
+
+#[actix_web::test]
+async fn a_body_that_fails_panics_or_is_short_interrupts_the_run() {
+    let server = guarded(&layer(), async |attempt: Attempt| {
+        let start = stream::iter([Ok(Bytes::from("half"))]);
+        match attempt.number() {
+            1 => HttpResponse::Ok().streaming(start.chain(stream::iter([Err(io::Error::other("broken"))]))),
+            2 => HttpResponse::Ok().streaming(start.chain(stream::poll_fn(|_| panic!("broken")))),
+            3 => HttpResponse::Ok().body(SizedStream::new(8, start)),
+            number => HttpResponse::Ok().body(format!("attempt {number}")),
+        }
+    });
+    for _ in 1..=3 {
+        let broken = server.pay().await;
+        assert!(broken.values("content-length").is_empty() && !broken.body.ends_with("0\r\n\r\n"), "{broken:?}");
+    }
+    assert_eq!(server.pay().await.body, "attempt 4");
+}

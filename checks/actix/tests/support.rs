@@ -1,0 +1,182 @@
+//! A server, a client that writes HTTP/1.1 by hand, and a gate at which handlers wait.
+
+pub use std::{io, rc::Rc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use actix_web::{App, HttpServer, dev::ServerHandle, web::ServiceConfig};
+pub use actix_web::{
+    HttpResponse,
+    web::{self, Bytes, Data},
+};
+pub use futures_util::{StreamExt, stream};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+pub use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Store};
+
+pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const KEY: &str = "idempotency-key: k\r\n";
+
+pub fn layer() -> IdempotencyLayer<MemoryStore> {
+    IdempotencyLayer::new(MemoryStore::new())
+}
+
+/// Counts the handlers that reach it, and holds them until it is opened.
+pub struct Gate {
+    arrivals: AtomicUsize,
+    barrier: Semaphore,
+}
+
+impl Gate {
+    pub fn count(&self) -> usize {
+        self.arrivals.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    pub async fn pass(&self) -> usize {
+        let number = self.count();
+        let _ = self.barrier.acquire().await;
+        number
+    }
+
+    pub fn open(&self) {
+        self.barrier.close();
+    }
+
+    pub async fn reached(&self) {
+        eventually(async || self.arrivals.load(Ordering::SeqCst) > 0).await;
+    }
+}
+
+pub async fn eventually(condition: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !condition().await {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, wait).await.expect("the condition comes true");
+}
+
+/// A handler that is not `Send`, and waits at the gate.
+pub async fn gated(gate: Data<Gate>) -> String {
+    let word = Rc::new("run");
+    let number = gate.pass().await;
+    format!("{word} {number}")
+}
+
+pub struct Server {
+    pub address: SocketAddr,
+    pub handle: ServerHandle,
+    pub gate: Arc<Gate>,
+}
+
+/// Serves one handler on every path, with the layer outside of the router.
+pub fn guarded<H, Arguments>(layer: &IdempotencyLayer<impl Store>, handler: H) -> Server
+where
+    H: actix_web::Handler<Arguments, Output: actix_web::Responder> + Send,
+    Arguments: actix_web::FromRequest + 'static,
+{
+    let layer = layer.clone();
+    serve(move |app| {
+        app.service(web::scope("").wrap(layer.clone()).route("/{path:.*}", web::to(handler.clone())));
+    })
+}
+
+/// Starts a server that drops the future of a request as soon as its client stops sending.
+pub fn serve(routes: impl Fn(&mut ServiceConfig) + Clone + Send + 'static) -> Server {
+    serve_with(false, routes)
+}
+
+pub fn serve_with(allow_half_closed: bool, routes: impl Fn(&mut ServiceConfig) + Clone + Send + 'static) -> Server {
+    let gate = Arc::new(Gate { arrivals: 0.into(), barrier: Semaphore::new(0) });
+    let data = Data::from(gate.clone());
+    let server = HttpServer::new(move || App::new().app_data(data.clone()).configure(&routes))
+        .workers(2)
+        .disable_signals()
+        .client_request_timeout(PATIENCE)
+        .h1_allow_half_closed(allow_half_closed)
+        .bind("127.0.0.1:0")
+        .unwrap();
+    let (address, server) = (server.addrs()[0], server.run());
+    let handle = server.handle();
+    actix_web::rt::spawn(server);
+    Server { address, handle, gate }
+}
+
+impl Server {
+    /// Sends the head of a POST, and `body` as it is.
+    pub async fn begin(&self, path: &str, headers: &str, body: &str) -> Client {
+        let mut client = Client { socket: TcpStream::connect(self.address).await.unwrap(), read: Vec::new() };
+        client.send(&format!("POST {path} HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n{headers}\r\n{body}")).await;
+        client
+    }
+
+    pub async fn post(&self, path: &str, headers: &str, body: &str) -> Response {
+        self.begin(path, &format!("{headers}content-length: {}\r\n", body.len()), body).await.response().await
+    }
+
+    pub async fn pay(&self) -> Response {
+        self.post("/", KEY, "").await
+    }
+}
+
+pub struct Client {
+    socket: TcpStream,
+    read: Vec<u8>,
+}
+
+impl Client {
+    pub async fn send(&mut self, text: &str) {
+        self.socket.write_all(text.as_bytes()).await.unwrap();
+    }
+
+    pub async fn read_until(&mut self, text: &str) {
+        while !String::from_utf8_lossy(&self.read).contains(text) {
+            assert_ne!(timeout(PATIENCE, self.socket.read_buf(&mut self.read)).await.unwrap().unwrap(), 0);
+        }
+    }
+
+    /// Returns when the server has closed its side too.
+    pub async fn disconnect(mut self) {
+        self.socket.shutdown().await.unwrap();
+        self.response().await;
+    }
+
+    /// Reads until the connection ends, in whatever way. Without a response, the status is 0.
+    pub async fn response(mut self) -> Response {
+        let _ = timeout(PATIENCE, self.socket.read_to_end(&mut self.read)).await.unwrap();
+        let text = String::from_utf8(self.read).unwrap().replace("HTTP/1.1 100 Continue\r\n\r\n", "");
+        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
+        Response {
+            status: head.get(9..12).map_or(0, |status| status.parse().unwrap()),
+            head: head.into(),
+            body: body.into(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Response {
+    pub status: u16,
+    head: String,
+    pub body: String,
+}
+
+impl Response {
+    pub fn values(&self, name: &str) -> Vec<&str> {
+        self.head.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).collect()
+    }
+
+    /// Returns the body, if this is a replay.
+    pub fn replayed(&self) -> Option<&str> {
+        (self.values("idempotent-replayed") == ["true"]).then_some(&self.body)
+    }
+}

@@ -1,0 +1,133 @@
+//! The layer as middleware for actix-web. It translates requests and responses, and leaves the protocol to `guard`.
+
+mod body;
+mod convert;
+mod exchange;
+mod extract;
+
+use std::{
+    fmt,
+    future::{Ready, ready},
+    rc::Rc,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use actix_web::{
+    Error, HttpRequest,
+    body::{EitherBody, MessageBody},
+    dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
+};
+use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt, poll_fn};
+
+use self::{convert::Caller, exchange::exchange};
+use crate::{
+    key::Scope,
+    layer::{IdempotencyLayer, config::Shared},
+    observe,
+    run::Function,
+    store::Store,
+    task::{MustFinish, poll_in_slot},
+};
+
+/// The service that actix-web creates when you pass an [`IdempotencyLayer`] to `wrap`. See the
+/// [guide](crate::guide::actix).
+pub struct ActixMiddleware<Inner> {
+    inner: Rc<Inner>,
+    shared: Arc<Shared>,
+}
+
+/// For [actix-web](crate::guide::actix).
+impl<S: Store> IdempotencyLayer<S> {
+    /// Sets the owner of a key as [`scope`](Self::scope) does, from actix-web's own request and its extensions.
+    ///
+    /// Other frameworks have no such request, so there this layer refuses each guarded request with 401.
+    #[must_use]
+    pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
+        self.scope(|head| head.extensions.get::<Caller>().map(|caller| caller.0.clone()))
+            .set(|config| config.actix_scope = Some(Function(Arc::new(scope))))
+    }
+
+    /// Refuses all further guarded requests of actix-web with 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)), and
+    /// then waits as [`drain`](Self::drain) does. Returns how many runs are left.
+    ///
+    /// Await it **before** you stop the server, because a worker ends with its last connection, and drops the runs
+    /// whose client has disconnected.
+    ///
+    /// # Cancel safety
+    ///
+    /// The layer and its clones keep refusing requests, even if the future is dropped.
+    #[must_use = "what is left is lost when the server stops"]
+    pub fn actix_shutdown(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
+        self.shared.is_stopping.store(true, Ordering::SeqCst);
+        self.drain(deadline)
+    }
+}
+
+impl<S: Store, Inner, B> Transform<Inner, ServiceRequest> for IdempotencyLayer<S>
+where
+    Inner: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = Error;
+    type Transform = ActixMiddleware<Inner>;
+    type InitError = ();
+    type Future = Ready<Result<Self::Transform, ()>>;
+
+    fn new_transform(&self, inner: Inner) -> Self::Future {
+        ready(Ok(ActixMiddleware { inner: Rc::new(inner), shared: Arc::clone(&self.shared) }))
+    }
+}
+
+impl<Inner, B> Service<ServiceRequest> for ActixMiddleware<Inner>
+where
+    Inner: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = Error;
+    type Future = Either<
+        MapOk<Inner::Future, fn(ServiceResponse<B>) -> Self::Response>,
+        LocalBoxFuture<'static, Result<Self::Response, Error>>,
+    >;
+
+    forward_ready!(inner);
+
+    fn call(&self, request: ServiceRequest) -> Self::Future {
+        if !self.shared.config.guards(request.method().as_str(), |name| request.headers().contains_key(name.as_str())) {
+            return Either::Left(self.inner.call(request).map_ok(ServiceResponse::map_into_left_body));
+        }
+        let must_finish = MustFinish::default();
+        let guarded = exchange(Arc::clone(&self.shared), Rc::clone(&self.inner), request, must_finish.clone());
+        let mut run = LocalRun { future: Some(observe::request(guarded).boxed_local()), must_finish };
+        Either::Right(poll_fn(move |cx| run.poll(cx)).map_ok(ServiceResponse::map_into_right_body).boxed_local())
+    }
+}
+
+impl<Inner> fmt::Debug for ActixMiddleware<Inner> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ActixMiddleware").finish_non_exhaustive()
+    }
+}
+
+/// Like `RunToEndFuture`, for a future that is not `Send`. If it is dropped after its claim, it continues on its worker.
+struct LocalRun<T: 'static> {
+    future: Option<LocalBoxFuture<'static, T>>,
+    must_finish: MustFinish,
+}
+
+impl<T> LocalRun<T> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<T> {
+        poll_in_slot(&mut self.future, cx)
+    }
+}
+
+impl<T> Drop for LocalRun<T> {
+    fn drop(&mut self) {
+        if let Some(rest) = self.must_finish.rest_of(self.future.take()) {
+            tokio::task::spawn_local(rest);
+        }
+    }
+}

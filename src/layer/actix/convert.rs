@@ -1,0 +1,79 @@
+//! Converts the heads of requests and responses, because actix-web uses version 0.2 of the crate `http`.
+
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, body::MessageBody, http as actix};
+use http::{HeaderMap, Request, Response, Version, request};
+
+use crate::{
+    key::Scope,
+    layer::{config::Config, outcome::Outcome},
+    run::Attempt,
+    store::StoreError,
+};
+
+const SAME_STATUSES: &str = "both versions of `http` allow the statuses 100 to 999";
+
+/// What the function of `actix_scope` has returned.
+#[derive(Clone)]
+pub(super) struct Caller(pub(super) Scope);
+
+pub(super) fn request_head(request: &HttpRequest, config: &Config) -> http::Result<request::Parts> {
+    let builder = Request::builder().method(request.method().as_str()).uri(request.uri().to_string());
+    let (mut head, ()) = builder.body(())?.into_parts();
+    head.version = match request.version() {
+        actix::Version::HTTP_10 => Version::HTTP_10,
+        actix::Version::HTTP_2 => Version::HTTP_2,
+        _ => Version::HTTP_11,
+    };
+    head.headers = headers(request.headers());
+    if let Some(scope) = config.actix_scope.as_ref().and_then(|scope| (scope.0)(request)) {
+        head.extensions.insert(Caller(scope));
+    }
+    if let Some(outer) = request.extensions().get::<Attempt>() {
+        head.extensions.insert(outer.clone());
+    }
+    Ok(head)
+}
+
+pub(super) fn from_actix<B>(head: &HttpResponse<()>, body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    *response.status_mut() = head.status().as_u16().try_into().expect(SAME_STATUSES);
+    *response.headers_mut() = headers(head.headers());
+    if let Some(outcome) = head.extensions().get::<Outcome>() {
+        response.extensions_mut().insert(*outcome);
+    }
+    response
+}
+
+pub(super) fn to_actix(response: Response<impl MessageBody + 'static>) -> HttpResponse {
+    let status = response.status().as_u16().try_into().expect(SAME_STATUSES);
+    overwrite(HttpResponse::with_body(status, ()), response)
+}
+
+/// Gives `target` the headers and the body of `response`, and the extensions that the layer sets.
+pub(super) fn overwrite(mut target: HttpResponse<()>, response: Response<impl MessageBody + 'static>) -> HttpResponse {
+    let (mut head, body) = response.into_parts();
+    target.headers_mut().clear();
+    for (name, value) in head.headers.iter().filter_map(header) {
+        target.headers_mut().append(name, value);
+    }
+    if let Some(outcome) = head.extensions.remove::<Outcome>() {
+        target.extensions_mut().insert(outcome);
+    }
+    if let Some(cause) = head.extensions.remove::<StoreError>() {
+        target.extensions_mut().insert(cause);
+    }
+    target.set_body(body.boxed())
+}
+
+fn headers(headers: &actix::header::HeaderMap) -> HeaderMap {
+    headers.iter().filter_map(header).collect()
+}
+
+/// Converts a header in either direction. Both versions accept every header that RFC 9110 allows.
+fn header<'a, Name, Value>((name, value): (&'a impl AsRef<[u8]>, &'a impl AsRef<[u8]>)) -> Option<(Name, Value)>
+where
+    Name: TryFrom<&'a [u8]>,
+    Value: TryFrom<&'a [u8]>,
+{
+    Some((name.as_ref().try_into().ok()?, value.as_ref().try_into().ok()?))
+}

@@ -1,0 +1,39 @@
+//! Runs for requests without a key. Each gets a random key, so the engine treats it like any other.
+
+use std::{sync::Arc, time::Duration};
+
+use http::request;
+
+use crate::{
+    key::{self, IdempotencyKey},
+    layer::config::Config,
+    observe,
+    random::random_uuid,
+    reject::Rejection,
+    run::{Attempt, Engine, OnAbandoned},
+    store::RecordId,
+};
+
+/// No retry can find such a record. Only its own run may read it, to learn whether a commit has succeeded.
+const RETENTION: Duration = Duration::from_secs(5 * 60);
+
+/// Returns a new identity for a request without a key, or `None` if it passes through.
+pub(super) fn identify(config: &Config, head: &request::Parts) -> Result<Option<RecordId>, Rejection> {
+    // A random key must not hide a real one: that of an outer layer, or one in a header that this layer does not read.
+    if !config.guard_keyless
+        || head.extensions.get::<Attempt>().is_some()
+        || key::HEADERS.iter().any(|name| head.headers.contains_key(name))
+    {
+        return Ok(None);
+    }
+    let key = IdempotencyKey::new(&format!("keyless-{}", random_uuid())).expect("it is short and printable");
+    config.scoped(head, key).inspect(observe::identified).map(Some)
+}
+
+/// Returns an engine whose records expire soon, even if they are abandoned. It shares everything else.
+pub(super) fn engine(keyed: &Engine) -> Arc<Engine> {
+    let mut engine = keyed.clone();
+    engine.policy.retention = engine.policy.retention.min(RETENTION);
+    engine.policy.abandoned = OnAbandoned::Rerun;
+    Arc::new(engine)
+}
