@@ -268,6 +268,10 @@ pub struct PurgeHandle {
     task: JoinHandle<()>,
 }
 
+// Its channel loses these traits if any crate enables the feature `parking_lot` of Tokio, as actix-web does.
+impl std::panic::UnwindSafe for PurgeHandle {}
+impl std::panic::RefUnwindSafe for PurgeHandle {}
+
 impl PurgeHandle {
     /// Returns the status of the purge so far.
     #[must_use]
