@@ -8,7 +8,7 @@ use crate::{reject::Rejection, store::StoreError};
 
 /// The reason why [`OnceKey::run`](crate::OnceKey::run) has no result.
 ///
-/// A queue consumer can use it to decide whether it needs the message again:
+/// A queue consumer can use it to decide whether it needs the message again. [`DetailedError`] also says when.
 ///
 /// ```
 /// use tower_idempotency::OnceError;
@@ -66,8 +66,8 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
                 Rejection::Mismatch => "the work did not run, because its key was used for another input",
                 Rejection::InFlight => "the work is still running elsewhere; try again to get its result",
                 Rejection::OutcomeUnknown => {
-                    "the work was not done, because an earlier run was interrupted and may have taken effect; settle its \
-                     key first"
+                    "the work did not run again, because an earlier run was interrupted and may have taken effect; \
+                     settle its key first"
                 }
                 Rejection::StoreUnavailable => "the work did not run, because the store is unavailable",
                 Rejection::StoreFull => "the work did not run, because the store has no room for another key",
@@ -79,11 +79,13 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
                     "the work may have been done before, so it did not run; the record of its key cannot be read"
                 }
                 Rejection::TimedOut => "the work took too long and was interrupted",
-other => other.title(),
+                other => other.title(),
             }),
-// An error without a position is about the result of this very call.
-Self::Unreadable { error, .. } if error.line() == 0 => write!(f, "the work is done, but its result cannot be used again: {error}"),
-Self::Unreadable { error, .. } => {
+            // An error without a position is about the result of this very call.
+            Self::Unreadable { error, .. } if error.line() == 0 => {
+                write!(f, "the work is done, but its result cannot be used again: {error}")
+            }
+            Self::Unreadable { error, .. } => {
                 write!(f, "the work was done earlier, but its result does not have the expected type: {error}")
             }
         }

@@ -73,7 +73,8 @@ fn ascii(json: &str) -> String {
 
 /// Formats a time as one word with two units at most: `1day2h`, `3m20s`, `450ms`.
 pub(crate) fn format_duration(time: Duration) -> String {
-    if time == Duration::MAX {
+    // Some stores keep "forever" as a century.
+    if time > Duration::from_secs(80 * 365 * 24 * 60 * 60) {
         return "forever".to_owned();
     }
     let millis = if time < Duration::from_secs(1) { time.subsec_millis() } else { 0 };

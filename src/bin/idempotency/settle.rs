@@ -144,7 +144,7 @@ fn unchanged(id: &RecordId, outcome: Settled) -> Failure {
         )),
         Settled::Completed => Failure::Unchanged(format!(
             "the key {key} already has a response; nothing was changed. A completed record cannot be settled or \
-             released. To run the request again, the client has to send a new key"
+             released. A new key would run the whole request again, including the steps that have finished"
         )),
         _ => Failure::Unchanged(format!(
             "a request with the key {key} is still running; nothing was changed. If its process died, its lease ends \

@@ -162,3 +162,28 @@ fn a_list_beyond_the_limit_of_steps_finishes_with_a_key_for_each_item() {
         Ok(())
     });
 }
+
+#[tokio::test]
+async fn a_catch_all_500_between_two_steps_is_final_unless_server_errors_interrupt() {
+    let advised = IdempotencyLayer::new(MemoryStore::new()).outcome(|response| {
+        if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(response) }
+    });
+    for (layer, retry, charges) in [(IdempotencyLayer::new(MemoryStore::new()), 500, 1), (advised, 201, 2)] {
+        let gateway = Gateway::default();
+        let own = gateway.clone();
+        let handler = post(async move |attempt: Attempt| {
+            attempt.step("first", |key| own.charge(key)).await.unwrap();
+            if !attempt.is_rerun() {
+                return StatusCode::INTERNAL_SERVER_ERROR;
+            }
+            attempt.step("second", |key| own.charge(key)).await.unwrap();
+            StatusCode::CREATED
+        });
+        let app = Router::new().route("/", handler).route_layer(layer);
+        for status in [500, retry] {
+            let request = Request::post("/").header("idempotency-key", "k").body(Body::empty()).unwrap();
+            assert_eq!(app.clone().oneshot(request).await.unwrap().status(), status);
+        }
+        assert_eq!(gateway.charges(), charges);
+    }
+}
