@@ -11,7 +11,7 @@ mod sql;
 mod redis {
     use std::panic::{RefUnwindSafe, UnwindSafe};
 
-    use crate::{RedisConnection, RedisStore};
+    use crate::store::redis::{RedisConnection, RedisStore};
 
     impl<C: RedisConnection + UnwindSafe + RefUnwindSafe> UnwindSafe for RedisStore<C> {}
     impl<C: RedisConnection + RefUnwindSafe> RefUnwindSafe for RedisStore<C> {}

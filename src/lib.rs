@@ -115,7 +115,7 @@ pub use key::{IdempotencyKey, KeyError, KeySyntax, Profile, Scope, UnknownProfil
 #[cfg(feature = "actix-web")]
 pub use layer::actix::ActixMiddleware;
 #[cfg(feature = "axum")]
-pub use layer::extract::Checked;
+pub use layer::axum::Checked;
 #[cfg(any(feature = "actix-web", feature = "axum"))]
 pub use layer::failure::Unguarded;
 pub use layer::{

@@ -242,8 +242,8 @@ where
     R::Error: Into<BoxError>,
 {
     let mut flow = Some(flow);
-    let (done, stands) = (StoredResponse::not_replayable(head.status), shared.config.is_committed(head, None));
-    let is_committed = run.commit(done, stands, &mut flow).await?.is_none();
+    let (done, commits) = (StoredResponse::not_replayable(head.status), shared.config.is_committed(head, None));
+    let is_committed = run.commit(done, commits, &mut flow).await?.is_none();
     // The flow was dropped because the commit seemed to fail, but it succeeded.
     let Some(flow) = flow else { return Err(Reply::Refused(Rejection::NotReplayable { status: head.status })) };
     if !is_committed {

@@ -7,8 +7,8 @@ use super::facade::{
     with_recorder,
 };
 use crate::{
-    Rejection,
     observe::{Event, Gauged, Outcome},
+    reject::Rejection,
 };
 
 const REQUESTS: &str = "idempotency_requests_total";

@@ -6,7 +6,7 @@
 use std::{future::Future, slice, sync::Arc, time::Duration};
 
 use super::{Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token, error::Retry};
-use crate::StoredResponse;
+use crate::response::StoredResponse;
 
 mod lane;
 

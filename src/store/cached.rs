@@ -13,7 +13,7 @@ use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
         State, Store, StoreError, StoreTransaction, Token, TransactionalStore,

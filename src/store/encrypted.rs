@@ -11,7 +11,7 @@ use http::Extensions;
 use uuid::Uuid;
 
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
         State, Store, StoreError, StoreTransaction, Token, TransactionalStore,

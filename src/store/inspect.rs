@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use http::StatusCode;
 
 use super::{State, Store, StoreError};
-use crate::{IdempotencyKey, Scope};
+use crate::key::{IdempotencyKey, Scope};
 
 /// The number of records that [`Stats::of`] reads with one call.
 const PAGE: usize = 1000;

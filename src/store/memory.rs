@@ -18,7 +18,7 @@ use self::{
     shard::{Hashed, Moment, Shard},
 };
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, Store, StoreError, Token},
     task::sync::{
         Mutex, MutexGuard,

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use http::Extensions;
 
 use super::{RecordId, Store, StoreError, Token};
-use crate::StoredResponse;
+use crate::response::StoredResponse;
 
 /// A [`Store`] on a database that the handler can write to as well. The handler's writes and the completion of its
 /// record commit together, or neither does.

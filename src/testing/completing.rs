@@ -10,7 +10,7 @@ use http::{HeaderValue, Response, StatusCode};
 
 use super::support::*;
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{Claimed, Fenced, Lease, State, Store},
 };
 

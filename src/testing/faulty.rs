@@ -10,7 +10,7 @@ use std::{
 use async_trait::async_trait;
 
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, ReceiptStatement, Record, RecordId, Store, StoreError, Token},
 };
 

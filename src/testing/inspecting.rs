@@ -10,7 +10,8 @@ use tokio::time::sleep;
 
 use super::support::*;
 use crate::{
-    Scope, StoredResponse,
+    key::Scope,
+    response::StoredResponse,
     store::{Cursor, Fenced, Filter, Inspect, Lease, Phase, RecordId, Stats, Summary},
 };
 

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::support::*;
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{Claimed, Fenced, Lease, Record, State, Store},
 };
 

@@ -17,8 +17,10 @@ use tokio::{
 };
 
 use crate::{
-    Fingerprint, IdempotencyKey, Scope, StoredResponse,
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, Scope},
     random::random_uuid,
+    response::StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, Store, Token},
 };
 

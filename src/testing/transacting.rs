@@ -7,7 +7,7 @@ use http::Extensions;
 
 use super::support::*;
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{Claimed, Committed, Fenced, Lease, State, StoreError, StoreTransaction, TransactionalStore},
 };
 

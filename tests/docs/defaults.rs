@@ -30,7 +30,17 @@ fn setters() -> BTreeMap<String, String> {
         let (_, default) = docs.split_once("Default: ").unwrap_or_else(|| panic!("{name} states no default"));
         Some((name.split('<').next()?.to_owned(), default.to_owned()))
     };
-    ["src/layer.rs", "src/layer/senders.rs"].map(read).join("\n").split("\n\n").filter_map(setter).collect()
+    [
+        "src/layer/options/requests.rs",
+        "src/layer/options/responses.rs",
+        "src/layer/options/runs.rs",
+        "src/layer/senders.rs",
+    ]
+    .map(read)
+    .join("\n")
+    .split("\n\n")
+    .filter_map(setter)
+    .collect()
 }
 
 /// Sets an option to the value that the documentation states. Returns `None` for a default that cannot be set.

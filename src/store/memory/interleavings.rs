@@ -7,7 +7,11 @@ use http::Response;
 use shuttle::{check_pct, check_random, future::block_on, thread};
 
 use super::*;
-use crate::{Fingerprint, IdempotencyKey, Scope, store::State};
+use crate::{
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, Scope},
+    store::State,
+};
 
 const SCHEDULES: usize = 3_000;
 const LEASE: Lease = Lease { term: Duration::from_secs(600), unsettled: Duration::from_secs(600) };

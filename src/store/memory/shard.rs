@@ -14,7 +14,8 @@ use super::{
     room::{NoRoom, Room, Shares},
 };
 use crate::{
-    Fingerprint, StoredResponse,
+    fingerprint::Fingerprint,
+    response::StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, Phase, Record, RecordId, State, StoreError, Summary, Token},
 };
 

@@ -13,7 +13,7 @@ use super::{
     statements::{BEGIN_READ_COMMITTED, COMMIT, RESTORE, SETTINGS},
 };
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
         StoreError, Token,

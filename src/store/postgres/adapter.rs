@@ -14,7 +14,7 @@ use super::{
     statements::{BEGIN_LIST, BEGIN_PURGE},
 };
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
         StoreError, Token,

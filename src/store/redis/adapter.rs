@@ -17,7 +17,7 @@ use super::{
     scripts::{SCRIPTS, Script},
 };
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{
         Claim, Claimed, Fenced, Lease, Record, RecordId, Store, StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},

@@ -19,8 +19,9 @@ use redis::Value;
 use uuid::Uuid;
 
 use crate::{
-    Fingerprint, IdempotencyKey, Scope, StoredResponse,
-    fingerprint::hex,
+    fingerprint::{Fingerprint, hex},
+    key::{IdempotencyKey, Scope},
+    response::StoredResponse,
     store::{Claim, Lease, Record, RecordId, State, StoreError, Token},
 };
 

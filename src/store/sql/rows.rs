@@ -8,8 +8,9 @@ use sqlx::{ColumnIndex, Decode, Row};
 use uuid::Uuid;
 
 use crate::{
-    Fingerprint, IdempotencyKey, Scope, StoredResponse,
-    fingerprint::hex,
+    fingerprint::{Fingerprint, hex},
+    key::{IdempotencyKey, Scope},
+    response::StoredResponse,
     store::{Cursor, Filter, Page, Phase, Record, RecordId, State, StoreError, Summary, Token},
 };
 

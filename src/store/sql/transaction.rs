@@ -20,7 +20,7 @@ use tokio::{
 
 use super::TransactionError;
 use crate::{
-    StoredResponse,
+    response::StoredResponse,
     store::{
         Committed, RecordId, StoreError, StoreTransaction, Token, TransactionMonitor,
         batch::{Call, Write, check_length},

@@ -21,8 +21,8 @@ use sqlx::{
 
 use super::{SqliteStore, file::Table};
 use crate::{
-    StoredResponse,
     fingerprint::hex,
+    response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
         Store, StoreError, StoreTransaction, Token, TransactionalStore,

@@ -209,7 +209,7 @@ mod tests {
     use sqlx::{AssertSqlSafe, Connection, SqliteConnection, SqlitePool};
 
     use super::*;
-    use crate::SqliteStore;
+    use crate::store::sqlite::SqliteStore;
 
     #[test]
     fn a_batch_has_the_statements_of_its_calls_and_no_others() {

@@ -14,7 +14,8 @@ use shuttle::{
 
 use super::*;
 use crate::{
-    Fingerprint, IdempotencyKey, Scope,
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, Scope},
     store::{
         Claim, Claimed, Lease, Token,
         batch::{Write, Written},

@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    IdempotencyKey, Scope, StoredResponse,
+    key::{IdempotencyKey, Scope},
+    response::StoredResponse,
     store::{Token, batch::Written},
 };
 

@@ -1,0 +1,157 @@
+//! Options for which requests are guarded, and how a retry is recognized.
+
+use std::sync::Arc;
+
+use http::{HeaderName, Method, header, request};
+
+use crate::{
+    key::{KeySyntax, Scope},
+    layer::{IdempotencyLayer, fingerprinter::Fingerprinter},
+    run::Function,
+};
+
+/// Headers that cannot carry the key, because they have another meaning.
+const TAKEN: [HeaderName; 8] = [
+    header::AUTHORIZATION,
+    header::CONNECTION,
+    header::CONTENT_LENGTH,
+    header::CONTENT_TYPE,
+    header::COOKIE,
+    header::HOST,
+    header::TE,
+    header::TRANSFER_ENCODING,
+];
+
+/// Which requests are guarded, and how the layer recognizes a retry.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use axum::{Router, body::Body, http::{HeaderName, Method, Request, StatusCode}, routing::post};
+/// use tower::ServiceExt;
+/// use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new())
+///     .methods([Method::POST, Method::DELETE])
+///     .key_headers([HeaderName::from_static("x-request-id")])
+///     .require_key()
+///     .fingerprint(Fingerprinter::new().canonical_json())
+///     .request_limit(64 * 1024);
+///
+/// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
+/// for (key, status) in [("order-7001", StatusCode::OK), ("order 7001", StatusCode::BAD_REQUEST)] {
+///     let request = Request::post("/charges").header("x-request-id", key).body(Body::empty())?;
+///     assert_eq!(app.clone().oneshot(request).await?.status(), status);
+/// }
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+impl<S> IdempotencyLayer<S> {
+    /// Sets the guarded methods. Default: POST and PATCH.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the list is empty.
+    #[must_use]
+    #[track_caller]
+    pub fn methods(self, methods: impl IntoIterator<Item = Method>) -> Self {
+        let methods: Vec<_> = methods.into_iter().collect();
+        assert!(!methods.is_empty(), "an idempotency layer needs at least one method to guard");
+        self.set(|config| config.methods = methods)
+    }
+
+    /// Sets the request headers that can carry the key. Default: `Idempotency-Key` and `X-Idempotency-Key`, because
+    /// Go's `net/http` repeats a POST by itself if it has either of them.
+    ///
+    /// A key counts as the same in each of these headers. A request with different keys in them is refused with 400.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the list is empty, or if a header has another meaning in HTTP, such as `Content-Type` or
+    /// `Authorization`.
+    #[must_use]
+    #[track_caller]
+    pub fn key_headers(self, names: impl IntoIterator<Item = HeaderName>) -> Self {
+        let mut headers = Vec::new();
+        for name in names {
+            assert!(!TAKEN.contains(&name), "{name} cannot carry an idempotency key");
+            headers.push(name);
+        }
+        assert!(!headers.is_empty(), "an idempotency layer needs at least one header for the key");
+        self.set(|config| (config.key_headers, config.key_source) = (headers, None))
+    }
+
+    /// Sets which keys are accepted. Default: [`KeySyntax::new()`]: quoted or bare, at most 255 characters.
+    #[must_use]
+    pub fn key_syntax(self, syntax: KeySyntax) -> Self {
+        self.set(|config| config.key_syntax = syntax)
+    }
+
+    /// Refuses guarded methods without a key with 400. Default: a request without a key passes through. In axum, a
+    /// handler that takes its [`Attempt`](crate::Attempt) refuses them too, unless you set
+    /// [`guard_keyless`](Self::guard_keyless).
+    ///
+    /// The layer does not know which methods a route supports. So in axum, add it to the method instead of the route.
+    /// Then the router still responds to other methods with 405:
+    ///
+    /// ```
+    /// # #[cfg(all(feature = "axum", feature = "memory"))] {
+    /// use axum::{Router, routing::post};
+    /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
+    ///
+    /// let layer = IdempotencyLayer::new(MemoryStore::new()).require_key();
+    /// let app: Router = Router::new().route("/charges", post(async || "charged").route_layer(layer));
+    /// # let _ = app;
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn require_key(self) -> Self {
+        self.set(|config| config.require_key = true)
+    }
+
+    /// Gives each request without a key a random one, so a handler that needs an [`Attempt`](crate::Attempt) or a
+    /// transaction can serve it too. Default: off. [`require_key`](Self::require_key) takes precedence.
+    ///
+    /// **A retry of such a request runs again.** In all other respects it is guarded: it needs the store and a
+    /// [scope](Self::scope) if you set one, and the limits apply. Its key begins with `keyless-`. Its response is kept
+    /// for at most 5 minutes, and its record never waits to be settled.
+    #[must_use]
+    pub fn guard_keyless(self) -> Self {
+        self.set(|config| config.guard_keyless = true)
+    }
+
+    /// Sets the owner of a key, such as a tenant, an account or a user. If the function returns `None` or an empty
+    /// scope, the request is refused with 401. Default: all requests share one scope, and the credentials are part of
+    /// the fingerprint.
+    ///
+    /// Without a scope, no caller gets the response of a caller with other credentials. But if two callers use the same
+    /// key, the second one is refused as a mismatch. So is a retry after a token or cookie has changed; see
+    /// [`Fingerprinter`]. If your callers may share their keys, return the same scope for every request.
+    ///
+    /// Use only what your authentication has verified in a layer outside of this one, never what the client merely
+    /// claims.
+    #[must_use]
+    pub fn scope(self, scope: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
+        self.set(|config| config.scope = Some(Function(Arc::new(scope))))
+    }
+
+    /// Sets which parts of a request must be equal in a retry. Default: method, path and query, `Content-Type` and
+    /// body, and the credentials while no scope is set; see [`Fingerprinter`].
+    #[must_use]
+    pub fn fingerprint(self, fingerprinter: Fingerprinter) -> Self {
+        self.set(|config| config.fingerprint = fingerprinter)
+    }
+
+    /// Sets the maximum size of a request body in bytes. A larger request with a key is refused with 413. Default:
+    /// 1 MiB (1,048,576).
+    ///
+    /// Over HTTP/1, the layer first discards up to 8 MiB beyond the limit, for at most 10 s. Otherwise a client that is
+    /// still sending would see a reset instead of the response.
+    #[must_use]
+    pub fn request_limit(self, bytes: usize) -> Self {
+        self.set(|config| config.request_limit = bytes)
+    }
+}

@@ -1,0 +1,204 @@
+//! Options for which responses are stored, and for the layer's own responses.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderName, Response, response};
+
+use crate::{
+    key::Profile,
+    layer::{IdempotencyLayer, outcome::Outcome},
+    reject::Rejection,
+    run::Function,
+};
+
+/// Which responses are stored and replayed.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use axum::{Router, body::Body, http::{HeaderName, Request, StatusCode}, routing::post};
+/// use tower::ServiceExt;
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new())
+///     .response_limit(16 * 1024)
+///     .outcome(|response| match response.status {
+///         // There was nothing to do, so the next try runs.
+///         StatusCode::NOT_FOUND => Outcome::NothingDone,
+///         // It is not known what the gateway did. The next try runs and sees that it is attempt 2.
+///         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Outcome::Interrupted,
+///         _ => Outcome::of(response),
+///     })
+///     // Replaces the default, so `Set-Cookie` is replayed.
+///     .never_replay([HeaderName::from_static("x-trace")]);
+///
+/// let login = post(async || ([("set-cookie", "session=1"), ("x-trace", "a7")], "welcome"));
+/// let app = Router::new().route("/logins", login).route_layer(layer);
+/// let request = || Request::post("/logins").header("Idempotency-Key", "login-1").body(Body::empty()).unwrap();
+/// assert!(app.clone().oneshot(request()).await?.headers().contains_key("x-trace"));
+/// let replay = app.oneshot(request()).await?;
+/// assert_eq!(replay.headers()["set-cookie"], "session=1");
+/// assert!(!replay.headers().contains_key("x-trace"));
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+impl<S> IdempotencyLayer<S> {
+    /// Sets the maximum size of a stored response body in bytes. A larger response is streamed to the client in full,
+    /// and retries get 409 ([`NotReplayable`](Rejection::NotReplayable)). Default: 1 MiB (1,048,576).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the limit is above 1 GiB.
+    #[must_use]
+    #[track_caller]
+    pub fn response_limit(mut self, bytes: usize) -> Self {
+        self.engine_mut().policy.set_response_limit(bytes);
+        self
+    }
+
+    /// Sets how long a response is held back until it is complete, counted from the first pause of its body. After
+    /// that it is streamed while it is produced. Default: 30 s, or the [lease](Self::lease) if that is shorter.
+    ///
+    /// Responses of these kinds are streamed at once: `text/event-stream`, `application/x-ndjson`,
+    /// `application/json-seq`, `multipart/x-mixed-replace`, and those with `X-Accel-Buffering: no`. If the handler has
+    /// used its [transaction](Self::transactional), they are held back for 250 ms at most. The commit comes before the
+    /// first byte, so a response that is not complete by then cannot be replayed.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn response_time(self, longest: Duration) -> Self {
+        assert!(!longest.is_zero(), "the response time must be above zero");
+        self.set(|config| config.response_time = Some(longest))
+    }
+
+    /// Sets how long a streamed response continues after its client has disconnected. Default: 10 min.
+    ///
+    /// A stream that ends in time is stored. Any other is cut off with the work that it has left, and does not run
+    /// again: retries get 409 ([`NotReplayable`](Rejection::NotReplayable)). With [`Refuse`](crate::OnAbandoned::Refuse) or
+    /// [`ask`](crate::OnAbandoned::ask), it counts as interrupted instead. Use a short time for endless streams, or
+    /// [`Duration::MAX`] if every stream ends.
+    #[must_use]
+    pub fn stream_grace_period(self, longest: Duration) -> Self {
+        self.set(|config| config.stream_grace_period = longest)
+    }
+
+    /// Sets what a response says about its request, which decides what a retry gets. See [`Outcome`]. Default:
+    /// [`Outcome::of`]: every response is stored except 307, 308, 425, 429 and 503.
+    ///
+    /// An [`Outcome`] in the extensions of a response takes precedence.
+    ///
+    /// For example, axum's `Json<T>` refuses an invalid body with 400, 415 or 422. These responses are stored too, so
+    /// the corrected request needs a new key. If no handler responds with 422 after it has changed something, you can
+    /// let this status free the key. In [transactional mode](Self::transactional) the handler's writes are rolled
+    /// back then, but a call to a gateway is not:
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")] {
+    /// use http::StatusCode;
+    /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
+    ///
+    /// let layer = IdempotencyLayer::new(MemoryStore::new()).outcome(|response| match response.status {
+    ///     StatusCode::UNPROCESSABLE_ENTITY => Outcome::NothingDone,
+    ///     _ => Outcome::of(response),
+    /// });
+    /// # let _ = layer;
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn outcome(self, function: impl Fn(&response::Parts) -> Outcome + Send + Sync + 'static) -> Self {
+        self.set(|config| config.outcome = Some(Function(Arc::new(function))))
+    }
+
+    /// Sets the response headers that are neither stored nor replayed. Default: `Set-Cookie`.
+    ///
+    /// A single [`HeaderName`] is added to them. A list (any `IntoIterator<Item = HeaderName>`) replaces them, so
+    /// **`Set-Cookie` is replayed unless the list contains it**.
+    ///
+    /// `Date` and the connection-specific headers of RFC 9110 section 7.6.1 are never replayed, whatever this list
+    /// contains.
+    #[must_use]
+    pub fn never_replay<const IS_LIST: bool>(self, names: impl HeaderNames<IS_LIST>) -> Self {
+        self.set(|config| names.apply_to(&mut config.not_replayed))
+    }
+}
+
+/// One header name, or a list of them. Without the parameter, the two implementations would overlap.
+#[diagnostic::on_unimplemented(message = "expected a `HeaderName` or a list of them, found `{Self}`")]
+pub trait HeaderNames<const IS_LIST: bool> {
+    fn apply_to(self, names: &mut Vec<HeaderName>);
+}
+
+impl HeaderNames<false> for HeaderName {
+    fn apply_to(self, names: &mut Vec<HeaderName>) {
+        names.push(self);
+    }
+}
+
+impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
+    fn apply_to(self, names: &mut Vec<HeaderName>) {
+        *names = self.into_iter().collect();
+    }
+}
+
+/// The layer's own responses.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use axum::{Router, body::Body, http::{HeaderValue, Request, StatusCode, header}, routing::post};
+/// use serde_json::json;
+/// use tower::ServiceExt;
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, Profile, Rejection};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new()).profile(Profile::Ietf).rejection_response(|rejection, response| {
+///     // Change the status and the headers ...
+///     if *rejection == Rejection::Mismatch {
+///         *response.status_mut() = StatusCode::CONFLICT;
+///     }
+///     let documentation = HeaderValue::from_static("<https://shop.example/docs/retries>; rel=\"describedby\"");
+///     response.headers_mut().insert(header::LINK, documentation);
+///     // ... and replace the body.
+///     let problem = json!({
+///         "type": format!("https://shop.example/problems/{}", rejection.name()),
+///         "title": rejection.title(),
+///         "detail": rejection.detail(),
+///     });
+///     *response.body_mut() = problem.to_string().into();
+/// });
+///
+/// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
+/// // This profile requires double quotes around the key.
+/// let request = Request::post("/charges").header("Idempotency-Key", "order-7001").body(Body::empty())?;
+/// let response = app.oneshot(request).await?;
+/// assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+/// assert!(response.headers().contains_key(header::LINK));
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+impl<S> IdempotencyLayer<S> {
+    /// Sets the conventions for keys and for the layer's own responses. Default: [`Profile::Default`].
+    #[must_use]
+    pub fn profile(self, profile: Profile) -> Self {
+        self.set(|config| config.profile = profile)
+    }
+
+    /// Changes the layer's own responses. The function gets the reason and the response that would be sent. Default:
+    /// problem documents (RFC 9457).
+    #[must_use]
+    pub fn rejection_response(
+        self,
+        customize: impl Fn(&Rejection, &mut Response<Bytes>) + Send + Sync + 'static,
+    ) -> Self {
+        self.set(|config| config.rejection_response = Function(Arc::new(customize)))
+    }
+}

@@ -1,0 +1,193 @@
+//! The options of the engine: leases, retention, outages and limits.
+
+use std::time::Duration;
+
+use crate::{
+    layer::IdempotencyLayer,
+    run::{OnAbandoned, OnOutage},
+};
+
+/// How long a key is kept, and what happens after an interrupted run.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// use axum::{Router, body::Body, http::Request, routing::post};
+/// use tower::ServiceExt;
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned};
+///
+/// let layer = IdempotencyLayer::new(MemoryStore::new())
+///     .lease(Duration::from_secs(60))
+///     .retention(Duration::from_secs(7 * 24 * 60 * 60))
+///     .on_abandoned(OnAbandoned::Refuse)
+///     .wait(Duration::from_secs(10));
+///
+/// let charge = post(async || {
+///     tokio::task::yield_now().await;
+///     "charged"
+/// });
+/// let app = Router::new().route("/charges", charge).route_layer(layer);
+/// let request = || Request::post("/charges").header("Idempotency-Key", "order-7001").body(Body::empty()).unwrap();
+/// // The second request arrives while the first one is running, waits for it, and gets its response.
+/// let (first, second) = tokio::join!(app.clone().oneshot(request()), app.clone().oneshot(request()));
+/// assert_eq!(first?.status(), 200);
+/// assert_eq!(second?.headers()["idempotent-replayed"], "true");
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+impl<S> IdempotencyLayer<S> {
+    /// Sets how long a crash can block a key. Default: 30 s.
+    ///
+    /// While the handler runs, its lease is renewed each time a third of it has passed. So a slow handler keeps its
+    /// key. With a short lease, a process that is paused or starved for longer than the lease risks a second run.
+    ///
+    /// A lease below 30 s also shortens the default [`response_time`](Self::response_time).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the lease is below 100 ms or above 24 h.
+    #[must_use]
+    #[track_caller]
+    pub fn lease(mut self, term: Duration) -> Self {
+        self.engine_mut().policy.set_lease(term);
+        self
+    }
+
+    /// Stops work that runs for longer than this, for example because it waits on a dead socket. Default: no limit.
+    ///
+    /// The future of the work is dropped, the run counts as interrupted, and the caller gets
+    /// [`TimedOut`](crate::Rejection::TimedOut). The time includes a streamed response. Tasks that the work has spawned
+    /// continue, but can begin no step.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn run_timeout(mut self, longest: Duration) -> Self {
+        self.engine_mut().policy.set_run_timeout(longest);
+        self
+    }
+
+    /// Limits the [steps](crate::Attempt::step) of one key. A further step is refused before it runs. Default: 1000.
+    ///
+    /// Each step writes all earlier ones again, so twice the steps write four times as much. For long lists, give each
+    /// item a key of its own with `Once`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is 0.
+    #[must_use]
+    #[track_caller]
+    pub fn max_steps(mut self, steps: usize) -> Self {
+        self.engine_mut().policy.set_max_steps(steps);
+        self
+    }
+
+    /// Sets how long a response is kept after the end of its run. Replays do not extend this time. Default: 24 h.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
+    #[must_use]
+    #[track_caller]
+    pub fn retention(mut self, retention: Duration) -> Self {
+        self.engine_mut().policy.set_retention(retention);
+        self
+    }
+
+    /// Sets what happens to a key after an interrupted run, whose lease ended without a response. Default:
+    /// [`OnAbandoned::Rerun`].
+    #[must_use]
+    pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
+        self.engine_mut().policy.abandoned = decision;
+        self
+    }
+
+    /// Lets a retry wait for the response while the first request is running. After this time it gets 409. Default: no
+    /// wait, 409 at once.
+    ///
+    /// Most clients and proxies do not retry a 409. If the wait is longer than the lease, they get the response even
+    /// after a crash. See [when to wait, and what it costs](crate::guide::production#let-retries-wait).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the wait is below 1 ms or above 24 h.
+    #[must_use]
+    #[track_caller]
+    pub fn wait(mut self, longest: Duration) -> Self {
+        self.engine_mut().policy.set_wait(longest);
+        self
+    }
+}
+
+/// What happens if the store fails, or if too many requests run at once.
+///
+/// ```
+/// # #[cfg(all(feature = "axum", feature = "memory", feature = "testing"))]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// use axum::{Router, body::Body, http::{Request, StatusCode}, routing::post};
+/// use tower::ServiceExt;
+/// use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnOutage, testing::{Fault, Faulty, Operation}};
+///
+/// for (policy, status) in [(OnOutage::Refuse, StatusCode::SERVICE_UNAVAILABLE), (OnOutage::Proceed, StatusCode::OK)] {
+///     let store = Faulty::new(MemoryStore::new());
+///     store.fail_all(Operation::Claim, Fault::BeforeEffect);
+///
+///     let layer = IdempotencyLayer::new(store).on_outage(policy).store_timeout(Duration::from_secs(2)).max_runs(200);
+///     let like = post(async |attempt: Attempt| assert!(!attempt.is_protected()));
+///     let app = Router::new().route("/likes", like).route_layer(layer);
+///     let request = Request::post("/likes").header("Idempotency-Key", "like-1").body(Body::empty())?;
+///     assert_eq!(app.oneshot(request).await?.status(), status);
+/// }
+/// # Ok(())
+/// # }
+/// # #[cfg(not(all(feature = "axum", feature = "memory", feature = "testing")))]
+/// # fn main() {}
+/// ```
+impl<S> IdempotencyLayer<S> {
+    /// Sets what happens to a request if the store is unavailable. Default: [`OnOutage::Refuse`].
+    #[must_use]
+    pub fn on_outage(mut self, decision: OnOutage) -> Self {
+        self.engine_mut().policy.outage = decision;
+        self
+    }
+
+    /// Sets the time limit for a single store call. Default: 5 s. A call that writes a response has a second more for
+    /// each MiB.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn store_timeout(mut self, longest: Duration) -> Self {
+        self.engine_mut().policy.set_store_timeout(longest);
+        self
+    }
+
+    /// Limits how many requests run at the same time, including those whose client has disconnected. Further requests
+    /// get 503 and do not run, while retries still get stored responses. Default: no limit.
+    ///
+    /// A streamed response counts until its client reads more slowly than the response is produced.
+    ///
+    /// A limit outside of this layer does not cover runs whose client has disconnected, because these continue.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the number is 0 or above [`Semaphore::MAX_PERMITS`](tokio::sync::Semaphore::MAX_PERMITS).
+    #[must_use]
+    #[track_caller]
+    pub fn max_runs(mut self, runs: usize) -> Self {
+        self.engine_mut().policy.set_max_runs(runs);
+        self
+    }
+}

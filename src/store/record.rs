@@ -1,0 +1,327 @@
+//! The values that a store takes and returns: records, claims, tokens and leases.
+
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::{
+    error::StoreError,
+    steps::{self, StoredStep},
+};
+use crate::{
+    fingerprint::{Digest, Fingerprint},
+    key::{IdempotencyKey, Scope},
+    random::random_uuid,
+    response::StoredResponse,
+};
+
+/// The identity of a record: its scope and key together.
+///
+/// A store must keep different identities apart. For example, `("a", "b:c")` and `("a:b", "c")` are two records. Clones
+/// are cheap.
+///
+/// ```
+/// use tower_idempotency::{IdempotencyKey, Scope, store::RecordId};
+///
+/// let id = RecordId::new(Scope::new("org-7"), IdempotencyKey::new("order-7001")?);
+/// assert_ne!(id, RecordId::new(Scope::new("org-8"), id.key().clone()));
+/// # Ok::<(), tower_idempotency::KeyError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct RecordId {
+    scope: Scope,
+    key: IdempotencyKey,
+}
+
+impl RecordId {
+    /// Creates the identity from a scope and a key.
+    #[must_use]
+    pub fn new(scope: Scope, key: IdempotencyKey) -> Self {
+        Self { scope, key }
+    }
+
+    /// Returns the scope of the key.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    /// Returns the key that the client sent.
+    #[must_use]
+    pub fn key(&self) -> &IdempotencyKey {
+        &self.key
+    }
+
+    /// Returns the hash that stands for the record in spans and events (feature `tracing`): the first 16 hexadecimal
+    /// digits of a SHA-256 over scope and key.
+    ///
+    /// If you have a key, you can find its log lines by this hash. The key cannot be computed from the hash, but a
+    /// guess can be confirmed. Random keys such as UUIDs cannot be guessed, while order numbers can.
+    ///
+    /// ```
+    /// use tower_idempotency::{IdempotencyKey, Scope, store::RecordId};
+    ///
+    /// let id = RecordId::new(Scope::new("tenant-42"), IdempotencyKey::new("8e03978e")?);
+    /// assert_eq!(id.key_hash().len(), 16);
+    /// # Ok::<(), tower_idempotency::KeyError>(())
+    /// ```
+    #[must_use]
+    pub fn key_hash(&self) -> String {
+        Digest::of_two(self.scope.as_str().as_bytes(), self.key.as_str().as_bytes()).digits(16)
+    }
+}
+
+/// The random mark of a claim's owner. It is created by this crate and never sent to clients.
+///
+/// ```
+/// use tower_idempotency::store::Token;
+///
+/// let token = Token::random();
+/// let kept_by_a_store = *token.as_uuid();
+/// assert_eq!(Token::from_uuid(kept_by_a_store), token);
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Token(Uuid);
+
+impl Token {
+    /// Creates a new random token (UUID version 4).
+    #[must_use]
+    pub fn random() -> Self {
+        Self(random_uuid())
+    }
+
+    /// Returns the token as a UUID, in which form a store can save it.
+    #[must_use]
+    pub fn as_uuid(&self) -> &Uuid {
+        &self.0
+    }
+
+    /// Restores a token that a store has saved.
+    #[must_use]
+    pub fn from_uuid(uuid: Uuid) -> Self {
+        Self(uuid)
+    }
+}
+
+/// How long a claim lasts unless it is renewed, and how long its record is kept after that.
+///
+/// ```
+/// use std::time::Duration;
+/// use tower_idempotency::store::Lease;
+///
+/// // A crash blocks the key for 30 s. For a day after that, the store remembers the interrupted run.
+/// let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::from_secs(24 * 60 * 60) };
+/// # let _ = lease;
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    /// How long the claim lasts. The store counts from the moment it writes the claim.
+    pub term: Duration,
+    /// How long an abandoned record is kept after its lease ended, unless it is taken over.
+    pub unsettled: Duration,
+}
+
+impl Lease {
+    /// Returns how long a record exists if nothing changes it.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn life(&self) -> Duration {
+        self.term.saturating_add(self.unsettled)
+    }
+}
+
+/// The values that a request writes when it claims a record.
+///
+/// ```
+/// use std::time::Duration;
+/// use tower_idempotency::{Fingerprint, store::{Lease, Claim, Token}};
+///
+/// let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
+/// let first = Claim::new(Token::random(), Fingerprint::from_bytes([7; 32]), lease);
+/// // If that run was interrupted, the next claim names its token. So only one of many claims can take over.
+/// let takeover = Claim::new(Token::random(), first.fingerprint, lease).replacing(first.token);
+/// assert_eq!(takeover.replaces, Some(first.token));
+/// ```
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Claim {
+    /// The token of the new owner.
+    pub token: Token,
+    /// The fingerprint of the request. The store saves it but never compares it.
+    pub fingerprint: Fingerprint,
+    /// How long the claim lasts.
+    pub lease: Lease,
+    /// The token of the abandoned claim that this claim may take over.
+    pub replaces: Option<Token>,
+}
+
+impl Claim {
+    /// Creates a claim that takes over no record.
+    #[must_use]
+    pub fn new(token: Token, fingerprint: Fingerprint, lease: Lease) -> Self {
+        Self { token, fingerprint, lease, replaces: None }
+    }
+
+    /// Lets the claim take over an abandoned record with the token `previous`.
+    #[must_use]
+    pub fn replacing(mut self, previous: Token) -> Self {
+        self.replaces = Some(previous);
+        self
+    }
+
+    /// Returns whether the claim found an abandoned record that it may take over.
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    pub(crate) fn may_take_over(&self, met: &Claimed) -> bool {
+        matches!(met, Claimed::Existing(record)
+            if self.replaces == Some(record.token) && matches!(record.state, State::Abandoned { .. }))
+    }
+}
+
+/// The outcome of a claim.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use std::time::Duration;
+/// # use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, store::{Lease, RecordId}};
+/// use tower_idempotency::store::{Claim, Claimed, Token};
+///
+/// # let (store, id) = (MemoryStore::new(), RecordId::new(Scope::new("org-7"), IdempotencyKey::new("order-1")?));
+/// # let fingerprint = Fingerprint::from_bytes([7; 32]);
+/// # let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
+/// let owner = Claim::new(Token::random(), fingerprint, lease);
+/// assert!(matches!(store.claim(&id, &owner).await?, Claimed::Acquired { attempt: 1 }));
+///
+/// let retry = Claim::new(Token::random(), fingerprint, lease);
+/// assert!(matches!(store.claim(&id, &retry).await?, Claimed::Existing(record) if record.token == owner.token));
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+#[must_use = "a claim that was not acquired must not run the handler"]
+#[derive(Debug, Clone)]
+pub enum Claimed {
+    /// The caller owns the record.
+    Acquired {
+        /// 1 for a new record, and one more after each takeover.
+        attempt: u32,
+    },
+    /// A record exists already. Nothing was changed.
+    Existing(Record),
+}
+
+/// The outcome of a write that carries the token of its claim.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use std::time::Duration;
+/// # use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, store::{Lease, RecordId}};
+/// use tower_idempotency::store::{Claim, Fenced, Token};
+///
+/// # let (store, id) = (MemoryStore::new(), RecordId::new(Scope::new("org-7"), IdempotencyKey::new("order-1")?));
+/// # let fingerprint = Fingerprint::from_bytes([7; 32]);
+/// # let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
+/// let owner = Claim::new(Token::random(), fingerprint, lease);
+/// let _ = store.claim(&id, &owner).await?;
+///
+/// // Only the token of the claim can change the record.
+/// assert_eq!(store.release(&id, Token::random()).await?, Fenced::Lost);
+/// assert_eq!(store.release(&id, owner.token).await?, Fenced::Applied);
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
+#[must_use = "`Lost` means that the caller no longer owns the record"]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fenced {
+    /// The write was applied.
+    Applied,
+    /// The caller no longer owns the record. Nothing was changed.
+    Lost,
+}
+
+/// A record as the store reads it.
+///
+/// ```
+/// use std::time::Duration;
+/// use tower_idempotency::{Fingerprint, store::{Record, State, Token}};
+///
+/// // How a store converts a row:
+/// let state = State::InFlight { lease_left: Duration::from_secs(12) };
+/// let record = Record::new(Token::random(), Fingerprint::from_bytes([7; 32]), 1, state);
+/// assert_eq!(record.attempt, 1);
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record {
+    /// The token of the latest owner.
+    pub token: Token,
+    /// The fingerprint of the latest claim.
+    pub fingerprint: Fingerprint,
+    /// The number of claims that the record has seen, starting at 1.
+    pub attempt: u32,
+    /// The state of the latest claim.
+    pub state: State,
+    /// What its runs have [done so far](crate::Attempt::step), until the record is completed.
+    pub steps: Option<StoredResponse>,
+}
+
+impl Record {
+    /// Creates a record, for a store that has read one.
+    #[must_use]
+    pub fn new(token: Token, fingerprint: Fingerprint, attempt: u32, state: State) -> Self {
+        Self { token, fingerprint, attempt, state, steps: None }
+    }
+
+    /// Adds the steps that the latest renewal with steps has stored.
+    #[must_use]
+    pub fn with_steps(mut self, steps: Option<StoredResponse>) -> Self {
+        self.steps = steps;
+        self
+    }
+
+    /// Returns the steps of the record in the order in which they began.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they are encrypted or damaged.
+    pub fn decode_steps(&self) -> Result<Vec<StoredStep>, StoreError> {
+        self.steps.as_ref().map_or(Ok(Vec::new()), steps::decode)
+    }
+}
+
+/// The state of a record.
+///
+/// ```
+/// use std::time::Duration;
+/// use tower_idempotency::store::State;
+///
+/// /// Describes a record to the engineer on call.
+/// fn describe(state: &State) -> String {
+///     match state {
+///         State::InFlight { lease_left } => format!("running; its lease ends in {lease_left:?}"),
+///         State::Abandoned { since } => format!("interrupted {since:?} ago"),
+///         State::Completed(response) => format!("completed with {}", response.status()),
+///     }
+/// }
+/// assert_eq!(describe(&State::Abandoned { since: Duration::from_secs(90) }), "interrupted 90s ago");
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum State {
+    /// The owner is running.
+    InFlight {
+        /// The time until the lease ends, which is above zero.
+        lease_left: Duration,
+    },
+    /// The lease ended, but the record was neither completed nor released.
+    Abandoned {
+        /// The time since the lease ended.
+        since: Duration,
+    },
+    /// The response is stored.
+    Completed(StoredResponse),
+}
