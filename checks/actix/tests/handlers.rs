@@ -111,12 +111,7 @@ async fn outer_middleware_sees_the_error_of_a_handler_through_nested_layers() {
 
 #[actix_web::test]
 async fn a_transaction_commits_with_a_success_only_with_and_without_a_key() {
-    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(std::process::id().to_string());
-    std::fs::create_dir_all(&folder).unwrap();
-    let pool = sqlx::SqlitePool::connect_lazy_with(SqliteStore::options(folder.join("shop.db")));
-    let store = SqliteStore::new(pool.clone());
-    store.migrate().await.unwrap();
-    sqlx::query("create table charges (name text)").execute(&pool).await.unwrap();
+    let (folder, pool, store) = database("transaction").await;
     let layer = IdempotencyLayer::transactional(store).store_timeout(PATIENCE).guard_keyless();
     let server = guarded(&layer, async |transaction: SqliteTransaction, name: String| {
         let mut tx = transaction.begin().await?;
@@ -134,4 +129,40 @@ async fn a_transaction_commits_with_a_success_only_with_and_without_a_key() {
     let names: Vec<String> = sqlx::query_scalar("select name from charges").fetch_all(&pool).await.unwrap();
     assert_eq!(names, ["keyed", "keyless", "keyless"]);
     std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[actix_web::test]
+async fn a_receipt_commits_with_and_without_a_key() {
+    let (folder, pool, store) = database("receipt").await;
+    store.migrate_receipts().await.unwrap();
+    let layer = IdempotencyLayer::new(store).store_timeout(PATIENCE).guard_keyless();
+    let server = guarded(&layer, move |attempt: Attempt| {
+        let pool = pool.clone();
+        async move {
+            let charge = attempt.commit_once("charge", async move |receipt| {
+                let mut tx = pool.begin().await?;
+                let id = sqlx::query("insert into charges default values").execute(&mut *tx).await?.last_insert_rowid();
+                let statement = receipt.statement(&id);
+                sqlx::query(sqlx::AssertSqlSafe(statement.sql)).bind(statement.parameter).execute(&mut *tx).await?;
+                tx.commit().await?;
+                Ok::<_, TransactionError>(id)
+            });
+            charge.await.map(web::Json)
+        }
+    });
+    for (headers, id) in [(KEY, "1"), ("", "2"), (KEY, "1"), ("", "3")] {
+        assert_eq!(server.post("/", headers, "").await.body, id);
+    }
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+/// Creates a database with a table of charges, in a new folder.
+async fn database(name: &str) -> (std::path::PathBuf, sqlx::SqlitePool, SqliteStore) {
+    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
+    std::fs::create_dir_all(&folder).unwrap();
+    let pool = sqlx::SqlitePool::connect_lazy_with(SqliteStore::options(folder.join("shop.db")));
+    let store = SqliteStore::new(pool.clone());
+    store.migrate().await.unwrap();
+    sqlx::query("create table charges (name text)").execute(&pool).await.unwrap();
+    (folder, pool, store)
 }
