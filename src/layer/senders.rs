@@ -47,7 +47,8 @@ impl<S> IdempotencyLayer<S> {
     /// [400](crate::Rejection::BadSignature) and can neither use up an ID nor read a response.
     ///
     /// * POST, PUT, PATCH and DELETE are guarded and need an ID. **Other methods pass unverified.**
-    /// * Deliveries with the same scope and ID are the same event, whatever their path, headers and body.
+    /// * Deliveries with the same scope and ID are the same event, whatever their path, headers and body. So no other
+    ///   layer on the store may use this scope.
     /// * Only 2xx is final. After any other response, the next delivery runs.
     /// * A duplicate of a finished event gets 2xx. While the event is running, a duplicate waits for up to 10 s, unless
     ///   you have set a [`wait`](Self::wait). Then it gets 409, because the run may still fail.

@@ -7,12 +7,14 @@ use tower_idempotency::{IdempotencyLayer, KeySource, Store};
 
 pub fn standard<S: Store>(store: S, secret: standardwebhooks::Webhook) -> IdempotencyLayer<S> {
     let id = KeySource::header(HeaderName::from_static("webhook-id"));
-    IdempotencyLayer::new(store).webhook("bank", id, move |head, body| secret.verify(body, &head.headers).is_ok())
+    IdempotencyLayer::new(store)
+        .webhook("webhook/bank", id, move |head, body| secret.verify(body, &head.headers).is_ok())
 }
 
 pub fn stripe<S: Store>(store: S, secret: String) -> IdempotencyLayer<S> {
+    let id = KeySource::json("/id");
     IdempotencyLayer::new(store)
-        .webhook("stripe", KeySource::json("/id"), move |head, body| verify(&secret, &head.headers, body) == Some(true))
+        .webhook("webhook/stripe", id, move |head, body| verify(&secret, &head.headers, body) == Some(true))
 }
 
 fn verify(secret: &str, headers: &HeaderMap, body: &[u8]) -> Option<bool> {
