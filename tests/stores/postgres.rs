@@ -223,6 +223,29 @@ async fn the_connections_of_a_store_follow_the_options_of_the_pool_and_close_wit
 }
 
 #[tokio::test]
+async fn a_connection_that_is_on_its_way_back_closes_with_the_pool() {
+    let database = or_skip!(Server::shared()).database().await;
+    let (_, admin) = migrated(&database, 1).await;
+    let (gate, is_open) = tokio::sync::watch::channel(true);
+    let pool = PgPoolOptions::new().after_release(move |_, _| {
+        let mut is_open = is_open.clone();
+        Box::pin(async move { Ok(is_open.wait_for(|is_open| *is_open).await.is_ok()) })
+    });
+    let pool = pool.connect_lazy_with((*admin.connect_options()).clone().application_name("closing"));
+    let store = PostgresStore::new(pool.clone());
+    claimed(&store, "first").await;
+    gate.send_replace(false);
+    claimed(&store, "second").await;
+    let sessions = "select count(*) from pg_stat_activity where application_name = 'closing'";
+    assert!(admin.number(sessions).await > 0);
+    let closed = pool.close();
+    assert!(admin.number(sessions).await > 0);
+    gate.send_replace(true);
+    closed.await;
+    until("the sessions have ended", async || (admin.number(sessions).await == 0).then_some(())).await;
+}
+
+#[tokio::test]
 async fn a_store_that_gets_no_connection_of_its_own_takes_one_of_the_application() {
     let database = or_skip!(Server::shared()).database().await;
     let (_, admin) = migrated(&database, 1).await;

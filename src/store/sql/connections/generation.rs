@@ -32,7 +32,8 @@ pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// It is replaced and not emptied, because sqlx pings each connection that comes back, without a time limit. A silent
 /// connection would keep its place in the pool.
 pub(super) struct Generation<DB: Database> {
-    pool: Pool<DB>,
+    /// `None` once it is retired.
+    pool: Arc<Mutex<Option<Pool<DB>>>>,
     pub(super) application: Pool<DB>,
     options: Arc<<DB::Connection as Connection>::Options>,
     /// Whether `options` let sqlx log statements.
@@ -57,7 +58,8 @@ impl<DB: Database> Generation<DB> {
         let parent = PoolOptions::new().max_connections(limit).connect_lazy_with(quiet.clone());
         let pool = application.options().clone().parent(parent).min_connections(0).max_connections(limit);
         let pool = pool.acquire_timeout(CONNECT_TIMEOUT).test_before_acquire(false).connect_lazy_with(quiet);
-        let (closed, closing, mut task) = (application.close_event(), pool.clone(), JoinSet::new());
+        let pool = Arc::new(Mutex::new(Some(pool)));
+        let (closed, closing, mut task) = (application.close_event(), Arc::clone(&pool), JoinSet::new());
         task.spawn(async move {
             closed.await;
             close(&closing);
@@ -78,7 +80,7 @@ impl<DB: Database> Generation<DB> {
         let this = Arc::clone(self);
         to_end(async move {
             let before = this.acquired.load(Ordering::Relaxed);
-            let acquired = this.pool.acquire().await;
+            let acquired = this.pool().ok_or(Error::PoolClosed)?.acquire().await;
             match acquired {
                 Ok(_) => _ = this.acquired.fetch_add(1, Ordering::Relaxed),
                 // Nobody got one in all that time, so silent connections may fill the pool.
@@ -90,12 +92,16 @@ impl<DB: Database> Generation<DB> {
         .await
     }
 
+    fn pool(&self) -> Option<Pool<DB>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     pub(super) fn is_current(&self) -> bool {
-        !self.pool.is_closed() && Arc::ptr_eq(&self.options, &self.application.connect_options())
+        self.pool().is_some() && Arc::ptr_eq(&self.options, &self.application.connect_options())
     }
 
     pub(super) fn has_idle(&self) -> bool {
-        self.pool.num_idle() > 0
+        self.pool().is_some_and(|pool| pool.num_idle() > 0)
     }
 
     /// Returns whether a call would need a new connection, and is unlikely to get it.
@@ -140,8 +146,10 @@ pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
     }
 }
 
-fn close<DB: Database>(pool: &Pool<DB>) {
-    close_idle(pool);
+/// Also drops the pool, because sqlx keeps a connection that was already on its way back.
+fn close<DB: Database>(pool: &Mutex<Option<Pool<DB>>>) {
+    let Some(pool) = pool.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+    close_idle(&pool);
     // The call marks the pool as closed. Its future would wait for silent connections.
     drop(pool.close());
 }
