@@ -137,6 +137,11 @@ impl Server {
         wait_until(text, || self.command::<String>(&["INFO", section]).contains(text));
     }
 
+    pub(crate) fn log(&self) -> String {
+        let (_, file): (String, String) = self.command(&["CONFIG", "GET", "logfile"]);
+        std::fs::read_to_string(file).unwrap()
+    }
+
     /// Kills the server, which gets no time for anything.
     pub(crate) fn kill(&self) {
         self.order("stop");

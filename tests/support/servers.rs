@@ -1,6 +1,7 @@
 //! What starts servers for tests: a supervisor that ends with the tests, free ports, an ordinary user, and what is missing.
 
 use std::{
+    collections::BTreeSet,
     env,
     ffi::OsString,
     fs::{self, File, OpenOptions},
@@ -13,6 +14,7 @@ use std::{
     panic::Location,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
+    sync::Mutex,
     thread,
     time::{Duration, Instant},
 };
@@ -52,10 +54,14 @@ pub(crate) struct Program {
 const COMMON: &str = r#"
 dir=$1 link=$2 linger=$3 port=$4
 shift 4
+# Whether all threads have ended. The first process of a container may take seconds to notice.
+is_zombie() {
+    [ "$(grep -cE '^State:.Z|^Threads:.1$' "/proc/$1/status" 2>/dev/null)" = 2 ]
+}
 # Kills the process that a file names, and waits until it has gone.
 kill_by() {
     process=$(cat "$1") && kill -9 "$process" || return
-    while kill -0 "$process" 2>/dev/null; do sleep 0.02 </dev/null; done
+    while kill -0 "$process" 2>/dev/null && ! is_zombie "$process"; do sleep 0.02 </dev/null; done
     rm -f "$1"
 }
 # Waits until a log has one line, unless it has another one first.
@@ -186,10 +192,13 @@ impl Drop for Supervisor {
 
 /// A port that nobody has. It is below those that systems give to connections, so that none takes it before a server is
 /// started, or while one is started again.
+///
+/// No port is given twice. The replica of a killed server would copy the empty one of another test there.
 pub(crate) fn free_port() -> u16 {
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
         let port = 10_000 + (Uuid::new_v4().as_u128() % 20_000) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if GIVEN.lock().unwrap().insert(port) && TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }
     }

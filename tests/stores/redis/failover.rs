@@ -55,9 +55,11 @@ async fn sentinel_replaces_a_dead_primary_and_nothing_that_was_acknowledged_is_l
     primary.kill();
     sentinel.command::<()>(&["SENTINEL", "SET", "shop", "down-after-milliseconds", "2000"]);
     until_promoted(&sentinel, &replica).await;
+    // On a busy machine, the sentinel could otherwise go on to promote the next replica while that is still empty.
+    sentinel.command::<()>(&["SENTINEL", "SET", "shop", "down-after-milliseconds", "600000"]);
     let _second = replica.replica();
     clients.until_charged(100).await;
-    assert_eq!(forgotten(&store, &clients.stop().await).await, 0);
+    assert_eq!(forgotten(&store, &clients.stop().await).await, 0, "{}", replica.log());
     drop(store);
     let is_alone = || sentinel.command::<String>(&["INFO", "clients"]).contains("connected_clients:1\r");
     until("the polling ends", async || is_alone().then_some(())).await;
