@@ -14,7 +14,7 @@ use std::{
 
 use clap::ValueEnum;
 
-use crate::{Outcome, store};
+use crate::{Outcome, network, store};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
@@ -63,19 +63,20 @@ pub struct Database {
 }
 
 impl Database {
-    pub async fn start(kind: Kind, parent: &Path) -> Outcome<Self> {
+    pub async fn start(kind: Kind, parent: &Path, delay: Duration) -> Outcome<Self> {
         const PATIENCE: Duration = Duration::from_secs(60);
         /// PostgreSQL and MariaDB refuse to run as root.
         const NOBODY: u32 = 65534;
 
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let folder = parent.canonicalize()?.join(format!("idempotency-bench-{port}"));
+        let entrance = if delay.is_zero() { port } else { network::delayed(port, delay)? };
         let (script, url) = match kind {
             Kind::Memory => ("", "memory:".to_owned()),
             Kind::Sqlite => ("", format!("sqlite:{}/bench", folder.display())),
-            Kind::Postgres => (POSTGRES, format!("postgres://bench@127.0.0.1:{port}/bench")),
-            Kind::Mysql => (MARIADB, format!("mysql://root@127.0.0.1:{port}/bench")),
-            Kind::Redis => (REDIS, format!("redis://127.0.0.1:{port}/")),
+            Kind::Postgres => (POSTGRES, format!("postgres://bench@127.0.0.1:{entrance}/bench")),
+            Kind::Mysql => (MARIADB, format!("mysql://root@127.0.0.1:{entrance}/bench")),
+            Kind::Redis => (REDIS, format!("redis://127.0.0.1:{entrance}/")),
         };
         fs::create_dir(&folder)?;
         let mut keeper = Command::new("sh");

@@ -7,6 +7,7 @@ mod charge;
 mod database;
 mod measured;
 mod messages;
+mod network;
 mod records;
 mod requests;
 mod server;
@@ -41,6 +42,15 @@ struct Options {
     /// Connections to the database. Without it: the best of some for the flow by hand; 16 for `growth` and `purge`.
     #[arg(long)]
     pool: Option<u32>,
+    /// Use the pool that sqlx makes by default: 10 connections, each pinged before use. Other pools ping only for `messages`.
+    #[arg(long, conflicts_with = "pool")]
+    default_pool: bool,
+    /// Milliseconds added to each round trip to a database server. Each value gets a table, as in `0,1`.
+    #[arg(long, value_delimiter = ',', default_value = "0", value_parser = milliseconds)]
+    delay: Vec<Duration>,
+    /// Measure only the rows of `first` or `replay` with these letters, as in `d,e`.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<char>,
     /// Records for `growth` and `purge`.
     #[arg(long, default_value_t = 100_000)]
     rows: usize,
@@ -53,6 +63,10 @@ impl Options {
     fn time(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
+}
+
+fn milliseconds(text: &str) -> Outcome<Duration> {
+    Ok(Duration::try_from_secs_f64(text.parse::<f64>()? / 1000.0)?)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -70,6 +84,8 @@ enum Question {
 }
 
 fn main() -> Outcome<()> {
+    // As in an application, because the stores have to keep their values out of the log of sqlx.
+    tracing_subscriber::fmt().with_writer(std::io::sink).init();
     let arguments: Vec<String> = env::args().collect();
     if let [_, mode, url, pool, number] = &arguments[..]
         && mode == "serve"
@@ -78,18 +94,28 @@ fn main() -> Outcome<()> {
         return Builder::new_multi_thread().enable_all().build()?.block_on(served);
     }
     let mut options = Options::parse();
+    if options.default_pool {
+        options.pool = Some(sql::DEFAULT_POOL);
+    }
     let mut runtime = Builder::new_current_thread();
     if options.question == Question::Messages {
         options.store = Kind::Postgres;
         // The consumers are in this process.
         runtime = Builder::new_multi_thread();
     }
+    if matches!(options.store, Kind::Memory | Kind::Sqlite) && options.delay.iter().any(|delay| !delay.is_zero()) {
+        return Err("--delay needs a store on a server: postgres, mysql or redis".into());
+    }
     runtime.enable_all().build()?.block_on(async {
-        let mut database = Database::start(options.store, &options.folder).await?;
-        match options.question {
-            Question::First | Question::Replay => requests::compare(&mut database, &options).await,
-            Question::Growth | Question::Purge => records::compare(&mut database, &options).await,
-            Question::Messages => messages::compare(&mut database, &options).await,
+        for &delay in &options.delay {
+            println!("With {delay:?} added to each round trip to the store:");
+            let mut database = Database::start(options.store, &options.folder, delay).await?;
+            match options.question {
+                Question::First | Question::Replay => requests::compare(&mut database, &options).await?,
+                Question::Growth | Question::Purge => records::compare(&mut database, &options).await?,
+                Question::Messages => messages::compare(&mut database, &options).await?,
+            }
         }
+        Ok(())
     })
 }

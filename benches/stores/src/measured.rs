@@ -49,13 +49,13 @@ pub fn median(values: impl Iterator<Item = f64>) -> f64 {
 
 /// Prints a line for each case, with the ratios of its rate to those above it.
 pub fn print(cases: &[(&str, Vec<Measured>)]) {
-    println!("{:50} per second   CPU us   p50 us   p99 us    bytes   times the rate of (a), (b), …", "");
-    for (number, (name, rounds)) in cases.iter().enumerate() {
+    println!("{:50} per second   CPU us   p50 us   p99 us    bytes   times the rate of each row above", "");
+    for (number, (name, rounds)) in cases.iter().enumerate().filter(|(_, (_, rounds))| !rounds.is_empty()) {
         let middle = |field: fn(&Measured) -> f64| median(rounds.iter().map(field));
         print!("({}) {name:46} {:10.0}", char::from(b'a' + number as u8), middle(|it| it.rate));
         print!(" {:8.1} {:8.0}", middle(|it| it.cpu_us), middle(|it| it.p50_us));
         print!(" {:8.0} {:8.0}  ", middle(|it| it.p99_us), middle(|it| it.bytes));
-        for (_, others) in &cases[..number] {
+        for (_, others) in cases[..number].iter().filter(|(_, rounds)| !rounds.is_empty()) {
             print!(" {:6.2}", median(rounds.iter().zip(others).map(|(own, other)| own.rate / other.rate)));
         }
         println!();

@@ -5,10 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sqlx::{
-    PgPool,
-    postgres::{PgConnectOptions, PgPoolOptions},
-};
+use sqlx::{PgPool, postgres::PgConnectOptions};
 use tokio::task::JoinSet;
 use tower_idempotency::{Attempt, Once, PostgresStore, PostgresTransaction};
 use uuid::Uuid;
@@ -18,7 +15,7 @@ use crate::{
     charge::charge,
     database::Database,
     measured::{Measured, print},
-    sql::APPLICATION,
+    sql::{self, APPLICATION},
     store,
 };
 
@@ -34,7 +31,7 @@ enum Consumer {
 /// Measures each consumer on an empty database.
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
     let mut pool = options.pool.unwrap_or_default();
-    if pool == 0 {
+    if options.pool.is_none() {
         let mut best = 0.0;
         for size in [4, 16, 64] {
             let rate = measure(database, options, size, Consumer::InboxTable).await?.rate;
@@ -63,7 +60,7 @@ async fn measure(database: &mut Database, options: &Options, size: u32, consumer
     // Makes the tables.
     store::open(&url, 1, false).await?;
     // As sqlx makes it unless told otherwise, so a connection is tried out each time that it is taken.
-    let pool = PgPoolOptions::new().max_connections(size);
+    let pool = sql::pool_options(size).test_before_acquire(true);
     let pool = pool.connect_with(url.parse::<PgConnectOptions>()?.username(APPLICATION)).await?;
     let store = PostgresStore::new(pool.clone());
     let once = match consumer {

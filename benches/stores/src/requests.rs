@@ -14,6 +14,7 @@ use crate::{
     database::{Database, Kind},
     measured::{Measured, print},
     server::Server,
+    sql::UNPROTECTED,
 };
 
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -26,10 +27,14 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
         (None, Kind::Memory | Kind::Redis) => 1,
         (None, _) => best_pool(database, options).await?,
     };
+    let rows = ('a'..).zip(0..database.servers.len());
+    if let Some(unknown) = options.only.iter().find(|wanted| rows.clone().all(|(letter, _)| letter != **wanted)) {
+        return Err(format!("this store has no row ({unknown})").into());
+    }
     let mut cases: Vec<_> = database.servers.iter().map(|name| (*name, Vec::new())).collect();
     for _ in 0..options.rounds {
-        for (number, (_, rounds)) in cases.iter_mut().enumerate() {
-            rounds.push(measure(database, options, pool, number).await?);
+        for (_, number) in rows.clone().filter(|(letter, _)| options.only.is_empty() || options.only.contains(letter)) {
+            cases[number].1.push(measure(database, options, pool, number).await?);
         }
     }
     print(&cases);
@@ -50,7 +55,7 @@ async fn best_pool(database: &mut Database, options: &Options) -> Outcome<u32> {
 async fn measure(database: &mut Database, options: &Options, pool: u32, number: usize) -> Outcome<Measured> {
     let server = Server::start(&database.fresh(), pool, number)?;
     // Bare axum, the first, replays nothing.
-    let replays = options.question == Question::Replay && number > 0;
+    let replays = options.question == Question::Replay && number > 0 && number != UNPROTECTED;
     let connecting = (0..options.connections).map(|_| Client::connect(&server, replays));
     let mut clients = try_join_all(connecting).await?;
     try_join_all(clients.iter_mut().map(|client| client.run(WARM_UP))).await?;

@@ -29,6 +29,9 @@ const TABLES: &str = "
 /// The number of the server with receipts. Only it gets their table, so the others do not pay for it.
 pub const WITH_RECEIPTS: usize = 6;
 
+/// The number of the server that charges without protection.
+pub const UNPROTECTED: usize = 7;
+
 const CHARGE_ID: u64 = 17;
 
 struct Statements {
@@ -61,6 +64,16 @@ const AS_AN_APPLICATION: &str = "
         execute format('alter database %I owner to shop', current_database());
     end $$";
 
+/// In place of a size, this asks for the pool that sqlx makes by default.
+pub const DEFAULT_POOL: u32 = 0;
+
+pub fn pool_options<DB: sqlx::Database>(size: u32) -> PoolOptions<DB> {
+    match size {
+        DEFAULT_POOL => PoolOptions::new(),
+        _ => PoolOptions::new().max_connections(size).test_before_acquire(false),
+    }
+}
+
 macro_rules! database {
     ($name:ident, $database:ty, $store:ty, $transaction:ty, $sql:expr, |$url:ident| $options:expr) => {
         pub mod $name {
@@ -70,9 +83,7 @@ macro_rules! database {
 
             pub async fn open($url: &str, size: u32, has_receipts: bool) -> Outcome<Opened> {
                 let options = $options;
-                // A connection is not tried out before each use: a round trip more would hide what the layer costs.
-                let pool = PoolOptions::new().max_connections(size).test_before_acquire(false);
-                let pool: Pool<$database> = pool.connect_lazy_with(options);
+                let pool: Pool<$database> = pool_options(size).connect_lazy_with(options);
                 let store = <$store>::new(pool.clone());
                 if has_receipts {
                     store.migrate_receipts().await?
@@ -87,10 +98,11 @@ macro_rules! database {
                 let with_receipt = post(charge_with_receipt).with_state(pool.clone()).layer(layer);
                 let ours = post(charge_in_transaction).layer(IdempotencyLayer::transactional(store));
                 opened.servers.extend([
-                    ("by hand, a charge in the same transaction", post(charge_by_hand).with_state(pool)),
+                    ("by hand, a charge in the same transaction", post(charge_by_hand).with_state(pool.clone())),
                     ("this layer, a charge in the same transaction", ours),
                     ("this layer, a charge in a step", in_step),
                     ("this layer, a charge with a receipt", with_receipt),
+                    ("a charge without protection", post(charge_unprotected).with_state(pool)),
                 ]);
                 Ok(opened)
             }
@@ -125,6 +137,13 @@ macro_rules! database {
                 sqlx::query(SQL.update).bind(&response).bind(key).execute(&mut *tx).await?;
                 tx.commit().await?;
                 Ok(created(response))
+            }
+
+            async fn charge_unprotected(State(pool): State<Pool<$database>>, body: String) -> Result<Response, Failed> {
+                let mut tx = pool.begin().await?;
+                sqlx::query(SQL.charge).bind(&body).execute(&mut *tx).await?;
+                tx.commit().await?;
+                Ok(created(charge(&body)))
             }
 
             async fn charge_in_step(

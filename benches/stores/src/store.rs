@@ -81,7 +81,8 @@ async fn in_redis(url: &str) -> Outcome<Opened> {
     let config = ConnectionManagerConfig::new().set_response_timeout(Some(Duration::from_secs(10)));
     let mut connection = ConnectionManager::new_with_config(redis::Client::open(url)?, config).await?;
     redis::cmd("FLUSHALL").exec_async(&mut connection).await?;
-    Ok(Opened::new(|| RedisStore::new(connection.clone()), post(by_hand_in_redis).with_state(connection.clone())))
+    let store = RedisStore::connect(url).await?;
+    Ok(Opened::new(|| store.clone(), post(by_hand_in_redis).with_state(connection)))
 }
 
 async fn by_hand_in_redis(

@@ -1,0 +1,57 @@
+//! A proxy that puts the database at a distance.
+
+use std::{
+    io::{self, Read, Write},
+    net::{Shutdown, TcpListener, TcpStream},
+    sync::{Arc, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Bytes for the server, and when they arrive. No bytes end the connection.
+type Packet = (Instant, Arc<TcpStream>, Vec<u8>);
+
+/// Returns a port that leads to this one, and adds `delay` to each round trip.
+///
+/// Packets travel side by side as on a wire, so a driver that pipelines keeps its advantage. This uses threads, because
+/// Tokio's timers round up to milliseconds.
+pub fn delayed(port: u16, delay: Duration) -> io::Result<u16> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let own = listener.local_addr()?.port();
+    let (wire, packets) = mpsc::channel::<Packet>();
+    thread::spawn(move || {
+        for (due, server, bytes) in packets {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            deliver(&server, &bytes);
+        }
+    });
+    thread::spawn(move || {
+        for client in listener.incoming().flatten().map(Arc::new) {
+            // The database may still be starting.
+            let Ok(server) = TcpStream::connect(("127.0.0.1", port)).map(Arc::new) else { continue };
+            let (wire, to) = (wire.clone(), Arc::clone(&server));
+            read(Arc::clone(&client), move |bytes| {
+                let _ = wire.send((Instant::now() + delay, Arc::clone(&to), bytes.to_vec()));
+            });
+            read(server, move |bytes| deliver(&client, bytes));
+        }
+    });
+    Ok(own)
+}
+
+fn read(from: Arc<TcpStream>, forward: impl Fn(&[u8]) + Send + 'static) {
+    let _ = from.set_nodelay(true);
+    thread::spawn(move || {
+        let mut buffer = vec![0; 1 << 18];
+        while let Ok(length @ 1..) = (&*from).read(&mut buffer) {
+            forward(&buffer[..length]);
+        }
+        forward(&[]);
+    });
+}
+
+fn deliver(mut to: &TcpStream, bytes: &[u8]) {
+    if bytes.is_empty() || to.write_all(bytes).is_err() {
+        let _ = to.shutdown(Shutdown::Both);
+    }
+}
