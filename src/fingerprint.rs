@@ -73,5 +73,7 @@ const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// Returns two lower-case digits for each byte.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| char::from(DIGITS[usize::from(digit)])).collect()
+    let pairs: Vec<_> =
+        bytes.iter().map(|byte| [byte >> 4, byte & 15].map(|digit| DIGITS[usize::from(digit)])).collect();
+    String::from_utf8(pairs.into_flattened()).expect("the digits are ASCII")
 }

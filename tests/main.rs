@@ -128,10 +128,14 @@ mod transactions {
     mod app;
     mod mysql;
     mod postgres;
+    mod postgres_commits;
     mod sql;
     mod sqlite;
     mod steps;
 }
+
+/// How often requests wait for their store.
+mod round_trips;
 
 /// Receipts on real databases.
 mod receipts {

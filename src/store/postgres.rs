@@ -22,6 +22,7 @@ use crate::store::{
 };
 
 mod adapter;
+mod procedure;
 mod protocol;
 mod receipts;
 mod schema;
@@ -260,6 +261,9 @@ impl PostgresStore {
 
     /// Creates the table and its index if they do not exist. Any number of instances can do this at the same time.
     ///
+    /// If the role owns the table and may do so, this also creates the procedure `{table}_complete_1`. It saves a round
+    /// trip in transactional mode, and everything works without it.
+    ///
     /// # Errors
     ///
     /// Fails if the database does, if the role may not create a table, or if a table with this name belongs to another
@@ -268,7 +272,7 @@ impl PostgresStore {
         self.table.migrate().await
     }
 
-    /// Returns the statements that [`migrate`](Self::migrate) runs, for your own migrations. You can run them
+    /// Returns the statements that create the table and its index, for your own migrations. You can run them
     /// repeatedly. Omit `create schema` if the role may not create schemas, because PostgreSQL then refuses it even if
     /// the schema exists.
     #[must_use]

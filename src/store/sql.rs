@@ -6,6 +6,8 @@ use sqlx::Error;
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod connections;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) mod logging;
 pub(crate) mod receipts;
 pub(crate) mod rows;
 #[cfg(any(feature = "mysql", feature = "postgres"))]

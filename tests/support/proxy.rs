@@ -3,8 +3,8 @@
 use std::{
     net::SocketAddr,
     sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -35,6 +35,8 @@ struct Counts {
     halves: AtomicUsize,
     /// How many answers of the server are still to be lost.
     losses: AtomicUsize,
+    /// The first bytes of each round trip, while they are recorded.
+    round_trips: Mutex<Option<Vec<Vec<u8>>>>,
 }
 
 /// Takes one, if there is one.
@@ -105,6 +107,13 @@ impl Proxy {
         self.network.send_modify(|network| network.silenced += 1);
     }
 
+    /// Returns the first bytes of each round trip that begins during some work: what a client sends after a reply.
+    pub(crate) async fn round_trips(&self, work: impl Future<Output = ()>) -> Vec<Vec<u8>> {
+        *self.counts.round_trips.lock().unwrap() = Some(Vec::new());
+        work.await;
+        self.counts.round_trips.lock().unwrap().take().unwrap()
+    }
+
     /// How many connections clients have opened.
     pub(crate) fn opened(&self) -> usize {
         self.counts.opened.load(Ordering::SeqCst)
@@ -168,13 +177,14 @@ async fn pass(client: TcpStream, state: watch::Receiver<Network>, counts: Arc<Co
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
     let (said, heard) = watch::channel(false);
+    let has_reply = AtomicBool::new(true);
     let mut ended = state.clone();
     let Network { cut, silenced, .. } = *state.borrow();
     tokio::select! {
         biased;
         _ = ended.wait_for(|network| network.cut != cut || network.silenced != silenced) => {}
-        () = upwards(&mut from_client, &mut to_server, state.clone(), said, &counts) => return,
-        () = downwards(&mut from_server, &mut to_client, state, heard, &counts) => return,
+        () = upwards(&mut from_client, &mut to_server, state.clone(), said, &has_reply, &counts) => return,
+        () = downwards(&mut from_server, &mut to_client, state, heard, &has_reply, &counts) => return,
     }
     let _ = ended.wait_for(|network| network.cut != cut).await;
 }
@@ -184,11 +194,17 @@ async fn upwards(
     to: &mut tcp::OwnedWriteHalf,
     mut state: watch::Receiver<Network>,
     said: watch::Sender<bool>,
+    has_reply: &AtomicBool,
     counts: &Counts,
 ) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         let Ok(network) = state.wait_for(|network| !network.silent).await.map(|network| *network) else { return };
+        if has_reply.swap(false, Ordering::SeqCst)
+            && let Some(recorded) = &mut *counts.round_trips.lock().unwrap()
+        {
+            recorded.push(buffer[..read].to_vec());
+        }
         let has = |word: &[u8]| buffer[..read].windows(word.len()).any(|bytes| bytes == word);
         if network.last_word.is_some_and(has) {
             said.send_replace(true);
@@ -212,10 +228,12 @@ async fn downwards(
     to: &mut tcp::OwnedWriteHalf,
     mut state: watch::Receiver<Network>,
     heard: watch::Receiver<bool>,
+    has_reply: &AtomicBool,
     counts: &Counts,
 ) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
+        has_reply.store(true, Ordering::SeqCst);
         if *heard.borrow() || take(&counts.losses) {
             counts.broken.fetch_add(1, Ordering::SeqCst);
             return;

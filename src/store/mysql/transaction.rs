@@ -20,9 +20,10 @@ use crate::{
         batch::{Call, check_length},
         sql::{
             connections::close_idle,
+            logging::{can_mute, muted},
             mysql_number,
             server::{MAX_TRIES, RETRY_DELAY, begin, is_read_only},
-            transaction::{Transact, prepare},
+            transaction::{Completion, Transact, prepare},
         },
     },
 };
@@ -88,7 +89,7 @@ impl Transact<MySql> for Table {
     }
 
     /// Completes and commits in one message.
-    async fn write(&self, connection: &mut MySqlConnection, completion: &Call) -> Result<Committed, StoreError> {
+    async fn write(&self, connection: &mut MySqlConnection, completion: &Call) -> Result<Completion, StoreError> {
         let resolved = self.resolve().await?;
         let completion = format!("{}{UNLESS_ABANDONED}", self.statement(completion));
         let time_limit = self.time_limit(completion.len());
@@ -99,22 +100,17 @@ impl Transact<MySql> for Table {
             let settings = self.with_limits(SETTINGS, time_limit);
             format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {RESTORE}")
         };
-        let is_logged = self.transaction_pool.is_application_logged();
-        let Err(error) = execute_hiding_values(connection, text, is_logged).await else {
-            return Ok(Committed::Applied);
+        let is_logged = self.transaction_pool.is_application_logged() && !can_mute();
+        let Err(error) = muted(execute_hiding_values(connection, text, is_logged)).await else {
+            return Ok(Completion::Committed);
         };
         match mysql_number(&error) {
-            Some(OUT_OF_RANGE) => Ok(Committed::Lost),
+            Some(OUT_OF_RANGE) => Ok(Completion::Uncommitted(Committed::Lost)),
             // The server rolled it back after a deadlock, or the handler ended it, perhaps with a statement that
             // commits implicitly.
-            Some(NO_SUCH_SAVEPOINT) => Ok(Committed::Ended),
+            Some(NO_SUCH_SAVEPOINT) => Ok(Completion::Uncommitted(Committed::Ended)),
             _ => Err(self.failed(error)),
         }
-    }
-
-    /// Does nothing, because [`write`](Self::write) has committed.
-    async fn commit(&self, _: Transaction<'static, MySql>) -> Result<(), Error> {
-        Ok(())
     }
 
     async fn roll_back(&self, mut transaction: Transaction<'static, MySql>) {

@@ -95,7 +95,7 @@ where
 const HEX_OUTPUT: &str = "set local bytea_output = hex";
 
 /// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
-/// The only backslash is in an `E''` string, which does not depend on `standard_conforming_strings`.
+/// Backslashes are only in `E''` strings, which do not depend on `standard_conforming_strings`.
 fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
     let mut text = String::with_capacity(statement.text.len());
     let mut pieces = statement.text.trim_start_matches(&*statement.tags).split('$');
@@ -119,16 +119,25 @@ fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
     text
 }
 
-fn literal(value: &Value<'_>, is_array: bool) -> String {
+/// Returns a literal without a type, which it gets from a cast or from the parameter of a procedure.
+pub(super) fn literal(value: &Value<'_>, is_array: bool) -> String {
     let mut values: Vec<_> = match value {
-        Value::Texts(texts) => {
-            texts.iter().map(|text| format!(r"convert_from(E'\\x{}'::bytea,'UTF8')", hex(text.as_bytes()))).collect()
-        }
-        Value::Uuids(uuids) => uuids.iter().map(|uuid| format!("'{uuid}'::uuid")).collect(),
-        Value::Blobs(blobs) => blobs.iter().map(|blob| format!(r"E'\\x{}'::bytea", hex(blob))).collect(),
+        Value::Texts(texts) => texts.iter().map(|text| text_literal(text)).collect(),
+        Value::Uuids(uuids) => uuids.iter().map(|uuid| format!("'{uuid}'")).collect(),
+        Value::Blobs(blobs) => blobs.iter().map(|blob| format!(r"E'\\x{}'", hex(blob))).collect(),
         Value::Integers(integers) => {
             integers.iter().map(|integer| integer.map_or("null".to_owned(), |integer| integer.to_string())).collect()
         }
     };
     if is_array { format!("array[{}]", values.join(",")) } else { values.remove(0) }
+}
+
+/// ASCII is the same in every encoding of a database, so it needs no conversion.
+fn text_literal(text: &str) -> String {
+    let digits = hex(text.as_bytes());
+    if !text.is_ascii() {
+        return format!(r"convert_from(E'\\x{digits}','UTF8')");
+    }
+    let escapes: String = (0..text.len()).flat_map(|at| [r"\x", &digits[2 * at..][..2]]).collect();
+    format!("E'{escapes}'")
 }

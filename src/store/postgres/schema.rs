@@ -1,12 +1,13 @@
 //! Creates the table, and checks an existing one.
 
-use std::slice;
+use std::{slice, sync::atomic::Ordering::Relaxed};
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 use tokio::time::timeout;
 
 use super::{
     adapter::{batch_settings, parameters},
+    procedure,
     protocol::{Value, execute},
     session::{Resolved, Table, is_forbidden},
     statements::{Statements, TAG},
@@ -84,9 +85,13 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     /// not changed.
     pub(super) async fn migrate(&self) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
-        // Another call may have been faster.
-        let _ = self.resolved.set(self.create(session.start()?).await?);
+        let created = self.create(session.start()?).await?;
         session.is_busy = false;
+        // Another call may have been faster.
+        match self.resolved.get() {
+            Some(resolved) => resolved.has_procedure.store(created.has_procedure.into_inner(), Relaxed),
+            None => drop(self.resolved.set(created)),
+        }
         Ok(())
     }
 
@@ -115,6 +120,10 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
                 self.find(&mut transaction).await?.ok_or_else(|| self.missing(None))?
             }
         };
+        if !resolved.has_procedure.load(Relaxed) {
+            let is_created = procedure::create(&mut transaction, &resolved.name).await.map_err(failed)?;
+            resolved.has_procedure.store(is_created, Relaxed);
+        }
         transaction.commit().await.map_err(failed)?;
         Ok(resolved)
     }
@@ -173,7 +182,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
              from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
             name.replace('\'', "''")
         );
-        let found = sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await;
+        let found = sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(&mut *connection).await;
         let Some(row) = found.map_err(|error| self.failed(error))? else { return Ok(None) };
         let text = |at: usize| row.try_get::<Option<String>, _>(at).map_err(|error| self.failed(error));
         check_format(&name, text(2)?.as_deref(), text(3)?.as_deref())?;
@@ -183,6 +192,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let role = text(1)?.unwrap_or_default();
         Ok(Some(Resolved {
             statements: Statements::new(&name, &role),
+            has_procedure: procedure::find(connection, &name).await.map_err(|error| self.failed(error))?.into(),
             name,
             receipts: Receipts::default(),
             is_serializable: false.into(),

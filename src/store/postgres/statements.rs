@@ -82,10 +82,11 @@ select 1::int8, (select attempt from taken), {record}
 from {table} t where t.scope = $1::text and t.idempotency_key = $2::text";
 
 /// Renews each lease whose record still has its token and is not completed. The expiry of the record moves by the same
-/// time. The body is empty if there are no new steps.
+/// time. The body is empty if there are no new steps. A lease of zero ends no later than `updated_at`, for `UNLESS_ABANDONED`.
 const RENEW: &str = r"
 update {table} t set
-    lease_until = {m.term}, expires_at = {m.life}, updated_at = clock_timestamp(),
+    lease_until = case when m.term = 0 then statement_timestamp() else {m.term} end,
+    expires_at = {m.life}, updated_at = clock_timestamp(),
     purge_at = least(t.purge_at, {m.purge}), response_body = coalesce(nullif(m.body, ''), t.response_body)
 from (
     select m.* from {settings ($8::int8[])[2]},
@@ -226,10 +227,14 @@ const SET_LOCK_TIMEOUT: &str = "set_config('lock_timeout', ({milliseconds})::tex
 pub(super) const MARK_RUN: &str = "set local tower_idempotency.run = 'open'";
 
 /// True while the marked transaction is open.
-const OPEN: &str = "current_setting('tower_idempotency.run', true) = 'open'";
+pub(super) const OPEN: &str = "current_setting('tower_idempotency.run', true) = 'open'";
 
 /// True if the handler has taken a role.
-const HAS_ROLE: &str = "current_setting('role') not in ('none', session_user)";
+pub(super) const HAS_ROLE: &str = "current_setting('role') not in ('none', session_user)";
+
+/// The layer may give up on a commit that takes too long, and end the lease. Nothing of the run may be committed after that.
+/// A lease that has only run out still allows the commit.
+pub(super) const UNLESS_ABANDONED: &str = "and t.lease_until > t.updated_at";
 
 /// The settings for a completion in a handler's transaction, which is committed immediately after it. Returns no row,
 /// so nothing is completed, if the handler has ended its transaction.
@@ -349,7 +354,7 @@ impl Statements {
         let restore = RESTORE_SETTINGS.replace("{has_role}", HAS_ROLE);
         let in_transaction = COMPLETE_ONE
             .replace("{settings $7::int8}", &settings)
-            .replace("returning 1::int8", &format!("returning 1::int8, {restore}"));
+            .replace("returning 1::int8", &format!("{UNLESS_ABANDONED} returning 1::int8, {restore}"));
         let role = format!("'{}'", role.replace('\'', "''"));
         Self {
             claim: batch(CLAIM),

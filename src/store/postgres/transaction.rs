@@ -2,7 +2,10 @@
 
 use std::{
     slice,
-    sync::{Arc, PoisonError, atomic::AtomicBool},
+    sync::{
+        Arc, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use async_trait::async_trait;
@@ -12,21 +15,84 @@ use sqlx::{Error, PgConnection, Postgres, Row, Transaction};
 use super::{
     PostgresStore,
     adapter::parameters,
+    procedure,
     protocol::{Value, execute},
-    session::{Table, is_forbidden},
+    session::{Resolved, Table, is_forbidden},
     statements::{KEEP_ROLE, MARK_RUN, ROLL_BACK, TAKES_ROLES},
 };
 use crate::store::{
     Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
     batch::Call,
     sql::{
+        code,
+        logging::{can_mute, muted},
         rows::Columns,
         server::begin,
-        transaction::{Transact, prepare},
+        transaction::{Completion, Transact, prepare},
     },
 };
 
+/// A longer response is sent as a parameter, because it takes twice its size as text.
+const MAX_TEXT_BYTES: usize = 32 << 10;
+
+const NO_SUCH_PROCEDURE: &str = "42883";
+
 impl Table {
+    async fn complete_and_commit(
+        &self,
+        connection: &mut PgConnection,
+        resolved: &Resolved,
+        values: &[Value<'_>],
+    ) -> Result<Completion, StoreError> {
+        let Err(error) = muted(procedure::commit(connection, &resolved.name, values)).await else {
+            return Ok(Completion::Committed);
+        };
+        match code(&error).as_deref() {
+            Some(procedure::LOST) => return Ok(Completion::Uncommitted(Committed::Lost)),
+            Some(procedure::ENDED) => return Ok(Completion::Uncommitted(Committed::Ended)),
+            Some(procedure::UNEXPECTED_ROLE) => {
+                self.remember_that_roles_are_taken();
+                return Err(new_role());
+            }
+            Some(NO_SUCH_PROCEDURE) => resolved.has_procedure.store(false, Relaxed),
+            // The right was revoked, or the handler has taken a role without it.
+            _ if is_forbidden(&error) => {
+                resolved.has_procedure.store(false, Relaxed);
+                self.remember_that_roles_are_taken();
+            }
+            _ => {}
+        }
+        Err(self.failed(error))
+    }
+
+    /// Completes without the procedure. `has_switched` says whether the session was given the store's role.
+    async fn complete(
+        &self,
+        connection: &mut PgConnection,
+        values: &[Value<'_>],
+        has_switched: bool,
+    ) -> Result<Committed, StoreError> {
+        let statements = self.statements();
+        let protocol = self.protocol.hiding_values(self.transaction_pool.is_application_logged());
+        let completed = execute(connection, protocol, &statements.complete_in_transaction, values).await;
+        if completed.as_ref().is_err_and(is_forbidden) {
+            self.remember_that_roles_are_taken();
+        }
+        let mut rows = completed.map_err(|error| self.failed(error))?;
+        let is_applied = !rows.is_empty();
+        if !is_applied {
+            let open = execute(connection, self.protocol, &statements.is_open, &[]).await;
+            rows = open.map_err(|error| self.failed(error))?;
+        }
+        let Some(row) = rows.first() else { return Ok(Committed::Ended) };
+        if !has_switched && row.number(1)? == Some(1) {
+            // Rolled back, because the session would keep the role, and the role may not see the record.
+            self.remember_that_roles_are_taken();
+            return Err(new_role());
+        }
+        Ok(if is_applied { Committed::Applied } else { Committed::Lost })
+    }
+
     fn takes_roles(&self) -> Option<bool> {
         *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -57,42 +123,30 @@ impl Transact<Postgres> for Table {
         begin(&self.transaction_pool.application, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
     }
 
-    async fn write(&self, connection: &mut PgConnection, completion: &Call) -> Result<Committed, StoreError> {
-        let statements = &self.resolve().await?.statements;
+    async fn write(&self, connection: &mut PgConnection, completion: &Call) -> Result<Completion, StoreError> {
+        let resolved = self.resolve().await?;
         let mut values = parameters(slice::from_ref(completion));
-        let is_new = || StoreError::unavailable("the handler has taken a role that was granted only recently");
         let mut role = None;
         if self.takes_roles() != Some(false) {
-            let entered = execute(connection, self.protocol, &statements.switch_role, &[]).await;
+            let entered = execute(connection, self.protocol, &resolved.statements.switch_role, &[]).await;
             let entered = entered.map_err(|error| self.failed(error))?;
             let Some(row) = entered.first() else {
                 return Err(StoreError::unavailable("the database returned no row"));
             };
             if row.number(1)? == Some(1) {
-                return Err(is_new());
+                return Err(new_role());
             }
             role = Some(row.text(0)?);
         }
-        let is_prepared = role.is_some();
+        let has_switched = role.is_some();
         values.push(Value::Texts(vec![role.unwrap_or_default().into()]));
-        let protocol = self.protocol.hiding_values(self.transaction_pool.is_application_logged());
-        let completed = execute(connection, protocol, &statements.complete_in_transaction, &values).await;
-        if completed.as_ref().is_err_and(is_forbidden) {
-            self.remember_that_roles_are_taken();
+        if resolved.has_procedure.load(Relaxed)
+            && completion.bytes() <= MAX_TEXT_BYTES
+            && (!self.transaction_pool.is_application_logged() || can_mute())
+        {
+            return self.complete_and_commit(connection, resolved, &values).await;
         }
-        let mut rows = completed.map_err(|error| self.failed(error))?;
-        let is_applied = !rows.is_empty();
-        if !is_applied {
-            let open = execute(connection, self.protocol, &statements.is_open, &[]).await;
-            rows = open.map_err(|error| self.failed(error))?;
-        }
-        let Some(row) = rows.first() else { return Ok(Committed::Ended) };
-        if !is_prepared && row.number(1)? == Some(1) {
-            // Rolled back, because the session would keep the role, and the role may not see the record.
-            self.remember_that_roles_are_taken();
-            return Err(is_new());
-        }
-        Ok(if is_applied { Committed::Applied } else { Committed::Lost })
+        self.complete(connection, &values, has_switched).await.map(Completion::Uncommitted)
     }
 
     /// If the session has become read-only, this ends it, because the pool would otherwise hand it to the next handler.
@@ -104,4 +158,8 @@ impl Transact<Postgres> for Table {
     fn failed(&self, error: Error) -> StoreError {
         Self::failed(self, error)
     }
+}
+
+fn new_role() -> StoreError {
+    StoreError::unavailable("the handler has taken a role that was granted only recently")
 }

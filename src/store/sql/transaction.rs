@@ -31,6 +31,15 @@ use crate::{
 /// How long to wait for a rollback. After that the connection is left to the pool, which closes it if it is broken.
 const ROLLBACK: Duration = Duration::from_secs(2);
 
+/// What [`Transact::write`] has done.
+pub(crate) enum Completion {
+    /// It has completed the record, and committed in the same message.
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    Committed,
+    /// It has left the end of the transaction to the caller.
+    Uncommitted(Committed),
+}
+
 /// What each database implements for the transactions of handlers.
 #[async_trait]
 pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
@@ -44,16 +53,12 @@ pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
     }
 
     /// Writes a completion, fenced, if the transaction is still the one that was begun. This is not retried, because an
-    /// error makes the transaction unusable. It may commit too, if the database takes both in one message.
-    async fn write(&self, connection: &mut DB::Connection, completion: &Call) -> Result<Committed, StoreError>;
-
-    /// Commits everything that was written, after [`write`](Self::write) was applied. The future of this method and that
-    /// of [`roll_back`](Self::roll_back) are never dropped half way.
-    async fn commit(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error> {
-        transaction.commit().await
-    }
+    /// error makes the transaction unusable. It may commit too, unless the lease was ended: the layer does that when it
+    /// stops waiting for the result.
+    async fn write(&self, connection: &mut DB::Connection, completion: &Call) -> Result<Completion, StoreError>;
 
     /// Rolls back after [`write`](Self::write), and restores the session to the state in which the handler left it.
+    /// This is never dropped half way.
     async fn roll_back(&self, transaction: Transaction<'static, DB>) {
         // If this fails, the connection is broken, and the pool closes it.
         let _ = self.undo(transaction).await;
@@ -370,13 +375,16 @@ async fn end<DB: Database>(
     is_awaited: impl Fn() -> bool + Send,
 ) -> Result<Committed, StoreError> {
     let refused = match database.write(&mut transaction, completion).await {
-        Ok(Committed::Applied) if is_awaited() => {
-            let committed = database.commit(transaction).await;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
+        Ok(Completion::Committed) => return Ok(Committed::Applied),
+        Ok(Completion::Uncommitted(Committed::Applied)) if is_awaited() => {
+            let committed = transaction.commit().await;
             return committed.map(|()| Committed::Applied).map_err(|error| database.failed(error).into_unavailable());
         }
-        Ok(Committed::Applied) => Err(StoreError::unavailable("the commit took too long")),
+        Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit took too long")),
+        Ok(Completion::Uncommitted(refused)) => Ok(refused),
         // The rejection is temporary, because another transaction may accept the response.
-        refused => refused.map_err(StoreError::into_unavailable),
+        Err(error) => Err(error.into_unavailable()),
     };
     database.roll_back(transaction).await;
     refused

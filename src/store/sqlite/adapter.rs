@@ -29,7 +29,7 @@ use crate::{
         batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
         sql::{
             rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
-            transaction::{Transact, prepare},
+            transaction::{Completion, Transact, prepare},
         },
     },
 };
@@ -299,13 +299,13 @@ impl Transact<Sqlite> for Table {
         Ok(transaction)
     }
 
-    async fn write(&self, connection: &mut SqliteConnection, completion: &Call) -> Result<Committed, StoreError> {
+    async fn write(&self, connection: &mut SqliteConnection, completion: &Call) -> Result<Completion, StoreError> {
         let statements = Arc::clone(&self.statements.complete_in_transaction);
         let arguments = arguments(slice::from_ref(completion)).map_err(|error| self.failed(error))?;
         match sqlx::query_with(AssertSqlSafe(statements), arguments).fetch_all(connection).await {
             // The other rows are those of existing records.
-            Ok(rows) if rows.iter().any(|row| row.len() != COLUMNS) => Ok(Committed::Applied),
-            Ok(_) => Ok(Committed::Lost),
+            Ok(rows) if rows.iter().any(|row| row.len() != COLUMNS) => Ok(Completion::Uncommitted(Committed::Applied)),
+            Ok(_) => Ok(Completion::Uncommitted(Committed::Lost)),
             Err(error) if is_savepoint_missing(&error) => Err(StoreError::unavailable(
                 "the handler's transaction is gone; SQLite rolled it back after an error, or the handler ended it",
             )),

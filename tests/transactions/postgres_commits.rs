@@ -1,0 +1,171 @@
+//! A commit on PostgreSQL keeps the same rules in one message, with the procedure, and in two.
+
+use std::time::Duration;
+
+use http::Extensions;
+use sqlx::PgPool;
+use tower_idempotency::{
+    IdempotencyKey, PostgresStore, Scope, Store,
+    store::{Committed, Fenced, Lease, RecordId, State, StoreTransaction, Token, TransactionalStore},
+};
+
+use crate::support::{
+    calls::{DAY, LONG, answer, claim, claimed, id, told, until},
+    postgres::{Database, Server},
+    proxy::Proxy,
+    sql::SqlPool,
+};
+
+struct Shop {
+    pool: PgPool,
+    store: PostgresStore,
+    database: Database,
+}
+
+impl Shop {
+    async fn open(has_procedure: bool) -> Option<Self> {
+        let database = Server::shared()?.database().await;
+        let pool = database.application_pool(3).await;
+        let store = PostgresStore::new(pool.clone());
+        pool.run(&format!("{} create table charges (name text)", store.ddl())).await;
+        if has_procedure {
+            store.migrate().await.unwrap();
+        }
+        Some(Self { pool, store, database })
+    }
+
+    async fn both() -> impl Iterator<Item = Self> {
+        Self::open(true).await.into_iter().chain(Self::open(false).await)
+    }
+
+    /// Claims a key, inserts a charge, and sends further statements.
+    async fn charge(&self, key: &str, then: &str) -> (Token, Box<dyn StoreTransaction>) {
+        let (token, mut prepared) = (claimed(&self.store, key).await, Extensions::new());
+        let transaction = self.store.prepare(&id(key), token, &mut prepared);
+        self.pool.write(&prepared, &format!("insert into charges values ('{key}'); {then}")).await.unwrap();
+        (token, transaction)
+    }
+
+    async fn commit(&self, key: &str, then: &str) -> Result<Committed, String> {
+        self.charge(key, then).await.1.commit(&answer("x"), DAY).await.map_err(|error| told(&error))
+    }
+
+    /// Waits for the transactions that have used the table.
+    async fn charges(&self) -> Vec<String> {
+        self.pool.column("lock table charges; select name from charges order by name", 0).await
+    }
+}
+
+#[tokio::test]
+async fn nothing_commits_after_the_layer_has_given_up_but_a_lease_that_ran_out_does_not_fence() {
+    for shop in Shop::both().await {
+        for round in 0..20 {
+            for (term, expected) in [(Duration::ZERO, Committed::Lost), (Duration::from_millis(1), Committed::Applied)]
+            {
+                let key = format!("{round} {term:?}");
+                let (token, mut transaction) = shop.charge(&key, "").await;
+                let renewed = shop.store.renew(&id(&key), token, Lease { term, ..LONG }, None).await;
+                assert_eq!(renewed.unwrap(), Fenced::Applied);
+                let state = async || shop.store.lookup(&id(&key)).await.unwrap().unwrap().state;
+                until("the lease ends", async || matches!(state().await, State::Abandoned { .. }).then_some(())).await;
+                assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), expected);
+            }
+        }
+        assert_eq!(shop.charges().await.len(), 20);
+    }
+}
+
+#[tokio::test]
+async fn a_run_that_has_lost_its_record_commits_nothing_even_if_its_connection_breaks() {
+    let mut shop = or_skip!(Shop::open(true).await);
+    let proxy = Proxy::before(([127, 0, 0, 1], shop.database.port).into()).await;
+    shop.store =
+        PostgresStore::new(PgPool::connect_lazy_with((*shop.pool.connect_options()).clone().port(proxy.port())));
+    proxy.hang_up_after(b"COMMIT and chain");
+    for key in (0..10).map(|at| at.to_string()) {
+        let (token, mut transaction) = shop.charge(&key, "").await;
+        assert_eq!(shop.store.release(&id(&key), token).await.unwrap(), Fenced::Applied);
+        assert!(transaction.commit(&answer("x"), DAY).await.is_err());
+    }
+    assert!(shop.charges().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_locked_record_or_another_transaction_commits_nothing() {
+    for shop in Shop::both().await {
+        let (_, mut transaction) = shop.charge("locked", "").await;
+        let _lock = shop.pool.hold("select from idempotency_keys for update").await;
+        let error = told(&transaction.commit(&answer("x"), DAY).await.unwrap_err());
+        assert!(error.contains("lock timeout"), "{error}");
+        assert_eq!(
+            shop.commit("ended", "rollback; begin; insert into charges values ('half')").await,
+            Ok(Committed::Ended)
+        );
+        assert!(shop.charges().await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn the_commit_is_durable_and_has_the_role_and_lock_timeout_of_the_handler() {
+    for mut shop in Shop::both().await {
+        shop.pool
+            .run(
+                "create table seen (settings text);
+                 create function see() returns trigger language plpgsql as $$ begin
+                     insert into seen select concat_ws(' ', current_setting('synchronous_commit'),
+                         current_setting('lock_timeout'), current_setting('role'));
+                     return null;
+                 end $$;
+                 create constraint trigger see after insert on charges deferrable initially deferred
+                     for each row execute function see()",
+            )
+            .await;
+        shop.store = PostgresStore::new(shop.database.pool(1).await);
+        let settings = "set local synchronous_commit = off; set local lock_timeout = 7000; set local role shop";
+        assert_eq!(shop.commit("k", settings).await, Ok(Committed::Applied));
+        assert_eq!(shop.pool.text("select settings from seen").await, "on 7s shop");
+    }
+}
+
+#[tokio::test]
+async fn any_scope_key_response_and_retention_arrive_as_they_are() {
+    for shop in Shop::both().await {
+        for (scope, length, retention) in
+            [("", 0, DAY), ("'); --\\x\0\n$1::", 9, Duration::MAX), ("é'日本", 9, DAY), ("long", 40_000, DAY)]
+        {
+            let id = RecordId::new(Scope::new(scope), IdempotencyKey::new(r"a'\'$$1").unwrap());
+            let (claim, mut prepared, response) = (claim(), Extensions::new(), answer(&"'".repeat(length)));
+            let _ = shop.store.claim(&id, &claim).await.unwrap();
+            let mut transaction = shop.store.prepare(&id, claim.token, &mut prepared);
+            shop.pool.write(&prepared, "set local standard_conforming_strings = off").await.unwrap();
+            assert_eq!(transaction.commit(&response, retention).await.unwrap(), Committed::Applied);
+            assert_eq!(shop.store.lookup(&id).await.unwrap().unwrap().state, State::Completed(response));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_procedure_that_is_dropped_or_revoked_fails_one_commit_and_no_later_one() {
+    for change in ["drop procedure {}", "revoke execute on procedure {} from public, shop"] {
+        let mut shop = or_skip!(Shop::open(true).await);
+        shop.pool.run(&change.replace("{}", "idempotency_keys_complete_1")).await;
+        assert!(shop.commit("a", "").await.is_err());
+        assert_eq!(shop.commit("b", "").await, Ok(Committed::Applied));
+        shop.store = PostgresStore::new(shop.pool.clone());
+        shop.store.migrate().await.unwrap();
+        assert_eq!(shop.commit("c", "").await, Ok(Committed::Applied));
+        assert_eq!(shop.charges().await, ["b", "c"]);
+    }
+}
+
+#[tokio::test]
+async fn an_outdated_procedure_is_not_called_and_one_that_cannot_be_created_fails_no_migration() {
+    let mut shop = or_skip!(Shop::open(true).await);
+    let rename = "alter schema public rename to moved; create schema public authorization shop;
+        alter table moved.charges set schema public; alter schema moved owner to current_user;
+        revoke create on schema moved from public";
+    shop.database.pool(1).await.run(rename).await;
+    shop.store = PostgresStore::new(shop.pool.clone()).schema("moved").unwrap();
+    shop.store.migrate().await.unwrap();
+    assert_eq!(shop.commit("k", "").await, Ok(Committed::Applied));
+}
