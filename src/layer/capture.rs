@@ -17,7 +17,7 @@ use crate::{
     layer::{
         body::{Body, without_marker},
         config::{Config, Shared},
-        framing::has_no_body,
+        framing::{has, has_no_body},
     },
     response::{Encoder, StoredResponse},
 };
@@ -146,7 +146,7 @@ pub(crate) fn whole(config: &Config, response: &Response<Bytes>) -> StoredRespon
 fn stated_length(head: &response::Parts) -> Option<u64> {
     let mut lengths = head.headers.get_all(header::CONTENT_LENGTH).iter();
     match (lengths.next(), lengths.next()) {
-        (Some(length), None) if !has_no_body(head.status) && !head.headers.contains_key(header::TRANSFER_ENCODING) => {
+        (Some(length), None) if !has_no_body(head.status) && !has(&head.headers, &header::TRANSFER_ENCODING) => {
             length.to_str().ok().and_then(|length| length.parse().ok())
         }
         _ => None,
@@ -157,7 +157,7 @@ fn stated_length(head: &response::Parts) -> Option<u64> {
 const STREAMS: [&str; 4] =
     ["text/event-stream", "multipart/x-mixed-replace", "application/x-ndjson", "application/json-seq"];
 
-const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+static X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// Returns whether a response has to reach the client while it is produced. This applies to switched protocols, to
 /// media types for streams, and to responses that ask proxies not to buffer.
@@ -168,5 +168,5 @@ fn is_stream(head: &response::Parts) -> bool {
     let content_type = head.headers.get(header::CONTENT_TYPE);
     head.status == StatusCode::SWITCHING_PROTOCOLS
         || content_type.is_some_and(|value| STREAMS.iter().any(|stream| starts_with(value, stream)))
-        || head.headers.get(&X_ACCEL_BUFFERING).is_some_and(|value| starts_with(value, "no"))
+        || has(&head.headers, &X_ACCEL_BUFFERING) && starts_with(&head.headers[&X_ACCEL_BUFFERING], "no")
 }

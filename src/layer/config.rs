@@ -17,7 +17,7 @@ use crate::{
     key::{self, IdempotencyKey, KeyError, KeySyntax, Profile, Scope},
     layer::{
         fingerprinter::{Credentials, Fingerprinter, Hashing, sent_uri},
-        framing::is_never_replayed,
+        framing::{has, is_never_replayed},
         key_source::{KeySource, Place},
         outcome::Outcome,
         preset::Preset,
@@ -208,7 +208,7 @@ impl Config {
     /// Returns the key of a request, on which all its key headers must agree.
     fn key(&self, headers: &HeaderMap) -> Result<Option<IdempotencyKey>, KeyError> {
         let mut found = None;
-        for name in self.key_headers.iter().filter(|name| headers.contains_key(*name)) {
+        for name in self.key_headers.iter().filter(|name| has(headers, name)) {
             let key = self.key_syntax.parse_in(self.profile, headers.get_all(name))?;
             if found.is_some_and(|found| found != key) {
                 return Err(KeyError::Conflicting);
@@ -275,10 +275,10 @@ fn is_success(head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
         && !trailers.is_some_and(is_grpc_error)
 }
 
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// Returns whether a gRPC response is an error. Its status is still 200, and the error is in the trailers, or in the
 /// headers if there is no message.
 fn is_grpc_error(fields: &HeaderMap) -> bool {
-    fields.get(&GRPC_STATUS).is_some_and(|status| status != "0")
+    has(fields, &GRPC_STATUS) && fields[&GRPC_STATUS] != "0"
 }

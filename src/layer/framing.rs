@@ -8,9 +8,9 @@ use crate::response::REPLAYED;
 /// Returns which headers belong to one connection or one moment, and so are never replayed: the connection-specific
 /// fields of RFC 9110 section 7.6.1, those named by `Connection`, `Date`, and our own marker.
 pub(crate) fn is_never_replayed(headers: &HeaderMap) -> impl Fn(&HeaderName) -> bool {
-    const NEVER: [HeaderName; 5] =
+    static NEVER: [HeaderName; 5] =
         [header::CONNECTION, header::TRANSFER_ENCODING, header::TE, header::UPGRADE, header::DATE];
-    let options = headers.contains_key(header::CONNECTION).then(|| headers.get_all(header::CONNECTION));
+    let options = has(headers, &header::CONNECTION).then(|| headers.get_all(header::CONNECTION));
     move |name| {
         NEVER.contains(name)
             || matches!(name.as_str(), "keep-alive" | "proxy-connection")
@@ -64,9 +64,14 @@ pub(crate) fn unmark(headers: &mut HeaderMap) {
 /// Removes all lines of a header. This does not use `HeaderMap::remove`, which would change the order of the other
 /// headers.
 fn remove(headers: &mut HeaderMap, name: &HeaderName) {
-    if headers.contains_key(name) {
+    if has(headers, name) {
         let all = std::mem::take(headers);
         let others = all.iter().filter(|(other, _)| *other != name);
         *headers = others.map(|(name, value)| (name.clone(), value.clone())).collect();
     }
+}
+
+/// Returns whether there is such a header. Among the few headers of a message, comparing is faster than hashing the name.
+pub(crate) fn has(headers: &HeaderMap, name: &HeaderName) -> bool {
+    headers.keys().any(|other| other == name)
 }

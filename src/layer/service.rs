@@ -15,7 +15,7 @@ use pin_project_lite::pin_project;
 use tower::{BoxError, Service};
 
 use crate::{
-    layer::{body::Body, config::Shared, guard::guard, preset::Echo},
+    layer::{body::Body, config::Shared, framing::has, guard::guard, preset::Echo},
     observe,
     task::{MustFinish, RunToEndFuture},
 };
@@ -73,7 +73,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let config = &self.shared.config;
-        if !config.guards(request.method().as_str(), |name| request.headers().contains_key(name)) {
+        if !config.guards(request.method().as_str(), |name| has(request.headers(), name)) {
             return ResponseFuture { kind: Kind::Bypassed { future: self.inner.call(request.map(Body::passed)) } };
         }
         // The service that is ready handles this request, and its clone, which is not ready, stays.

@@ -1,7 +1,6 @@
 //! The claims of this process: whose leases are renewed, who is woken up at the end, and what a drain waits for.
 
 use std::{
-    hash::{BuildHasher, RandomState},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
@@ -26,7 +25,6 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Executions {
     held: Mutex<Held>,
-    hasher: RandomState,
     live: AtomicUsize,
     idle: Notify,
     pub(super) waiters: Waiters,
@@ -136,8 +134,7 @@ impl Executions {
             Stage::Freeing => entry.claim.token == token,
             Stage::Ending => false,
         };
-        let hash = self.hasher.hash_one(id);
-        self.lock().entries.find(hash, is_owner).map(|entry| entry.claim.token)
+        self.lock().entries.find(id.table_hash, is_owner).map(|entry| entry.claim.token)
     }
 
     /// Resolves when the execution with this token ends or loses its record. Returns `None` if that has already
@@ -266,8 +263,7 @@ impl Executions {
 
     /// Accesses the claim with this token, if it belongs to this process.
     fn with_entry<T>(&self, id: &RecordId, token: Token, access: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        let hash = self.hasher.hash_one(id);
-        self.lock().entries.find_mut(hash, |entry| entry.claim.token == token).map(access)
+        self.lock().entries.find_mut(id.table_hash, |entry| entry.claim.token == token).map(access)
     }
 
     // A panic cannot leave it in an inconsistent state, because only methods of maps run under the lock.
@@ -319,7 +315,7 @@ impl Execution {
         claim: Claim,
         lease_start: Option<Instant>,
     ) -> Registered {
-        let (hash, schedule) = (self.executions.hasher.hash_one(&id), (RuntimeId::current(), claim.lease.term));
+        let (hash, schedule) = (id.table_hash, (RuntimeId::current(), claim.lease.term));
         let renew_at = lease_start.map(|start| start + claim.lease.term / RENEWALS_PER_LEASE);
         let stage = if renew_at.is_some() { Stage::Running } else { Stage::Freeing };
         let mut held = self.executions.lock();
@@ -341,7 +337,7 @@ impl Execution {
             steps: None,
             waiters: None,
         };
-        held.entries.insert_unique(hash, entry, |entry| self.executions.hasher.hash_one(&entry.id));
+        held.entries.insert_unique(hash, entry, |entry| entry.id.table_hash);
         self.held = Some(hash);
         renew_at.and_then(|_| held.start_renewing(schedule)).map_or(Registered::Added, Registered::NeedsRenewer)
     }

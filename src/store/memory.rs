@@ -6,7 +6,7 @@ mod interleavings;
 mod room;
 mod shard;
 
-use std::{collections::hash_map::RandomState, fmt, hash::BuildHasher, sync::PoisonError, time::Duration};
+use std::{fmt, sync::PoisonError, time::Duration};
 
 use async_trait::async_trait;
 use tokio::{task::yield_now, time::Instant};
@@ -15,7 +15,7 @@ pub use self::room::WhenFull;
 use self::{
     content::Content,
     room::{NoRoom, Room, Shares},
-    shard::{Hashed, Moment, Shard},
+    shard::{Moment, Shard},
 };
 use crate::{
     response::StoredResponse,
@@ -70,8 +70,6 @@ const PER_LOCK: usize = 128;
 /// ```
 pub struct MemoryStore {
     shards: Box<[Mutex<Shard>]>,
-    /// Random, so clients cannot choose keys that all fall into one shard.
-    hasher: RandomState,
     /// The shard from which the next claim removes expired records.
     turn: AtomicUsize,
     start: Instant,
@@ -88,7 +86,6 @@ impl MemoryStore {
     pub fn new() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            hasher: RandomState::new(),
             turn: AtomicUsize::new(0),
             start: Instant::now(),
             room: Room::new(1_000_000, 1 << 30),
@@ -184,10 +181,9 @@ impl MemoryStore {
     }
 
     /// Locks the shard of a record.
-    fn shard_of<'a>(&self, id: &'a RecordId) -> (Hashed<'a>, MutexGuard<'_, Shard>) {
-        let hash = self.hasher.hash_one(id);
+    fn shard_of(&self, id: &RecordId) -> MutexGuard<'_, Shard> {
         // The hash table in the shard uses the lowest and the highest bits.
-        (Hashed { id, hash }, self.shard((hash >> 32) as usize))
+        self.shard((id.table_hash >> 32) as usize)
     }
 
     /// Locks a shard. Poison is ignored, because a panic under the lock would be a bug in this file that leaves other
@@ -232,7 +228,7 @@ impl fmt::Debug for MemoryStore {
 impl Store for MemoryStore {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         loop {
-            let (id, mut shard) = self.shard_of(id);
+            let mut shard = self.shard_of(id);
             // Read under the lock, here and below, so no record seems to be created after the current time.
             let now = self.now();
             let removed = shard.remove_expired(now, PER_CLAIM, &self.room);
@@ -260,7 +256,7 @@ impl Store for MemoryStore {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        let (id, mut shard) = self.shard_of(id);
+        let mut shard = self.shard_of(id);
         Ok(shard.renew(id, token, lease, steps, self.now(), &self.room))
     }
 
@@ -273,17 +269,17 @@ impl Store for MemoryStore {
     ) -> Result<Fenced, StoreError> {
         // Copied before taking the lock, because a response may be long.
         let content = Content::completed(id, response);
-        let (id, mut shard) = self.shard_of(id);
+        let mut shard = self.shard_of(id);
         Ok(shard.complete(id, token, content, retention, self.now(), &self.room))
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        let (id, mut shard) = self.shard_of(id);
+        let mut shard = self.shard_of(id);
         Ok(shard.release(id, token, self.now(), &self.room))
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        let (id, mut shard) = self.shard_of(id);
+        let mut shard = self.shard_of(id);
         Ok(shard.lookup(id, self.now()))
     }
 

@@ -1,6 +1,11 @@
 //! The values that a store takes and returns: records, claims, tokens and leases.
 
-use std::time::Duration;
+use std::{
+    fmt,
+    hash::{BuildHasher, Hash, Hasher, RandomState},
+    sync::LazyLock,
+    time::Duration,
+};
 
 use uuid::Uuid;
 
@@ -27,17 +32,33 @@ use crate::{
 /// assert_ne!(id, RecordId::new(Scope::new("org-8"), id.key().clone()));
 /// # Ok::<(), tower_idempotency::KeyError>(())
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct RecordId {
+    /// For the hash tables of this process, which each request looks into several times. Clients cannot predict it.
+    pub(crate) table_hash: u64,
     scope: Scope,
     key: IdempotencyKey,
+}
+
+/// Omits `table_hash`, which differs between processes.
+impl Hash for RecordId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.scope, &self.key).hash(state);
+    }
+}
+
+impl fmt::Debug for RecordId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordId").field("scope", &self.scope).field("key", &self.key).finish()
+    }
 }
 
 impl RecordId {
     /// Creates the identity from a scope and a key.
     #[must_use]
     pub fn new(scope: Scope, key: IdempotencyKey) -> Self {
-        Self { scope, key }
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Self { table_hash: HASHER.hash_one((&scope, &key)), scope, key }
     }
 
     /// Returns the scope of the key.

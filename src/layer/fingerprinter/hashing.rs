@@ -141,7 +141,7 @@ pub(crate) struct Credentials<'a>(Vec<&'a HeaderName>);
 impl<'a> Credentials<'a> {
     pub(crate) fn of(headers: &'a HeaderMap, key_headers: &[HeaderName]) -> Self {
         let mut names: Vec<_> =
-            headers.keys().filter(|name| is_credential(name) && !key_headers.contains(name)).collect();
+            headers.keys().filter(|name| !key_headers.contains(name) && is_credential(name)).collect();
         names.sort_unstable_by_key(|name| name.as_str());
         Self(names)
     }
@@ -168,6 +168,11 @@ impl<'a> Credentials<'a> {
 }
 
 fn is_credential(name: &HeaderName) -> bool {
+    // Nearly every request has these.
+    if matches!(name.as_str(), "host" | "content-type" | "content-length" | "accept" | "accept-encoding" | "user-agent")
+    {
+        return false;
+    }
     let text = name.as_str().as_bytes();
     // Looks at each letter once, because this runs for each header of each request.
     let begins = |at: usize, words: &[&[u8]]| words.iter().any(|word| text[at..].starts_with(word));
@@ -181,7 +186,7 @@ fn is_credential(name: &HeaderName) -> bool {
         b'p' => begins(at, &[b"password", b"principal"]),
         b's' => begins(at, &[b"secret", b"session"]),
         b't' => begins(at, &[b"tenant", b"token"]),
-        b'u' => begins(at, &[b"user"]) && *name != header::USER_AGENT,
+        b'u' => begins(at, &[b"user"]),
         _ => false,
     });
     has_word || *name == header::COOKIE

@@ -41,13 +41,6 @@ pub(super) struct Shard {
     quiet_until: Moment,
 }
 
-/// The identity of a record with its hash, which is computed once for the shard and its table.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Hashed<'a> {
-    pub(super) id: &'a RecordId,
-    pub(super) hash: u64,
-}
-
 /// One record: in flight, abandoned or completed. It may have expired.
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -62,7 +55,7 @@ pub(super) struct Entry {
 
 impl Shard {
     /// Claims a record like [`Store::claim`](crate::Store::claim).
-    pub(super) fn claim(&mut self, id: Hashed<'_>, claim: &Claim, now: Moment, room: &Room) -> Result<Claimed, NoRoom> {
+    pub(super) fn claim(&mut self, id: &RecordId, claim: &Claim, now: Moment, room: &Room) -> Result<Claimed, NoRoom> {
         let lease_until = after(now, claim.lease.term);
         let expires_at = after(lease_until, claim.lease.unsettled);
         match self.find(id) {
@@ -77,13 +70,13 @@ impl Shard {
                 entry.lease_until = lease_until;
                 let attempt = entry.attempt;
                 let before = mem::replace(&mut entry.expires_at, expires_at);
-                self.postpone(id.hash, before, expires_at);
+                self.postpone(id.table_hash, before, expires_at);
                 return Ok(Claimed::Acquired { attempt });
             }
-            Some(_expired) => drop(self.remove(id.hash, |entry| entry.content.is_of(id.id), room)),
+            Some(_expired) => drop(self.remove(id.table_hash, |entry| entry.content.is_of(id), room)),
             None => {}
         }
-        let content = Content::Claimed(id.id.clone(), None);
+        let content = Content::Claimed(id.clone(), None);
         room.admit(content.scope(), content.len())?;
         let entry = Entry {
             content,
@@ -94,14 +87,14 @@ impl Shard {
             lease_until,
             expires_at,
         };
-        self.records.insert_unique(id.hash, (id.hash, Box::new(entry)), |(hash, _)| *hash);
-        self.expect(id.hash, expires_at);
+        self.records.insert_unique(id.table_hash, (id.table_hash, Box::new(entry)), |(hash, _)| *hash);
+        self.expect(id.table_hash, expires_at);
         Ok(Claimed::Acquired { attempt: 1 })
     }
 
     pub(super) fn renew(
         &mut self,
-        id: Hashed<'_>,
+        id: &RecordId,
         token: Token,
         lease: Lease,
         steps: Option<&StoredResponse>,
@@ -118,13 +111,13 @@ impl Shard {
         entry.lease_until = after(now, lease.term);
         let expires_at = after(entry.lease_until, lease.unsettled);
         let before = mem::replace(&mut entry.expires_at, expires_at);
-        self.postpone(id.hash, before, expires_at);
+        self.postpone(id.table_hash, before, expires_at);
         Fenced::Applied
     }
 
     pub(super) fn complete(
         &mut self,
-        id: Hashed<'_>,
+        id: &RecordId,
         token: Token,
         content: Content,
         retention: Duration,
@@ -137,22 +130,22 @@ impl Shard {
             entry.content = content;
             let expires_at = after(now, retention);
             let before = mem::replace(&mut entry.expires_at, expires_at);
-            self.forget(id.hash, before);
-            self.completed.push(Reverse((expires_at, id.hash)));
+            self.forget(id.table_hash, before);
+            self.completed.push(Reverse((expires_at, id.table_hash)));
             self.quiet_until = self.quiet_until.min(expires_at);
         }
         Fenced::Applied
     }
 
-    pub(super) fn release(&mut self, id: Hashed<'_>, token: Token, now: Moment, room: &Room) -> Fenced {
+    pub(super) fn release(&mut self, id: &RecordId, token: Token, now: Moment, room: &Room) -> Fenced {
         if self.held(id, token, now).is_none_or(|entry| entry.content.is_completed()) {
             return Fenced::Lost;
         }
-        drop(self.remove(id.hash, |entry| entry.content.is_of(id.id), room));
+        drop(self.remove(id.table_hash, |entry| entry.content.is_of(id), room));
         Fenced::Applied
     }
 
-    pub(super) fn lookup(&mut self, id: Hashed<'_>, now: Moment) -> Option<Record> {
+    pub(super) fn lookup(&mut self, id: &RecordId, now: Moment) -> Option<Record> {
         self.find(id).filter(|entry| now < entry.expires_at).map(|entry| entry.read(now))
     }
 
@@ -215,13 +208,13 @@ impl Shard {
         found
     }
 
-    fn find(&mut self, id: Hashed<'_>) -> Option<&mut Entry> {
-        let same = |(hash, entry): &(u64, Box<Entry>)| *hash == id.hash && entry.content.is_of(id.id);
-        self.records.find_mut(id.hash, same).map(|(_, entry)| &mut **entry)
+    fn find(&mut self, id: &RecordId) -> Option<&mut Entry> {
+        let same = |(hash, entry): &(u64, Box<Entry>)| *hash == id.table_hash && entry.content.is_of(id);
+        self.records.find_mut(id.table_hash, same).map(|(_, entry)| &mut **entry)
     }
 
     /// Finds a record that has not expired and has this token.
-    fn held(&mut self, id: Hashed<'_>, token: Token, now: Moment) -> Option<&mut Entry> {
+    fn held(&mut self, id: &RecordId, token: Token, now: Moment) -> Option<&mut Entry> {
         self.find(id).filter(|entry| now < entry.expires_at && entry.token == token)
     }
 
