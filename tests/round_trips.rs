@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Router, body::Body, routing::post};
+use futures_util::future::join_all;
 use http::{Extensions, Request, StatusCode};
 use sqlx::{AssertSqlSafe, Encode, Executor, IntoArguments, MySql, Pool, Postgres, Type, pool::PoolOptions};
 use tower::ServiceExt;
@@ -11,7 +12,7 @@ use tower_idempotency::{
 };
 
 use crate::support::{
-    calls::{DAY, answer, claimed, id, until},
+    calls::{DAY, answer, claimed, completed, id, until},
     databases::{Database, Hosted, Server},
     proxy::Proxy,
     redis_server,
@@ -57,6 +58,32 @@ async fn on_redis() {
     let store = RedisStore::connect(format!("redis://127.0.0.1:{}", proxy.port())).await.unwrap();
     let store = store.prefix(redis_server::prefix());
     assert_eq!(plain(&proxy, store).await, Plain { first: 2, replay: 1, released: 2, with_step: 3 });
+}
+
+#[tokio::test]
+async fn completions_share_a_round_trip_also_beside_a_locked_record() {
+    complete_together(or_skip!(Server::<MySql>::shared()).database().await).await;
+    complete_together(or_skip!(Server::<Postgres>::shared()).database().await).await;
+}
+
+async fn complete_together<DB: Hosted>(database: Database<DB>)
+where
+    Pool<DB>: SqlPool,
+{
+    let ((proxy, pool), admin) = (behind_proxy(&database, DB::USER).await, database.pool(2).await);
+    let (store, direct) = (&pool.store(), &admin.store());
+    store.migrate().await.unwrap();
+    claimed(direct, "5-locked").await;
+    let lock = "select 1 from idempotency_keys where scope = 'tenant' and idempotency_key = '5-locked' for update";
+    let locked = admin.hold(lock).await;
+    let batch = async |round: &str| {
+        let keys: Vec<_> = (0..20).map(|at| format!("{at}-{round}")).collect();
+        let tokens = join_all(keys.iter().map(|key| claimed(direct, key))).await;
+        join_all(keys.iter().zip(tokens).map(|(key, token)| completed(store, key, token, key))).await;
+    };
+    assert_eq!(count(&proxy, batch).await, 1);
+    drop(locked);
+    admin.close().await;
 }
 
 #[derive(Debug, PartialEq)]

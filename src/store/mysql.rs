@@ -23,6 +23,7 @@ use crate::store::{
 };
 
 mod adapter;
+mod completions;
 mod protocol;
 mod receipts;
 mod schema;

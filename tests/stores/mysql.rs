@@ -322,3 +322,23 @@ async fn on_connections_of_the_application_any_bytes_are_kept_and_found_by_the_i
     let read = pool.number(ROWS_READ).await - before;
     assert!((10..500).contains(&read), "{read} rows");
 }
+
+#[tokio::test]
+async fn in_a_batch_of_completions_each_owner_stores_its_own_response_and_nobody_else_does() {
+    let database = or_skip!(Server::shared()).database().await;
+    // Without connections of its own, the store passes the values in a variable.
+    for connections in [5, 0] {
+        let store = &MySqlStore::new(database.pool(2).await).own_connections(connections);
+        store.migrate().await.unwrap();
+        let keys: Vec<_> = (0..10).map(|at| format!("{connections}-{at}")).collect();
+        let mut tokens = join_all(keys.iter().map(|key| claimed(store, key))).await;
+        tokens.swap(4, 5);
+        let response = |at: usize| answer(&keys[at].repeat(if at == 7 { 30_000 } else { 1 }));
+        let complete = async |at: usize| store.complete(&id(&keys[at]), tokens[at], &response(at), DAY).await.unwrap();
+        for (at, fenced) in join_all((0..10).map(complete)).await.into_iter().enumerate() {
+            let expected =
+                if [4, 5].contains(&at) { (Fenced::Lost, None) } else { (Fenced::Applied, Some(response(at))) };
+            assert_eq!((fenced, kept(store, &keys[at]).await), expected, "{at}");
+        }
+    }
+}

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     MySqlStore,
+    completions::complete_all,
     protocol::{Value, fill, where_ids},
     session::{Session, Table},
     statements::{BEGIN_READ_COMMITTED, COMMIT, RESTORE, SETTINGS},
@@ -159,7 +160,7 @@ impl Backend for Table {
 }
 
 impl Table {
-    /// Sends one transaction with a statement for each call. Claims share one statement.
+    /// Sends one transaction with a statement for each call. Claims share one statement, and so do most completions.
     async fn send_batch(
         &self,
         session: &mut Session,
@@ -172,11 +173,17 @@ impl Table {
         if let Some(Call { write: Write::Claim(_), .. }) = calls.first() {
             return self.claim(session, calls).await;
         }
-        let statements: Vec<_> = calls.iter().map(|call| self.statement(call)).collect();
-        let replies = self.transact(session, &statements).await?;
+        let applied = if let Some(statement) = complete_all(&self.statements(), calls) {
+            let replies = self.transact(session, &[statement]).await?;
+            // A lower count does not say which ones failed, so each is then looked up.
+            vec![replies.first().is_some_and(|reply| reply.affected == calls.len() as u64); calls.len()]
+        } else {
+            let statements: Vec<_> = calls.iter().map(|call| self.statement(call)).collect();
+            self.transact(session, &statements).await?.iter().map(|reply| reply.affected > 0).collect()
+        };
         let mut outcomes = Vec::with_capacity(calls.len());
         for (at, call) in calls.iter().enumerate() {
-            let is_applied = replies.get(at).is_some_and(|reply| reply.affected > 0);
+            let is_applied = applied.get(at) == Some(&true);
             outcomes.push(match &call.write {
                 // This call may have completed the record before.
                 Write::Complete(token, ..) if !is_applied => {
@@ -366,7 +373,7 @@ fn lease(lease: Lease) -> [Value<'static>; 3] {
 }
 
 /// Returns whole microseconds, rounded up and limited to what a date can hold.
-fn micros(duration: Duration) -> i64 {
+pub(super) fn micros(duration: Duration) -> i64 {
     rows::micros(duration).unwrap_or(FOREVER)
 }
 

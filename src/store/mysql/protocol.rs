@@ -97,6 +97,8 @@ pub(super) fn fill<'a>(statement: &str, values: impl IntoIterator<Item = Value<'
 pub(super) enum Value<'a> {
     Bytes(&'a [u8]),
     Number(i64),
+    /// What [`fill`] has made of other values.
+    Expression(&'a str),
 }
 
 impl Value<'_> {
@@ -105,6 +107,7 @@ impl Value<'_> {
             Self::Bytes(bytes) => {
                 let _ = write!(text, "x'{}'", hex(bytes));
             }
+            Self::Expression(expression) => text.push_str(expression),
             Self::Number(number) => {
                 let _ = write!(text, "{number}");
             }

@@ -65,6 +65,16 @@ pub(super) const RESTORE: &str = "set session wait_timeout = @tower_idempotency_
     session innodb_lock_wait_timeout = @tower_idempotency_row, session lock_wait_timeout = @tower_idempotency_lock \
     /*M!100600 , session max_statement_time = @tower_idempotency_statement */";
 
+/// Completes the records of a condition, which follows this text. Without the hint, the server might read and lock all rows of
+/// a small table.
+const COMPLETE: &str = "update {table} force index (primary) set status = 'COMPLETED', response_status = ?, \
+    response_body = ?, expires_at = {at}, updated_at = utc_timestamp(6), \
+    purge_at = case when purge_at between {at} - interval 1 hour and {at} then purge_at else {at} end \
+    where status = 'STARTED' and expires_at > utc_timestamp(6) and ";
+
+/// The condition for one record under a token.
+pub(super) const OWNED: &str = "scope = ? and idempotency_key = ? and token = ?";
+
 /// All statements for one table.
 #[derive(Debug, Clone)]
 pub(super) struct Statements {
@@ -102,6 +112,8 @@ pub(super) struct Statements {
     /// `purge_at` is never later than `expires_at`, and here at most an hour earlier. If it is already in that range,
     /// it stays as it is, and so does its index.
     pub(super) complete: Arc<str>,
+    /// The same for several records, without the last three values. Their condition follows this text.
+    pub(super) complete_all: Arc<str>,
     /// Waits for a transaction that is about to commit a completion, so a release that is applied proves that there is
     /// none.
     ///
@@ -157,13 +169,8 @@ impl Statements {
                  response_body = coalesce(nullif(?, x''), response_body), updated_at = utc_timestamp(6) where scope = ? and idempotency_key = ? and token = ? \
                  and status = 'STARTED' and expires_at > utc_timestamp(6)",
             ),
-            complete: named(
-                "update {table} set status = 'COMPLETED', response_status = ?, response_body = ?, \
-                 expires_at = {at}, updated_at = utc_timestamp(6), \
-                 purge_at = case when purge_at between {at} - interval 1 hour and {at} then purge_at \
-                 else {at} end where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'STARTED' and expires_at > utc_timestamp(6)",
-            ),
+            complete: named(&format!("{COMPLETE}{OWNED}")),
+            complete_all: named(COMPLETE),
             release: named(
                 "delete from {table} where scope = ? and idempotency_key = ? and token = ? \
                  and status = 'STARTED' and expires_at > utc_timestamp(6)",
