@@ -22,9 +22,9 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Starts the process, says its number and how it ended, and kills it when the input ends: also if the tests were killed.
 const SUPERVISOR: &str = r#"
 exec 3<&0
-"$@" 3<&- </dev/null &
+# The process says its number itself, so that line comes before all others.
+sh -c 'echo "pid $$"; exec "$@"' instance "$@" 3<&- </dev/null &
 child=$!
-echo "pid $child"
 { cat <&3 >/dev/null; kill -9 "$child"; } 2>/dev/null &
 watcher=$!
 wait "$child"
