@@ -1,14 +1,19 @@
 //! What the handlers of all servers do.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use axum::{
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
 };
 
-/// Returns a JSON document of 1 KiB.
+/// The length of the note in each response. By default, a response has 1 KiB.
+pub static PADDING: AtomicUsize = AtomicUsize::new(978);
+
+/// Returns a JSON document.
 pub fn charge(body: &str) -> String {
     std::hint::black_box(body);
-    format!(r#"{{"id":"ch_17","amount":1299,"fee":29,"note":"{:x<978}"}}"#, "")
+    format!(r#"{{"id":"ch_17","amount":1299,"fee":29,"note":"{:x<1$}"}}"#, "", PADDING.load(Relaxed))
 }
 
 pub fn created(response: String) -> Response {

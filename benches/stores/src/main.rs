@@ -14,11 +14,12 @@ mod server;
 mod sql;
 mod store;
 
-use std::{env, error::Error, path::PathBuf, time::Duration};
+use std::{env, error::Error, path::PathBuf, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use clap::{Parser, ValueEnum};
 use tokio::runtime::Builder;
 
+use charge::PADDING;
 use database::{Database, Kind};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -51,6 +52,9 @@ struct Options {
     /// Measure only the rows of `first` or `replay` with these letters, as in `d,e`.
     #[arg(long, value_delimiter = ',')]
     only: Vec<char>,
+    /// Respond with 48 bytes instead of 1 KiB.
+    #[arg(long)]
+    small: bool,
     /// Records for `growth` and `purge`.
     #[arg(long, default_value_t = 100_000)]
     rows: usize,
@@ -87,13 +91,17 @@ fn main() -> Outcome<()> {
     // As in an application, because the stores have to keep their values out of the log of sqlx.
     tracing_subscriber::fmt().with_writer(std::io::sink).init();
     let arguments: Vec<String> = env::args().collect();
-    if let [_, mode, url, pool, number] = &arguments[..]
+    if let [_, mode, url, pool, number, padding] = &arguments[..]
         && mode == "serve"
     {
+        PADDING.store(padding.parse()?, Relaxed);
         let served = server::run(url, pool.parse()?, number.parse()?);
         return Builder::new_multi_thread().enable_all().build()?.block_on(served);
     }
     let mut options = Options::parse();
+    if options.small {
+        PADDING.store(0, Relaxed);
+    }
     if options.default_pool {
         options.pool = Some(sql::DEFAULT_POOL);
     }

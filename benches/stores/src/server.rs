@@ -5,13 +5,14 @@ use std::{
     io::{self, BufRead, BufReader, Read},
     net::SocketAddr,
     process::{Child, Command, Stdio, exit},
+    sync::atomic::Ordering::Relaxed,
     thread,
 };
 
 use axum::Router;
 use tokio::net::TcpListener;
 
-use crate::{Outcome, sql::WITH_RECEIPTS, store};
+use crate::{Outcome, charge::PADDING, sql::WITH_RECEIPTS, store};
 
 /// Serves on an empty database until the process is killed or its input ends.
 pub async fn run(url: &str, pool: u32, number: usize) -> Outcome<()> {
@@ -35,7 +36,7 @@ impl Server {
     /// Starts the one with this number among [`Opened::servers`](store::Opened::servers).
     pub fn start(url: &str, pool: u32, number: usize) -> Outcome<Self> {
         let mut process = Command::new(env::current_exe()?)
-            .args(["serve", url, &pool.to_string(), &number.to_string()])
+            .args(["serve", url, &pool.to_string(), &number.to_string(), &PADDING.load(Relaxed).to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
