@@ -32,7 +32,7 @@ async fn on_postgres() {
 }
 
 #[tokio::test]
-async fn on_postgres_switching_roles_and_a_missing_procedure_take_one_more_each() {
+async fn on_postgres_switching_roles_and_a_missing_function_take_one_more_each() {
     let database = or_skip!(Server::<Postgres>::shared()).database().await;
     let (proxy, pool) = behind_proxy(&database, Postgres::USER).await;
     pool.run(&pool.store().ddl()).await;

@@ -22,7 +22,7 @@ use crate::store::{
 };
 
 mod adapter;
-mod procedure;
+mod function;
 mod protocol;
 mod receipts;
 mod schema;
@@ -261,7 +261,7 @@ impl PostgresStore {
 
     /// Creates the table and its index if they do not exist. Any number of instances can do this at the same time.
     ///
-    /// If the role owns the table and may do so, this also creates the procedure `{table}_complete_1`. It saves a round
+    /// If the role owns the table and may do so, this also creates the function `{table}_complete_1`. It saves a round
     /// trip in transactional mode, and everything works without it.
     ///
     /// # Errors

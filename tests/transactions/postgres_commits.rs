@@ -1,4 +1,4 @@
-//! A commit on PostgreSQL keeps the same rules in one message, with the procedure, and in two.
+//! A commit on PostgreSQL keeps the same rules in one message, with the function, and in two.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use crate::support::{
     calls::{DAY, LONG, answer, claim, claimed, id, told, until},
     postgres::{Database, Server},
     proxy::Proxy,
+    servers::skipped,
     sql::SqlPool,
 };
 
@@ -23,15 +24,18 @@ struct Shop {
 }
 
 impl Shop {
-    async fn open(has_procedure: bool) -> Option<Self> {
-        let database = Server::shared()?.database().await;
+    async fn open(has_function: bool) -> Option<Self> {
+        Some(Self::on(Server::shared()?.database().await, has_function).await)
+    }
+
+    async fn on(database: Database, has_function: bool) -> Self {
         let pool = database.application_pool(3).await;
         let store = PostgresStore::new(pool.clone());
         pool.run(&format!("{} create table charges (name text)", store.ddl())).await;
-        if has_procedure {
+        if has_function {
             store.migrate().await.unwrap();
         }
-        Some(Self { pool, store, database })
+        Self { pool, store, database }
     }
 
     async fn both() -> impl Iterator<Item = Self> {
@@ -145,8 +149,8 @@ async fn any_scope_key_response_and_retention_arrive_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_procedure_that_is_dropped_or_revoked_fails_one_commit_and_no_later_one() {
-    for change in ["drop procedure {}", "revoke execute on procedure {} from public, shop"] {
+async fn a_function_that_is_dropped_or_revoked_fails_one_commit_and_no_later_one() {
+    for change in ["drop function {}", "revoke execute on function {} from public, shop"] {
         let mut shop = or_skip!(Shop::open(true).await);
         shop.pool.run(&change.replace("{}", "idempotency_keys_complete_1")).await;
         assert!(shop.commit("a", "").await.is_err());
@@ -159,7 +163,7 @@ async fn a_procedure_that_is_dropped_or_revoked_fails_one_commit_and_no_later_on
 }
 
 #[tokio::test]
-async fn an_outdated_procedure_is_not_called_and_one_that_cannot_be_created_fails_no_migration() {
+async fn an_outdated_function_is_not_called_and_one_that_cannot_be_created_fails_no_migration() {
     let mut shop = or_skip!(Shop::open(true).await);
     let rename = "alter schema public rename to moved; create schema public authorization shop;
         alter table moved.charges set schema public; alter schema moved owner to current_user;
@@ -168,4 +172,25 @@ async fn an_outdated_procedure_is_not_called_and_one_that_cannot_be_created_fail
     shop.store = PostgresStore::new(shop.pool.clone()).schema("moved").unwrap();
     shop.store.migrate().await.unwrap();
     assert_eq!(shop.commit("k", "").await, Ok(Committed::Applied));
+}
+
+#[tokio::test]
+async fn commits_share_one_entry_without_values_in_pg_stat_statements() {
+    let server = or_skip!(Server::own());
+    let database = server.database().await;
+    let admin = database.pool(1).await;
+    if admin.number("select count(*) from pg_available_extensions where name = 'pg_stat_statements'").await == 0 {
+        return skipped("PostgreSQL lacks pg_stat_statements");
+    }
+    admin.run("alter system set shared_preload_libraries = pg_stat_statements").await;
+    server.stop().await;
+    server.start().await;
+    admin.run("create extension pg_stat_statements").await;
+    let shop = Shop::on(database, true).await;
+    for key in ["a", "b", "c"] {
+        assert_eq!(shop.commit(key, "").await, Ok(Committed::Applied));
+    }
+    let commits = r"select query from pg_stat_statements where query ~ '(call|select) \S+_complete_1'";
+    let entries = admin.column(commits, 0).await;
+    assert!(entries.len() == 1 && !entries[0].contains('\''), "{entries:?}");
 }

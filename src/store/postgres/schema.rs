@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{
     adapter::{batch_settings, parameters},
-    procedure,
+    function,
     protocol::{Value, execute},
     session::{Resolved, Table, is_forbidden},
     statements::{Statements, TAG},
@@ -89,7 +89,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         session.is_busy = false;
         // Another call may have been faster.
         match self.resolved.get() {
-            Some(resolved) => resolved.has_procedure.store(created.has_procedure.into_inner(), Relaxed),
+            Some(resolved) => resolved.has_function.store(created.has_function.into_inner(), Relaxed),
             None => drop(self.resolved.set(created)),
         }
         Ok(())
@@ -120,9 +120,9 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
                 self.find(&mut transaction).await?.ok_or_else(|| self.missing(None))?
             }
         };
-        if !resolved.has_procedure.load(Relaxed) {
-            let is_created = procedure::create(&mut transaction, &resolved.name).await.map_err(failed)?;
-            resolved.has_procedure.store(is_created, Relaxed);
+        if !resolved.has_function.load(Relaxed) {
+            let is_created = function::create(&mut transaction, &resolved.name).await.map_err(failed)?;
+            resolved.has_function.store(is_created, Relaxed);
         }
         transaction.commit().await.map_err(failed)?;
         Ok(resolved)
@@ -192,7 +192,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let role = text(1)?.unwrap_or_default();
         Ok(Some(Resolved {
             statements: Statements::new(&name, &role),
-            has_procedure: procedure::find(connection, &name).await.map_err(|error| self.failed(error))?.into(),
+            has_function: function::find(connection, &name).await.map_err(|error| self.failed(error))?.into(),
             name,
             receipts: Receipts::default(),
             is_serializable: false.into(),

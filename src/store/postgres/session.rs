@@ -65,8 +65,8 @@ pub(super) struct Table {
 pub(super) struct Resolved {
     pub(super) name: String,
     pub(super) statements: Statements,
-    /// Whether the store can call its [procedure](super::procedure).
-    pub(super) has_procedure: AtomicBool,
+    /// Whether the store can call its [function](super::function).
+    pub(super) has_function: AtomicBool,
     pub(super) receipts: Receipts,
     /// Whether transactions are serializable by default. Known once the table of receipts is found.
     pub(super) is_serializable: AtomicBool,

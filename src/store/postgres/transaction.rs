@@ -15,7 +15,7 @@ use sqlx::{Error, PgConnection, Postgres, Row, Transaction};
 use super::{
     PostgresStore,
     adapter::parameters,
-    procedure,
+    function,
     protocol::{Value, execute},
     session::{Resolved, Table, is_forbidden},
     statements::{KEEP_ROLE, MARK_RUN, ROLL_BACK, TAKES_ROLES},
@@ -35,7 +35,7 @@ use crate::store::{
 /// A longer response is sent as a parameter, because it takes twice its size as text.
 const MAX_TEXT_BYTES: usize = 32 << 10;
 
-const NO_SUCH_PROCEDURE: &str = "42883";
+const NO_SUCH_FUNCTION: &str = "42883";
 
 impl Table {
     async fn complete_and_commit(
@@ -44,20 +44,20 @@ impl Table {
         resolved: &Resolved,
         values: &[Value<'_>],
     ) -> Result<Completion, StoreError> {
-        let Err(error) = muted(procedure::commit(connection, &resolved.name, values)).await else {
+        let Err(error) = muted(function::commit(connection, &resolved.name, values)).await else {
             return Ok(Completion::Committed);
         };
         match code(&error).as_deref() {
-            Some(procedure::LOST) => return Ok(Completion::Uncommitted(Committed::Lost)),
-            Some(procedure::ENDED) => return Ok(Completion::Uncommitted(Committed::Ended)),
-            Some(procedure::UNEXPECTED_ROLE) => {
+            Some(function::LOST) => return Ok(Completion::Uncommitted(Committed::Lost)),
+            Some(function::ENDED) => return Ok(Completion::Uncommitted(Committed::Ended)),
+            Some(function::UNEXPECTED_ROLE) => {
                 self.remember_that_roles_are_taken();
                 return Err(new_role());
             }
-            Some(NO_SUCH_PROCEDURE) => resolved.has_procedure.store(false, Relaxed),
+            Some(NO_SUCH_FUNCTION) => resolved.has_function.store(false, Relaxed),
             // The right was revoked, or the handler has taken a role without it.
             _ if is_forbidden(&error) => {
-                resolved.has_procedure.store(false, Relaxed);
+                resolved.has_function.store(false, Relaxed);
                 self.remember_that_roles_are_taken();
             }
             _ => {}
@@ -65,7 +65,7 @@ impl Table {
         Err(self.failed(error))
     }
 
-    /// Completes without the procedure. `has_switched` says whether the session was given the store's role.
+    /// Completes without the function. `has_switched` says whether the session was given the store's role.
     async fn complete(
         &self,
         connection: &mut PgConnection,
@@ -140,7 +140,7 @@ impl Transact<Postgres> for Table {
         }
         let has_switched = role.is_some();
         values.push(Value::Texts(vec![role.unwrap_or_default().into()]));
-        if resolved.has_procedure.load(Relaxed)
+        if resolved.has_function.load(Relaxed)
             && completion.bytes() <= MAX_TEXT_BYTES
             && (!self.transaction_pool.is_application_logged() || can_mute())
         {

@@ -1,8 +1,10 @@
-//! The procedure that lets a completion and its commit travel in one message.
+//! The function that lets a completion and its commit travel in one message.
 //!
-//! It raises an error unless it has completed the record, so the server skips the `commit` behind it. The same statement as
-//! text would be planned each time, and not every pooler passes on `prepare` and `execute`. The procedure holds no data,
-//! and a store that does not find it sends two messages.
+//! It raises an error unless it has completed the record, so the server skips the `commit` behind it. It holds no data, and
+//! a store that does not find it sends two messages.
+//!
+//! The same statement as text would be planned each time. `prepare` would need state in the session, which poolers do not
+//! keep. With a procedure, `pg_stat_statements` would keep an entry for each `call`, with its values.
 
 use sqlx::{AssertSqlSafe, Connection, Error, PgConnection};
 
@@ -26,11 +28,11 @@ const PARAMETERS: &str = "(text, text, uuid, bytea, int8, int8, text)";
 /// Completes and commits. An empty transaction stays open, and the driver ends it.
 pub(super) async fn commit(connection: &mut PgConnection, table: &str, values: &[Value<'_>]) -> Result<(), Error> {
     let values: Vec<_> = values.iter().map(|value| literal(value, false)).collect();
-    let text = format!("{TAG} call {}({}); COMMIT and chain", name(table), values.join(", "));
+    let text = format!("{TAG} select {}({}); COMMIT and chain", name(table), values.join(", "));
     sqlx::raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
 }
 
-/// Returns whether the session may call the procedure. One with another owner than the table or another body, as after a
+/// Returns whether the session may call the function. One with another owner than the table or another body, as after a
 /// schema was renamed, does not count.
 pub(super) async fn find(connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
     let find = format!(
@@ -44,7 +46,7 @@ pub(super) async fn find(connection: &mut PgConnection, table: &str) -> Result<b
     Ok(sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await?.is_some())
 }
 
-/// Creates the procedure if the session owns the table and the server allows it. Returns what [`find`] does.
+/// Creates the function if the session owns the table and the server allows it. Returns what [`find`] does.
 pub(super) async fn create(connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
     let is_owner = format!(
         "{TAG} select 1 from pg_class where oid = to_regclass({}) and pg_get_userbyid(relowner) = current_user",
@@ -55,7 +57,7 @@ pub(super) async fn create(connection: &mut PgConnection, table: &str) -> Result
     }
     // The lock timeout ends with the call, so the commit checks deferred constraints under that of the handler.
     let create = format!(
-        "create or replace procedure {}{PARAMETERS} language plpgsql set lock_timeout = '250ms' as {}",
+        "create or replace function {}{PARAMETERS} returns void language plpgsql set lock_timeout = '250ms' as {}",
         name(table),
         quoted(&body(table))
     );
