@@ -23,11 +23,13 @@ pub(super) const ENDED: &str = "TI002";
 pub(super) const UNEXPECTED_ROLE: &str = "TI003";
 
 /// Scope, key, token, response, status, retention, and the handler's role if the store has switched to its own.
-const PARAMETERS: &str = "(text, text, uuid, bytea, int8, int8, text)";
+const PARAMETERS: &str = "text, text, uuid, bytea, int8, int8, text";
 
 /// Completes and commits. An empty transaction stays open, and the driver ends it.
 pub(super) async fn commit(connection: &mut PgConnection, table: &str, values: &[Value<'_>]) -> Result<(), Error> {
-    let values: Vec<_> = values.iter().map(|value| literal(value, false)).collect();
+    // With exact types, no other function of this name can be chosen.
+    let typed = values.iter().zip(PARAMETERS.split(", "));
+    let values: Vec<_> = typed.map(|(value, kind)| format!("{}::{kind}", literal(value, false))).collect();
     let text = format!("{TAG} select {}({}); COMMIT and chain", name(table), values.join(", "));
     sqlx::raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
 }
@@ -40,7 +42,7 @@ pub(super) async fn find(connection: &mut PgConnection, table: &str) -> Result<b
          where c.oid = to_regclass({}) and p.oid = to_regprocedure({}) and p.prosrc = {} \
          and has_function_privilege(p.oid, 'execute')",
         quoted(table),
-        quoted(&format!("{}{PARAMETERS}", name(table))),
+        quoted(&format!("{}({PARAMETERS})", name(table))),
         quoted(&body(table)),
     );
     Ok(sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await?.is_some())
@@ -57,7 +59,7 @@ pub(super) async fn create(connection: &mut PgConnection, table: &str) -> Result
     }
     // The lock timeout ends with the call, so the commit checks deferred constraints under that of the handler.
     let create = format!(
-        "create or replace function {}{PARAMETERS} returns void language plpgsql set lock_timeout = '250ms' as {}",
+        "create or replace function {}({PARAMETERS}) returns void language plpgsql set lock_timeout = '250ms' as {}",
         name(table),
         quoted(&body(table))
     );

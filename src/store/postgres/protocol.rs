@@ -119,7 +119,7 @@ fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
     text
 }
 
-/// Returns a literal without a type, which it gets from a cast or from the parameter of a function.
+/// Returns a literal that still needs a cast.
 pub(super) fn literal(value: &Value<'_>, is_array: bool) -> String {
     let mut values: Vec<_> = match value {
         Value::Texts(texts) => texts.iter().map(|text| text_literal(text)).collect(),
