@@ -96,6 +96,8 @@ pub(crate) fn is_transient(error: &Error) -> bool {
         return true;
     }
     match code(error) {
+        // A prepared statement is missing or exists already, because a pooler has switched connections.
+        Some(code) if code == "26000" || code == "42P05" => true,
         Some(code) => {
             matches!(&*code, "40001" | "40P01" | "55P03" | "25P02" | "25006")
                 || ["08", "28", "53", "57"].contains(&&code[..2])

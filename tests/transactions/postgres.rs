@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::StatusCode;
+use axum::{Router, http::StatusCode, routing::post};
 use futures_util::future::join_all;
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
-use tower_idempotency::{Isolation, PostgresStore};
+use tower_idempotency::{Isolation, PostgresStore, PostgresTransaction};
 
 use super::app::{self, App};
 use crate::support::{
@@ -193,8 +193,29 @@ async fn transactions_work_behind_pgbouncer_in_transaction_mode() {
     let options = pooler.url().parse::<PgConnectOptions>().unwrap();
     let pool = PgPoolOptions::new().max_connections(8).connect_with(options).await.unwrap();
     let store = PostgresStore::new(pool.clone()).without_prepared_statements();
-    let app = App::with(Arc::new(pool), Arc::new(store), |layer| layer).await;
+    // As the guide advises for the queries of handlers.
+    let unnamed = async |transaction: PostgresTransaction, body: String| {
+        let mut tx = transaction.begin().await?;
+        let echo = sqlx::query_scalar("select $1").bind(body).persistent(false).fetch_one(&mut *tx).await?;
+        app::Handled::Ok((StatusCode::CREATED, echo))
+    };
+    let routes = Router::new().route("/unnamed", post(unnamed));
+    let app = App::with_routes(Arc::new(pool), Arc::new(store), |layer| layer.store_timeout(PATIENCE), routes).await;
+    let keys = (0..20).map(|at| at.to_string());
+    join_all(keys.map(async |key| assert_eq!(app.send_to("/unnamed", &key, &key).await.text(), key))).await;
     app::each_key_is_charged_once(&[app]).await;
+}
+
+/// These are the errors of a named statement after a pooler has switched connections.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prepared_statement_that_is_missing_or_exists_already_is_not_stored_as_the_response() {
+    let database = or_skip!(Server::shared()).database().await;
+    let app = start(&database, |store| store).await;
+    for (key, mistake) in [("a", "execute missing"), ("b", "prepare twice as select; prepare twice as select")] {
+        let steps = format!("charge\n{mistake}");
+        assert_eq!(app.send(key, &steps).await.status, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!((app.send(key, &steps).await.status, app.charges_of(key).await), (StatusCode::CREATED, 1));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
