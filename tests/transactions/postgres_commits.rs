@@ -109,6 +109,29 @@ async fn a_locked_record_or_another_transaction_commits_nothing() {
     }
 }
 
+/// A renewal locks the record until the disk and the standby have it.
+#[tokio::test]
+async fn a_commit_waits_for_a_slow_renewal_of_its_own_lease() {
+    for shop in Shop::both().await {
+        shop.pool
+            .run(
+                "create sequence renewals;
+                 create function slow() returns trigger language plpgsql as
+                     $$ begin perform nextval('renewals'); perform pg_sleep(0.6); return null; end $$;
+                 create trigger slow after update on idempotency_keys
+                     for each row when (new.status = 'STARTED') execute function slow()",
+            )
+            .await;
+        let ((token, mut transaction), key) = (shop.charge("k", "").await, id("k"));
+        let (renewed, committed) = tokio::join!(shop.store.renew(&key, token, LONG, None), async {
+            until("it renews", async || shop.pool.column("select 1 from renewals where is_called", 0).await.pop())
+                .await;
+            transaction.commit(&answer("x"), DAY).await
+        });
+        assert_eq!((renewed.unwrap(), committed.unwrap()), (Fenced::Applied, Committed::Applied));
+    }
+}
+
 #[tokio::test]
 async fn the_commit_is_durable_and_has_the_role_and_lock_timeout_of_the_handler() {
     for mut shop in Shop::both().await {

@@ -59,7 +59,7 @@ pub(super) async fn create(connection: &mut PgConnection, table: &str) -> Result
     }
     // The lock timeout ends with the call, so the commit checks deferred constraints under that of the handler.
     let create = format!(
-        "create or replace function {}({PARAMETERS}) returns void language plpgsql set lock_timeout = '250ms' as {}",
+        "create or replace function {}({PARAMETERS}) returns void language plpgsql set lock_timeout = '2s' as {}",
         name(table),
         quoted(&body(table))
     );

@@ -240,10 +240,10 @@ pub(super) const UNLESS_ABANDONED: &str = "and t.lease_until > t.updated_at";
 /// so nothing is completed, if the handler has ended its transaction.
 ///
 /// If the commit never arrives because the process or the network stopped, the server soon ends the session and releases
-/// the record.
+/// the record. The lock timeout leaves time for a renewal of the same run, which may wait for the disk or a standby.
 const IN_TRANSACTION: &str = r"(
     select was.lock_timeout, {durable}, set_config('idle_in_transaction_session_timeout', '10s', true),
-        set_config('lock_timeout', '250ms', true)
+        set_config('lock_timeout', '2s', true)
     from (select current_setting('lock_timeout') as lock_timeout where {open} offset 0) was offset 0
 ) settings";
 
