@@ -131,6 +131,12 @@ pub(crate) trait Backend: Send + Sync + 'static {
         self.connect()
     }
 
+    /// Connects for a call in the task of its caller, who may stop polling it. Returns `None` if the call would hold or
+    /// queue for something that others need, and then it is sent with a batch.
+    fn connect_inline(&self) -> impl Future<Output = Result<Option<Self::Session>, StoreError>> + Send {
+        async { self.connect().await.map(Some) }
+    }
+
     /// Sends a batch, which is ordered by record and has one call per record. Returns the results in the order of the
     /// calls.
     ///

@@ -84,25 +84,27 @@ impl<B: Backend> Lane<B> {
             // ready. But the call of a caller that is gone is left out, as it is from a batch.
             let sent = to_end_with(async move |caller| {
                 let backend = &*inline.0.backend;
-                let outcome = match backend.connect().await {
+                let outcome = match backend.connect_inline().await {
+                    Ok(None) => return (call, None),
                     Ok(_) if caller.is_gone() => Err(StoreError::unavailable("the caller is gone")),
-                    Ok(mut session) => send(backend, &mut session, slice::from_ref(&call)).await.remove(0),
+                    Ok(Some(mut session)) => send(backend, &mut session, slice::from_ref(&call)).await.remove(0),
                     Err(error) => Err(error),
                 };
-                (call, outcome)
+                (call, Some(outcome))
             });
             // Outside of a task, a runtime that is shutting down lets timers panic.
             let Ok((sent, outcome)) = (Catch { future: sent }).await else {
                 return Err(StoreError::unavailable("the call panicked"));
             };
             call = sent;
-            match &outcome {
-                _ if needs_resend(&call, &outcome) => call.is_resent = true,
-                Err(error) if error.retry() == Retry::RowLocked => {
+            match outcome {
+                None => {}
+                Some(outcome) if needs_resend(&call, &outcome) => call.is_resent = true,
+                Some(Err(error)) if error.retry() == Retry::RowLocked => {
                     call.lock_failures += 1;
                     self.mark_locked(&call.id);
                 }
-                _ => return outcome,
+                Some(outcome) => return outcome,
             }
         }
         let _permit = self.capacity.acquire().await.map_err(StoreError::unavailable)?;

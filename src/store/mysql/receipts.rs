@@ -20,7 +20,7 @@ use crate::{
             connections::Purpose,
             receipts::{Found, ReceiptTable, check_migrated},
             rows::identity,
-            server::MAINTENANCE_TIMEOUT,
+            server::{MAINTENANCE_TIMEOUT, read},
         },
     },
 };
@@ -49,7 +49,11 @@ impl MySqlStore {
 
 impl Table {
     pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        self.resolve().await?.receipts.has_table(self.find_receipts()).await
+        let find = async {
+            let table = self.clone();
+            read(async move { table.find_receipts().await }).await
+        };
+        self.resolve().await?.receipts.has_table(find).await
     }
 
     /// Without a record, the row has nulls. Strict mode refuses them, and otherwise the foreign key does. The fields of

@@ -83,12 +83,16 @@ impl Table {
 
     /// Returns what is known about the table. Looks it up at first, and after the pool has moved to another database.
     pub(super) async fn resolve(&self) -> Result<Arc<Resolved>, StoreError> {
-        let options = self.connections.application.connect_options();
-        match self.last_resolved() {
-            Some(resolved) if resolved.connected_to.as_deref() == options.get_database() => Ok(resolved),
+        match self.still_resolved() {
+            Some(resolved) => Ok(resolved),
             // Boxed, because it is rare.
-            _ => Box::pin(self.look_up()).await,
+            None => Box::pin(self.look_up()).await,
         }
+    }
+
+    fn still_resolved(&self) -> Option<Arc<Resolved>> {
+        let options = self.connections.application.connect_options();
+        self.last_resolved().filter(|resolved| resolved.connected_to.as_deref() == options.get_database())
     }
 
     pub(super) fn last_resolved(&self) -> Option<Arc<Resolved>> {
@@ -110,6 +114,12 @@ impl Table {
     pub(super) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session, StoreError> {
         self.resolve().await?;
         self.connections.acquire_untested(purpose).await.map_err(|error| self.failed(error))
+    }
+
+    /// Takes an idle connection of the store, if the table is known.
+    pub(super) async fn acquire_idle(&self) -> Option<Session> {
+        self.still_resolved()?;
+        self.connections.acquire_idle().await
     }
 
     /// Returns the time limit for statements, which is longer for long responses.

@@ -145,6 +145,10 @@ impl Backend for Table {
         self.acquire_untested(Purpose::Renewal).await
     }
 
+    async fn connect_inline(&self) -> Result<Option<Session>, StoreError> {
+        self.acquire_idle().await
+    }
+
     async fn send(
         &self,
         session: &mut Session,

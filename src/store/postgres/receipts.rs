@@ -26,6 +26,7 @@ use crate::{
             connections::Purpose,
             receipts::{Found, ReceiptTable, check_migrated},
             rows::{Columns, identity},
+            server::read,
         },
     },
 };
@@ -57,7 +58,11 @@ impl PostgresStore {
 
 impl Table {
     pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        self.resolve().await?.receipts.has_table(self.find_receipts()).await
+        let find = async {
+            let table = self.clone();
+            read(async move { table.find_receipts().await }).await
+        };
+        self.resolve().await?.receipts.has_table(find).await
     }
 
     /// Without a record, the cast fails, which is how plain SQL raises an error. The expiry is compared with the start of

@@ -108,6 +108,16 @@ impl Table {
         self.terminate_timed_out(self.connections.acquire_untested(purpose).await).await
     }
 
+    /// Takes an idle connection of the store, if the table is known.
+    pub(super) async fn acquire_idle(&self) -> Result<Option<Session>, StoreError> {
+        if self.resolved.initialized()
+            && let Some(session) = self.connections.acquire_idle().await
+        {
+            return self.terminate_timed_out(Ok(session)).await.map(Some);
+        }
+        Ok(None)
+    }
+
     /// Prepares a connection for use. If the store gave up on a statement earlier, this first ends it on the server.
     async fn terminate_timed_out(&self, acquired: Result<Session, Error>) -> Result<Session, StoreError> {
         let mut session = acquired.map_err(|error| self.failed(error))?;

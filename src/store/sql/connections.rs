@@ -127,6 +127,15 @@ impl<DB: Database> Connections<DB> {
         first(own, borrowed).await
     }
 
+    /// Takes an idle connection of the stores, untested. Never borrows one.
+    pub(crate) async fn acquire_idle(&self) -> Option<Session<DB>> {
+        if self.application.is_closed() || self.general.available_permits() == 0 || !self.current().has_idle() {
+            return None;
+        }
+        // Another call may take it first.
+        timeout(FALLBACK_DELAY, self.own(Purpose::General)).await.ok()
+    }
+
     /// Returns whether a session may serve another batch. Other calls may be waiting for it.
     pub(crate) fn may_keep(&self, session: &Session<DB>) -> bool {
         !session.is_borrowed() && session.is_current() && self.general.available_permits() > 0

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt, TryFutureExt, future::join_all};
 use http::Extensions;
 use sqlx::{Pool, pool::PoolOptions};
 use tokio::time::timeout;
@@ -43,6 +43,7 @@ on_each_server! {
     stores_on_one_pool_share_five_connections,
     at_the_limit_of_the_server_writes_do_not_try_to_log_in_first,
     a_store_that_stops_waiting_for_the_pool_costs_it_no_connection,
+    a_call_that_is_not_polled_holds_neither_the_pool_nor_the_store,
     connections_end_with_the_last_store,
     a_store_takes_nothing_from_the_pool_that_sqlx_tests_share,
     check_names_the_missing_right_and_leaves_no_record,
@@ -166,10 +167,14 @@ where
         let pool = self.pool(&user, 4);
         pool.on_each_connection(4, "select 'open'", "select 1").await;
         let store = pool.store();
+        // Counts writes, because sqlx repeats a refused login in the background, more often the longer this takes.
+        let mut with_login = 0;
         for key in 0..100 {
+            let before = self.proxy.opened();
             claimed(&store, &key.to_string()).await;
+            with_login += usize::from(self.proxy.opened() > before);
         }
-        assert!(self.proxy.opened() < 50, "{} logins for 100 writes", self.proxy.opened());
+        assert!(with_login < 50, "a login during {with_login} of 100 writes");
     }
 
     async fn a_store_that_stops_waiting_for_the_pool_costs_it_no_connection(self) {
@@ -178,6 +183,28 @@ where
         self.proxy.delay(Duration::from_millis(60));
         pool.store().named("missing").unwrap().check().await.unwrap_err();
         assert_eq!((pool.size(), self.proxy.opened()), (1, 2));
+    }
+
+    /// Without connections of its own, a store borrows one as it does after a slow login.
+    async fn a_call_that_is_not_polled_holds_neither_the_pool_nor_the_store(self) {
+        for own_connections in [0, 5] {
+            let pool = self.pool(&self.user().await, 1);
+            let (store, key, claim) = (DB::store_with_own_connections(pool.clone(), own_connections), id("k"), claim());
+            // The first call of a store also looks up the table.
+            for mut call in [
+                store.claim(&key, &claim).map_ok(drop).boxed(),
+                store.release(&key, claim.token).map_ok(drop).boxed(),
+                store.keeps_receipts().map_ok(drop).boxed(),
+            ] {
+                let early = (&mut call).now_or_never();
+                pool.run("select 1").await;
+                timeout(PATIENCE, store.lookup(&key)).await.expect("the store serves others").unwrap();
+                match early {
+                    Some(outcome) => outcome.unwrap(),
+                    None => call.await.unwrap(),
+                }
+            }
+        }
     }
 
     async fn connections_end_with_the_last_store(self) {
