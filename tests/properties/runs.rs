@@ -13,7 +13,7 @@ use super::{connection, fingerprints, key_header, semantic, stored_response};
 use crate::support::{root, rounds};
 
 fn config() -> Config {
-    Config { cases: rounds(2000) as u32, failure_persistence: None, ..Config::default() }
+    Config { cases: rounds(2000) as u32, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..Config::default() }
 }
 
 /// Bytes of any kind, and such that are made of the pieces that matter to a parser.
@@ -67,7 +67,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..config() })]
+    #![proptest_config(config())]
 
     #[test]
     fn requests_have_one_semantic_fingerprint_only_if_they_mean_the_same(data in text(semantic::PIECES, 16)) {

@@ -13,7 +13,7 @@ use std::{
 use proptest::{
     collection::vec,
     prelude::*,
-    test_runner::{Config, TestCaseError, TestRunner},
+    test_runner::{Config, RngSeed, TestCaseError, TestRunner},
 };
 use tokio::time::{advance, sleep};
 use tower_idempotency::{
@@ -112,7 +112,12 @@ fn step() -> impl Strategy<Value = Step> {
 fn check(kind: &str) {
     let Some(store) = Fresh::of(kind) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let config = Config { cases: rounds(100) as u32, failure_persistence: None, ..Config::default() };
+    let config = Config {
+        cases: rounds(100) as u32,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(1),
+        ..Config::default()
+    };
     let outcome = TestRunner::new(config).run(&vec(step(), 1..40), |steps| runtime.block_on(play(&store, &steps)));
     if let Err(error) = outcome {
         panic!("{kind}: {error}");
