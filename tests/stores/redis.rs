@@ -350,7 +350,7 @@ async fn promote(wait: bool) -> Option<(usize, usize)> {
     line.silence(true);
     if wait {
         until("writes are refused", async || {
-            let error = store.claim(&id("probe"), &claim()).await.err()?;
+            let error = store.claim(&id(&uuid::Uuid::new_v4().to_string()), &claim()).await.err()?;
             told(&error).contains("0 of 1 replicas").then_some(())
         })
         .await;
@@ -387,6 +387,7 @@ async fn a_cluster_that_loses_a_primary_goes_on_with_its_replica() {
     let store = store.wait_for_replicas(1, PATIENCE, cluster.connect().await);
     let clients = Clients::start(&store);
     clients.until_charged(300).await;
+    cluster.set_node_timeout(Duration::from_secs(2));
     cluster.primaries[0].kill();
     cluster.replicas[0].wait_for_info("replication", "role:master");
     // Its slots cannot wait for a replica now, the others can.

@@ -212,16 +212,23 @@ impl Cluster {
         for (number, (node, _)) in primaries.iter().chain(&replicas).enumerate() {
             node.command::<()>(&["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()]);
         }
-        let (first, _) = &primaries[0];
-        for (node, bus) in primaries.iter().skip(1).chain(&replicas) {
-            first.command::<()>(&["CLUSTER", "MEET", "127.0.0.1", &node.port.to_string(), bus]);
+        for (other, bus) in primaries.iter().chain(&replicas) {
+            let id: String = other.command(&["CLUSTER", "MYID"]);
+            for (node, _) in primaries.iter().chain(&replicas) {
+                // Repeated, because a handshake expires with the node timeout.
+                wait_until("the nodes have met", || {
+                    let has_met = node.command::<String>(&["CLUSTER", "NODES"]).contains(&id);
+                    if !has_met {
+                        node.command::<()>(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string(), bus]);
+                    }
+                    has_met
+                });
+            }
         }
         let cluster = Self {
             primaries: primaries.into_iter().map(|(node, _)| node).collect(),
             replicas: replicas.into_iter().map(|(node, _)| node).collect(),
         };
-        let all = format!("cluster_known_nodes:{}", cluster.primaries.len() + cluster.replicas.len());
-        cluster.wait(&all);
         for (primary, replica) in cluster.primaries.iter().zip(&cluster.replicas) {
             let id: String = primary.command(&["CLUSTER", "MYID"]);
             replica.command::<()>(&["CLUSTER", "REPLICATE", &id]);
@@ -231,7 +238,16 @@ impl Cluster {
             primary.wait_for_info("replication", "state=online");
         }
         cluster.wait("cluster_state:ok");
+        // The short timeout spreads news quickly, but would take a slow node for a dead one.
+        cluster.set_node_timeout(Duration::from_secs(15));
         Some(cluster)
+    }
+
+    /// Sets after how long a silent node counts as failed.
+    pub(crate) fn set_node_timeout(&self, timeout: Duration) {
+        for node in self.primaries.iter().chain(&self.replicas) {
+            node.command::<()>(&["CONFIG", "SET", "cluster-node-timeout", &timeout.as_millis().to_string()]);
+        }
     }
 
     fn wait(&self, text: &str) {
@@ -259,7 +275,10 @@ impl Cluster {
     }
 
     async fn connect_within(&self, response_timeout: Duration) -> ClusterConnection {
-        let client = ClusterClient::builder(self.urls()).response_timeout(response_timeout).build();
+        let client = ClusterClient::builder(self.urls())
+            .connection_timeout(response_timeout)
+            .response_timeout(response_timeout)
+            .build();
         client.unwrap().get_async_connection().await.unwrap()
     }
 }

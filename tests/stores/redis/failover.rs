@@ -88,6 +88,7 @@ async fn a_cluster_loses_nothing_while_a_busy_slot_moves_and_its_new_primary_han
     until("the replica knows the slot", async || has_heard().then_some(())).await;
     clients.until_charged(50).await;
 
+    cluster.set_node_timeout(Duration::from_secs(2));
     to.pause();
     successor.wait_for_info("replication", "role:master");
     // Its connections stay open and silent, so only a new connection finds the successor.
