@@ -287,6 +287,11 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
     let (program, _store, folder) = on_sqlite().await;
     let pool = folder.pool().await;
     fill(&pool, 12_000, -1000).await;
+    // The last records come back, so the purge cannot end before the signal.
+    let refill = "create table spare as select * from idempotency_keys limit 3000;
+        create trigger refill after delete on idempotency_keys when not exists (select 1 from idempotency_keys)
+        begin insert into idempotency_keys select * from spare; end";
+    sqlx::raw_sql(refill).execute(&pool).await.unwrap();
     tokio::task::block_in_place(|| {
         let mut purge = AtTerminal::start(&program, &["purge", "--yes"]);
         purge.read_until("000 removed");
@@ -294,6 +299,7 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
         purge.read_until("the next purge removes the rest");
         assert_eq!(purge.end(), (Some(130), String::new()));
     });
+    sqlx::raw_sql("drop trigger refill").execute(&pool).await.unwrap();
     let left = sqlite::number(&pool, "select count(*) from idempotency_keys").await;
     assert!(left > 0 && left < 12_000, "{left}");
     assert_eq!(program.says(&["purge", "--yes"]), format!("removed {left} records\n"));

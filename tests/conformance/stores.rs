@@ -69,7 +69,10 @@ mod postgres {
     use tower_idempotency::PostgresStore;
 
     use super::{orders, store};
-    use crate::support::postgres::{PgBouncer, Server};
+    use crate::support::{
+        postgres::{PgBouncer, Server},
+        sockets::PATIENCE,
+    };
 
     async fn pool(server: &Server) -> PgPool {
         server.lasting_database().await.pool(5).await
@@ -92,7 +95,7 @@ mod postgres {
                 .after_connect(|connection, _| Box::pin(async { connection.execute(SETTINGS).await.map(drop) }));
             let store = PostgresStore::new(options.connect(server.lasting_database().await.url()).await.unwrap());
             store.migrate().await.unwrap();
-            store.without_prepared_statements()
+            store.without_prepared_statements().statement_time(PATIENCE)
         }
 
         tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await);
@@ -106,7 +109,7 @@ mod postgres {
             PostgresStore::new(database.pool(1).await).migrate().await.unwrap();
             let pooler = Box::leak(Box::new(PgBouncer::start(database)?));
             let pool = PgPoolOptions::new().max_connections(8).connect(pooler.url()).await.unwrap();
-            Some(PostgresStore::new(pool).without_prepared_statements())
+            Some(PostgresStore::new(pool).without_prepared_statements().statement_time(PATIENCE))
         }
 
         tower_idempotency::store_tests!(or_skip!(store(or_skip!(Server::shared())).await));

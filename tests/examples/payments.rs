@@ -5,6 +5,7 @@ use std::{net::TcpStream, process::Command, time::Instant};
 use serde_json::{Value, json};
 
 use super::program::{Example, JSON, PATIENCE, charge, does_not_start, read, run};
+use crate::support::{calls::until, sql::SqlPool};
 
 #[test]
 fn a_charge_is_made_once_and_its_response_is_repeated_to_the_byte() {
@@ -202,7 +203,7 @@ async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_ha
     let held = ["0", "1", "2", "3"];
     let holders = held.map(|key| example.begin(key, 7));
     let waiting = "select count(*) from pg_locks where relation = 'charges'::regclass and not granted";
-    while sqlx::query_scalar::<_, i64>(waiting).fetch_one(&pool).await.unwrap() < 4 {}
+    until("the handlers wait", async || (pool.number(waiting).await >= 4).then_some(())).await;
 
     assert_eq!(example.charge(Some("0"), 7).status, 409, "its lease is renewed");
     let refused = ["a", "b", "c", "d", "e"];

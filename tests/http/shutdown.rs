@@ -11,7 +11,7 @@ use std::{
 use http::HeaderMap;
 use tokio::{net::TcpListener, runtime::Runtime, sync::oneshot};
 
-use crate::http::support::*;
+use crate::{http::support::*, support::calls::until};
 
 const CLIENTS: usize = 64;
 
@@ -135,6 +135,12 @@ async fn what_a_drain_leaves_at_its_deadline_is_blocked_for_the_rest_of_its_leas
 
     let (next, charges) = (layer(), Charges::free());
     for key in KEYS {
-        assert_eq!(retry(|| charge(&next, key, &charges)).await.headers["x-attempt"], "2");
+        // Unlike a new process, this one shares the store's connections with the runtime that has ended.
+        let answer = until("the store is available", async || {
+            let answer = retry(|| charge(&next, key, &charges)).await;
+            (answer.status.is_success() || answer.problem() != "store-unavailable").then_some(answer)
+        })
+        .await;
+        assert_eq!(answer.headers["x-attempt"], "2");
     }
 }

@@ -63,11 +63,20 @@ async fn each_mistake_in_the_work_is_an_error_and_the_corrected_work_serves_the_
         says(run(store(), async |_| Ok(String::new())).await, "without calling `Receipt::statement`");
         says(run(store(), async |receipt| Ok(receipt.statement(&String::new()).sql)).await, "not executed");
         for (length, words) in [(1, "not committed"), (2 << 20, "too large")] {
-            let shop = shop.clone();
+            let forgetful = shop.clone();
             let forget_commit = async move |receipt: Receipt<String>| {
-                shop.begin("lost").await?.execute(receipt.statement(&"x".repeat(length))).await.map(|()| String::new())
+                forgetful
+                    .begin("lost")
+                    .await?
+                    .execute(receipt.statement(&"x".repeat(length)))
+                    .await
+                    .map(|()| String::new())
             };
             says(run(store(), forget_commit).await, words);
+            if shop.pool.kind() == Kind::Postgres {
+                // Waits for the rollback, which sqlx sends in the background.
+                shop.pool.run("select 1 from idempotency_keys for update").await;
+            }
         }
         // The databases of one MySQL server share transactions, so there it would be no mistake.
         if shop.pool.kind() != Kind::MySql {

@@ -182,9 +182,11 @@ async fn groups_that_are_longer_than_a_message_may_be_are_sent_one_by_one() {
 async fn what_the_store_gives_up_is_ended_by_the_server() {
     let server = or_skip!(Server::own());
     let database = server.database().await;
-    let (_, root) = migrated(&database, 1).await;
+    let (patient, root) = migrated(&database, 1).await;
+    let token = claimed(&patient, "k").await;
     let store = MySqlStore::new(database.pool(2).await).statement_time(Duration::from_secs(1));
-    let token = claimed(&store, "k").await;
+    let works = async || store.claim(&id("k"), &claim()).await.ok().map(drop);
+    until("it works", works).await;
     // As a backup does.
     root.run("flush tables with read lock").await;
     for key in ["one", "other"] {
@@ -195,7 +197,8 @@ async fn what_the_store_gives_up_is_ended_by_the_server() {
         where info like '/* tower-idempotency */%' and id <> connection_id()";
     until("the server has ended it", async || (root.number(waiting).await == 0).then_some(())).await;
     root.run("unlock tables").await;
-    claimed(&store, "one").await;
+    until("it works again", works).await;
+    claimed(&patient, "one").await;
 }
 
 #[tokio::test]

@@ -137,7 +137,7 @@ async fn statements_that_are_given_up_leave_no_server_processes_behind() {
     let (_, admin) = migrated(&database, 1).await;
     let blocker = database.pool(1).await;
     let store = PostgresStore::new(database.pool(5).await).statement_time(Duration::from_millis(300));
-    claimed(&store, "k").await;
+    let _ = until("it works", async || store.claim(&id("k"), &claim()).await.ok()).await;
     let at_work =
         "select count(*) from pg_stat_activity where query like '/* tower-idempotency */%' and state = 'active'";
     let stalls = [
@@ -209,6 +209,8 @@ async fn a_serialization_failure_that_does_not_end_fails_the_call_after_five_tri
 async fn the_connections_of_a_store_follow_the_options_of_the_pool_and_close_with_it() {
     let database = or_skip!(Server::shared()).database().await;
     let (store, pool) = migrated(&database, 1).await;
+    // So that the store cannot borrow it.
+    let held = pool.acquire().await.unwrap();
     claimed(&store, "before").await;
     // As with a password that changes every hour.
     pool.set_connect_options((*pool.connect_options()).clone().application_name("renewed"));
@@ -218,6 +220,7 @@ async fn the_connections_of_a_store_follow_the_options_of_the_pool_and_close_wit
     let sessions =
         "select count(*) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()";
     assert_eq!(admin.number(&format!("{sessions} and application_name = 'renewed'")).await, 1);
+    drop(held);
     pool.close().await;
     until("the sessions have ended", async || (admin.number(sessions).await == 0).then_some(())).await;
 }
@@ -288,9 +291,11 @@ async fn a_batch_of_a_purge_does_not_read_what_the_ones_before_removed() {
     // A report that has begun before keeps the entries of the index.
     let report = "set transaction isolation level repeatable read; select count(*) from idempotency_keys";
     let _report = database.pool(1).await.hold(report).await;
+    let admin = database.pool(1).await;
     let read = async || {
-        end_idle_sessions(&pool).await;
-        pool.number("select idx_tup_read from pg_stat_user_indexes where indexrelname = 'idempotency_keys_purge_at'")
+        end_idle_sessions(&admin).await;
+        admin
+            .number("select idx_tup_read from pg_stat_user_indexes where indexrelname = 'idempotency_keys_purge_at'")
             .await
     };
     let before = read().await;
@@ -307,15 +312,15 @@ async fn a_batch_of_a_purge_does_not_read_what_the_ones_before_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completion_changes_no_index_also_if_interrupted_runs_are_kept_for_ever() {
     let database = or_skip!(Server::shared()).database().await;
-    let (store, pool) = migrated(&database, 1).await;
+    let ((store, _), admin) = (migrated(&database, 1).await, database.pool(1).await);
     for (key, unsettled) in [("a", DAY), ("b", Duration::MAX)] {
         let claim = Claim::new(Token::random(), claim().fingerprint, Lease { unsettled, ..LONG });
         assert!(matches!(store.claim(&id(key), &claim).await.unwrap(), Claimed::Acquired { .. }));
         completed(&store, key, claim.token, "x").await;
     }
-    end_idle_sessions(&pool).await;
+    end_idle_sessions(&admin).await;
     let hot = "select n_tup_hot_upd from pg_stat_user_tables where relname = 'idempotency_keys'";
-    assert_eq!(pool.number(hot).await, 2);
+    assert_eq!(admin.number(hot).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

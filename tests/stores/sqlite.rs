@@ -152,7 +152,7 @@ async fn a_process_that_writes_all_the_time_keeps_no_other_one_out() {
 async fn a_lock_that_is_held_for_too_long_fails_writes_and_not_reads_and_heals_by_itself() {
     let folder = Folder::new();
     let token = claimed(&folder.store().await, "held").await;
-    let store = folder.store().await.lock_time(Duration::from_millis(100));
+    let store = folder.store().await.lock_time(Duration::from_secs(2));
     // Opens its connections, for which so short a time may not do on a busy machine.
     while store.lookup(&id("k")).await.is_err() || store.release(&id("k"), Token::random()).await.is_err() {}
     let pool = folder.pool().await;

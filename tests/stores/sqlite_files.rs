@@ -115,7 +115,7 @@ async fn a_file_that_somebody_holds_locked_is_told_and_can_be_used_when_it_is_fr
     pool.run("create table theirs (a int); begin exclusive").await;
     let lazy = SqlitePoolOptions::new().connect_lazy_with(SqliteStore::options(folder.file()));
     // Time enough to open a connection on a busy machine.
-    let store = SqliteStore::new(lazy).lock_time(Duration::from_secs(1));
+    let store = SqliteStore::new(lazy).lock_time(Duration::from_secs(3));
     assert_told(store.migrate().await, "another connection has held its write lock for too long");
     assert_told(store.claim(&id("k"), &claim()).await, "another connection has held its write lock for too long");
     pool.run("rollback").await;

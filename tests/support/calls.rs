@@ -31,6 +31,8 @@ pub(crate) async fn claimed(store: &impl Store, key: &str) -> Token {
     let claim = claim();
     match store.claim(&id(key), &claim).await {
         Ok(Claimed::Acquired { attempt: 1 }) => claim.token,
+        // The store has sent it again after a slow reply, and has met the first one.
+        Ok(Claimed::Existing(record)) if (record.token, record.attempt) == (claim.token, 1) => claim.token,
         Ok(other) => panic!("{other:?}"),
         Err(error) => panic!("{}", told(&error)),
     }

@@ -189,10 +189,12 @@ impl PgBouncer {
 }
 
 /// Ends the other sessions of a database that do nothing, which also makes them report what they have read and written.
+///
+/// To count the work of a store, pass another pool than its own: it may have borrowed the session that stays.
 pub(crate) async fn end_idle_sessions(pool: &dyn SqlPool) {
     let others =
         "from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid() and state = 'idle'";
-    pool.run(&format!("select pg_terminate_backend(pid) {others}")).await;
-    let left = format!("select count(*) {others}");
+    // Repeated, because a login may still be under way.
+    let left = format!("select count(pg_terminate_backend(pid)) {others}");
     until("the sessions have ended", async || (pool.number(&left).await == 0).then_some(())).await;
 }

@@ -119,7 +119,11 @@ pub(crate) trait SqlPool: Send + Sync {
     /// Returns the store that an application makes of it.
     fn store(&self) -> Arc<dyn SqlStore>;
 
-    async fn run(&self, sql: &str);
+    async fn try_run(&self, sql: &str) -> sqlx::Result<()>;
+
+    async fn run(&self, sql: &str) {
+        self.try_run(sql).await.unwrap();
+    }
 
     /// One column of all rows, as text.
     async fn column(&self, sql: &str, number: usize) -> Vec<String>;
@@ -163,9 +167,9 @@ where
         DB::store(self.clone())
     }
 
-    async fn run(&self, sql: &str) {
-        let mut connection = self.acquire().await.unwrap();
-        sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(&mut *connection).await.unwrap();
+    async fn try_run(&self, sql: &str) -> sqlx::Result<()> {
+        let mut connection = self.acquire().await?;
+        sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(&mut *connection).await.map(drop)
     }
 
     async fn column(&self, sql: &str, number: usize) -> Vec<String> {

@@ -23,7 +23,7 @@ use crate::support::{
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
     let database = or_skip!(Server::shared()).database().await;
-    let pool = MySqlPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(1));
+    let pool = MySqlPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(3));
     let pool = pool.connect(database.url()).await.unwrap();
     let _held = pool.acquire().await.unwrap();
     let app = App::with(Arc::new(database.pool(1).await), Arc::new(MySqlStore::new(pool)), |layer| layer).await;

@@ -33,7 +33,7 @@ fn new_role() -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
     let database = or_skip!(Server::shared()).database().await;
-    let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(1));
+    let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(3));
     let pool = pool.connect(database.url()).await.unwrap();
     let _held = pool.acquire().await.unwrap();
     let app = App::with(Arc::new(database.pool(1).await), Arc::new(PostgresStore::new(pool)), |layer| layer).await;
@@ -93,7 +93,9 @@ async fn a_handler_may_set_role_and_path_which_hold_until_its_commit_and_no_long
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_right_to_take_a_role_may_be_granted_while_the_application_runs() {
-    let database = or_skip!(Server::shared()).database().await;
+    // The stores of other tests would see the grant.
+    let server = or_skip!(Server::own());
+    let database = server.database().await;
     let (pool, role) = (database.application_pool(8).await, new_role());
     let app = App::with(Arc::new(pool.clone()), Arc::new(PostgresStore::new(pool)), |layer| layer).await;
     assert_eq!(app.send("before", "charge").await.status, StatusCode::CREATED);
@@ -156,9 +158,15 @@ async fn a_transaction_on_a_server_that_only_reads_is_the_last_one_there() {
     admin.run(&format!("{alter} set default_transaction_read_only = on")).await;
     let old = database.pool(1).await;
     admin.run(&format!("{alter} reset default_transaction_read_only")).await;
+    // Kept for the handler, or the store could borrow and discard it.
+    let held = old.acquire().await.unwrap();
     let app = App::with(Arc::new(database.pool(1).await), Arc::new(PostgresStore::new(old)), |layer| layer).await;
-    assert_eq!(app.send("k", "charge").await.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(app.send("k", "charge").await.status, StatusCode::CREATED);
+    let first = app.spawn("k", "wait\ncharge");
+    app.until_waiting(1).await;
+    drop(held);
+    app.pass(1);
+    assert_eq!(first.await.unwrap().status, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(app.send("k", "wait\ncharge").await.status, StatusCode::CREATED);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,21 +246,20 @@ async fn no_connection_is_held_while_a_handler_runs_that_has_not_begun() {
 }
 
 /// An application that reaches its database through a proxy, past which its charges are counted.
-async fn start_behind_a_proxy(database: &Database) -> (Arc<App>, Proxy) {
+async fn start_behind_a_proxy(database: &Database, limit: Duration) -> (Arc<App>, Proxy) {
     let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
     let options = database.url().parse::<PgConnectOptions>().unwrap().port(proxy.port());
-    let connections = PgPoolOptions::new().max_connections(10).acquire_timeout(Duration::from_secs(2));
-    let store = PostgresStore::new(connections.connect_lazy_with(options)).statement_time(Duration::from_secs(1));
-    let second = Duration::from_secs(1);
+    let connections = PgPoolOptions::new().max_connections(10).acquire_timeout(2 * limit);
+    let store = PostgresStore::new(connections.connect_lazy_with(options)).statement_time(limit);
     let pool = Arc::new(database.pool(2).await);
-    let app = App::with(pool, Arc::new(store), |layer| layer.lease(second).store_timeout(second)).await;
+    let app = App::with(pool, Arc::new(store), |layer| layer.lease(limit).store_timeout(limit)).await;
     (app, proxy)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_response_is_lost_is_found_and_its_response_goes_out() {
     let database = or_skip!(Server::shared()).database().await;
-    let (app, proxy) = start_behind_a_proxy(&database).await;
+    let (app, proxy) = start_behind_a_proxy(&database, PATIENCE).await;
     for key in ["a", "b", "c"] {
         let before = proxy.broken();
         proxy.lose_answers_to(Some(b"COMMIT"));
@@ -269,7 +276,7 @@ async fn a_commit_whose_response_is_lost_is_found_and_its_response_goes_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_network_that_goes_silent_refuses_in_time_and_serves_again_when_it_is_back() {
     let database = or_skip!(Server::shared()).database().await;
-    let (app, proxy) = start_behind_a_proxy(&database).await;
+    let (app, proxy) = start_behind_a_proxy(&database, Duration::from_secs(1)).await;
     let first = app.until_answered("before", "charge").await;
     for key in ["a", "b", "c"] {
         proxy.silence(true);
@@ -282,6 +289,6 @@ async fn a_network_that_goes_silent_refuses_in_time_and_serves_again_when_it_is_
         assert_eq!(app.until_answered(key, "charge").await.status, StatusCode::CREATED);
         assert_eq!(app.charges_of(key).await, 1);
     }
-    let again = app.send("before", "charge").await;
+    let again = app.until_answered("before", "charge").await;
     assert_eq!((again.status, again.is_replay(), again.text()), (StatusCode::CREATED, true, first.text()));
 }

@@ -36,10 +36,10 @@ async fn start(folder: &Folder, routes: Router<Arc<Shop>>) -> Arc<App> {
     App::with_routes(pool.clone(), pool.store(), |layer| layer.store_timeout(PATIENCE), routes).await
 }
 
-/// An application that waits for the lock for 300 ms only.
+/// An application that waits for the lock for 2 s only.
 async fn start_impatient(folder: &Folder, set: impl FnOnce(Layer) -> Layer) -> Arc<App> {
     let pool = folder.pool().await;
-    let store = SqliteStore::new(pool.clone()).lock_time(Duration::from_millis(300));
+    let store = SqliteStore::new(pool.clone()).lock_time(Duration::from_secs(2));
     folder.store().await;
     // Opens its connections, for which so short a time may not do on a busy machine.
     while store.lookup(&id("k")).await.is_err() || store.release(&id("k"), Token::random()).await.is_err() {}

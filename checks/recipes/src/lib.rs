@@ -150,8 +150,10 @@ where
         .kill_on_drop(true)
         .spawn()?;
     let client = redis::Client::open(format!("redis+unix://{}", socket.display()))?;
+    let patient = redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    let connect = || client.get_multiplexed_async_connection_with_config(&patient);
     let mut redis = loop {
-        match client.get_multiplexed_async_connection().await {
+        match connect().await {
             Ok(redis) => break redis,
             Err(_) => assert!(server.try_wait()?.is_none(), "the server has ended"),
         }
@@ -172,9 +174,10 @@ where
     let _ = redis.xadd(stream, "*", &[("item", "chair without a number")]).await?;
     let _ = redis.xadd(stream, "*", &[("number", second.0), ("item", second.1)]).await?;
 
-    let consumer = tokio::spawn(consume(client.get_multiplexed_async_connection().await?, once.clone(), group));
+    let consumer = tokio::spawn(consume(connect().await?, once.clone(), group));
     booked(second.1).await;
     while redis.xpending(stream, group).await?.count() > 0 {
+        assert!(!consumer.is_finished(), "the consumer has ended");
         sleep(Duration::from_millis(5)).await;
     }
     assert_eq!((bookings(first.1), bookings(second.1)), (1, 1));
@@ -182,8 +185,9 @@ where
     consumer.abort();
 
     let _: () = redis.xgroup_create(stream, "shipping", "0").await?;
-    let consumer = tokio::spawn(consume(client.get_multiplexed_async_connection().await?, once, "shipping"));
+    let consumer = tokio::spawn(consume(connect().await?, once, "shipping"));
     while redis.xlen("failed orders").await? < 2 || redis.xpending(stream, "shipping").await?.count() > 0 {
+        assert!(!consumer.is_finished(), "the consumer has ended");
         sleep(Duration::from_millis(5)).await;
     }
     assert_eq!((bookings(first.1), bookings(second.1)), (2, 2));

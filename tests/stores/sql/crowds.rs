@@ -136,8 +136,14 @@ async fn calls_that_are_not_polled_for_a_while_hold_up_nobody() {
         let store = pool.store();
         store.migrate().await.unwrap();
         let (key, claim) = (id("k"), claim());
-        let mut call = store.claim(&key, &claim);
-        assert!((&mut call).now_or_never().is_none());
+        // If this thread is paused after it has sent the claim, one poll may be enough.
+        let call = loop {
+            let mut call = store.claim(&key, &claim);
+            if (&mut call).now_or_never().is_none() {
+                break call;
+            }
+            assert_eq!(store.release(&key, claim.token).await.unwrap(), Fenced::Applied);
+        };
         pool.run("select 1").await;
         assert!(matches!(call.await.unwrap(), Claimed::Acquired { .. }));
         // The store has only its own connections now.
@@ -168,10 +174,17 @@ async fn connections_that_the_server_ended_while_they_were_idle_fail_no_call() {
             // So that it has several connections.
             let key = id("k");
             join_all((0..5).map(|_| store.lookup(&key))).await;
-            for other in admin.column(others, 0).await {
-                admin.run(&format!("{end} ({other})")).await;
-            }
-            until("they have ended", async || admin.column(others, 0).await.is_empty().then_some(())).await;
+            // Repeated, because the store may still be opening or closing some.
+            until("they have ended", async || {
+                let others = admin.column(others, 0).await;
+                for other in &others {
+                    if let Err(error) = admin.try_run(&format!("{end} ({other})")).await {
+                        assert!(error.to_string().contains("Unknown thread id"), "{error}");
+                    }
+                }
+                others.is_empty().then_some(())
+            })
+            .await;
         };
         crowds::a_connection_that_ended_while_it_was_idle_fails_no_call(&store, end_all).await;
     }

@@ -209,9 +209,7 @@ async fn rows_read(kind: Kind, pool: &dyn SqlPool) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_of_a_list_and_purges_read_no_more_rows_than_they_are_about() {
     for home in with_locks_for_rows().await {
-        let pool = home.pool(1).await;
-        let store = pool.store();
-        store.migrate().await.unwrap();
+        let (store, pool) = (home.store(1).await, home.pool(1).await);
         fill(&store, "live", 20_000, LONG).await;
         for filter in [Filter::new(), Filter::new().scope(Scope::new("live-1"))] {
             let mut after = None;
