@@ -277,7 +277,10 @@ async fn a_server_that_only_reads_is_a_clear_error_until_another_one_takes_its_p
     old_root.run("set global read_only = 0").await;
     completed(&store, "before", token, "{}").await;
 
-    let store = MySqlStore::new(full().await);
+    let pool = full().await;
+    // Kept for the handlers. After a slow login, the store would spend its one resend on them.
+    let mut held = join_all((0..5).map(|_| pool.acquire())).await;
+    let store = MySqlStore::new(pool.clone());
     claimed(&store, "then").await;
     let key = id("then");
     join_all((0..5).map(|_| store.lookup(&key))).await;
@@ -285,6 +288,8 @@ async fn a_server_that_only_reads_is_a_clear_error_until_another_one_takes_its_p
     proxy.lead_to(([127, 0, 0, 1], new.port()).into());
     for key in ["one", "other"] {
         let token = claimed(&store, key).await;
+        let returned = held.drain(..).count();
+        until("they are back", async || (pool.num_idle() >= returned).then_some(())).await;
         let mut extensions = Extensions::new();
         let mut run = store.prepare(&id(key), token, &mut extensions);
         drop(extensions.get::<MySqlTransaction>().unwrap().begin().await.unwrap());

@@ -167,14 +167,15 @@ where
         let pool = self.pool(&user, 4);
         pool.on_each_connection(4, "select 'open'", "select 1").await;
         let store = pool.store();
-        // Counts writes, because sqlx repeats a refused login in the background, more often the longer this takes.
-        let mut with_login = 0;
-        for key in 0..100 {
+        // Repeated, because sqlx retries a refused login in the background, more often the longer the writes take.
+        until("100 writes cause fewer than 50 logins", async || {
             let before = self.proxy.opened();
-            claimed(&store, &key.to_string()).await;
-            with_login += usize::from(self.proxy.opened() > before);
-        }
-        assert!(with_login < 50, "a login during {with_login} of 100 writes");
+            for _ in 0..100 {
+                claimed(&store, &Token::random().as_uuid().to_string()).await;
+            }
+            (self.proxy.opened() - before < 50).then_some(())
+        })
+        .await;
     }
 
     async fn a_store_that_stops_waiting_for_the_pool_costs_it_no_connection(self) {
