@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 
 mod encoding;
+pub(crate) mod version;
 
 pub(crate) use encoding::Encoder;
 

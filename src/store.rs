@@ -136,6 +136,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// `steps` is what the run has [done so far](crate::Attempt::step). It replaces the [steps](Record::steps) of the
     /// record, which a takeover keeps. `None` keeps them as they are.
     ///
+    /// The stores of this crate keep steps that are newer than `steps`, so a write that arrives late erases nothing.
+    ///
     /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. Otherwise (absent,
     /// completed or another token) returns [`Fenced::Lost`].
     async fn renew(
@@ -175,8 +177,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 
     /// Returns whether the store is set up for [receipts](crate::Attempt::commit_once). Default: `false`.
     ///
-    /// The next two methods are called only after `true`. This is called for each receipt, so remember a `true`. A
-    /// wrapper has to forward all three.
+    /// The methods below are called only after `true`. This is called for each receipt, so remember a `true`. A
+    /// wrapper has to forward all of them.
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -206,6 +208,34 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
         let _ = (id, token);
         Err(receipts::unsupported())
+    }
+
+    /// Reads like [`receipts`](Store::receipts), but may leave out the receipts with another `name_hash`. This follows
+    /// each commit, so a store that reads only one keeps many receipts cheap. Default: reads all.
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        let _ = name_hash;
+        self.receipts(id, token).await
+    }
+
+    /// Gives the record with the token `claim.replaces` the token and the lease of the claim, and keeps its steps and
+    /// receipts. This is how a run finds out whether a transaction has committed.
+    ///
+    /// It waits for a transaction that has added a receipt, and delays no other record meanwhile. Afterwards, every
+    /// statement with the old token fails, at any isolation level.
+    ///
+    /// Returns [`Fenced::Applied`] if the record was in flight or abandoned and had the old token. If it has the new
+    /// token already, nothing changes and the result is `Applied` too. Otherwise returns [`Fenced::Lost`].
+    ///
+    /// The default is not atomic: it ends the lease and takes the record over, which raises the attempt number. Another
+    /// claim may come first, and after an error the record may be abandoned. The SQL stores need one write, and keep
+    /// the attempt number.
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        receipts::take_over_own_record(self, id, claim).await
     }
 }
 
@@ -270,6 +300,19 @@ macro_rules! forward {
 
             async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
                 (**self).receipts(id, token).await
+            }
+
+            async fn find_receipt(
+                &self,
+                id: &RecordId,
+                token: Token,
+                name_hash: &str,
+            ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+                (**self).find_receipt(id, token, name_hash).await
+            }
+
+            async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+                (**self).replace_token(id, claim).await
             }
         }
     )*};

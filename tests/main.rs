@@ -104,6 +104,7 @@ mod stores {
     mod encrypted;
     mod faulty;
     mod full_disk;
+    mod late_steps;
     mod memory;
     mod model;
     mod mysql;
@@ -146,6 +147,7 @@ mod receipts {
     mod fencing;
     mod operators;
     mod setup;
+    mod tokens;
 }
 
 /// Processes, networks, servers and clocks that break while clients pay.

@@ -15,9 +15,9 @@ use super::{DamagedResponse, StoredResponse};
 const VERSION: u8 = 1;
 pub(super) const REPLAYABLE: u8 = 1;
 pub(super) const NOT_REPLAYABLE: u8 = 2;
-/// The body is the output of a wrapper around the store, and there are no headers.
+/// The body is the output of a wrapper around the store, and the only header is the version of steps.
 pub(super) const SEALED: u8 = 3;
-const PREFIX: usize = 16;
+pub(super) const PREFIX: usize = 16;
 const CHECKSUM: usize = 4;
 const SENSITIVE: u32 = 1 << 31;
 
@@ -129,10 +129,14 @@ impl Encoder {
 
     /// Encodes a response of another kind than [`REPLAYABLE`], which has no header lines.
     pub(super) fn other(kind: u8, status: StatusCode, content: &[u8]) -> StoredResponse {
-        let mut encoder = Self::new(status, &HeaderMap::new(), |_| true, content.len());
-        encoder.bytes[1] = kind;
+        let mut encoder = Self::new(status, &HeaderMap::new(), |_| true, content.len()).of_kind(kind);
         encoder.push(content);
         encoder.finish(None, |_| true)
+    }
+
+    pub(super) fn of_kind(mut self, kind: u8) -> Self {
+        self.bytes[1] = kind;
+        self
     }
 
     /// Appends a piece of the body.

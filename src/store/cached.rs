@@ -168,6 +168,19 @@ impl<S: Store> Store for CachedStore<S> {
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
         self.store.receipts(id, token).await
     }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.store.find_receipt(id, token, name_hash).await
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.store.replace_token(id, claim).await
+    }
 }
 
 #[async_trait]

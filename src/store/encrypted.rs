@@ -37,10 +37,10 @@ use cipher::RecordCipher;
 ///
 /// # What it does not hide
 ///
-/// These values are not encrypted: scope, key, status, attempt, times, the length of the response, and the fingerprint,
-/// which is a SHA-256 of the request. With the fingerprint, an attacker can confirm a guess of the whole request. The
-/// body of a request is never stored, with or without this wrapper. With write access to the database, an attacker can
-/// still delete records and forge claims.
+/// These values are not encrypted: scope, key, status, attempt, times, the length of the response, the number of steps,
+/// and the fingerprint, which is a SHA-256 of the request. With the fingerprint, an attacker can confirm a guess of the
+/// whole request. The body of a request is never stored, with or without this wrapper. With write access to the
+/// database, an attacker can still delete records and forge claims.
 ///
 /// # Keys and rotation
 ///
@@ -141,6 +141,24 @@ impl<S> EncryptedStore<S> {
         }
     }
 
+    /// Like steps, a receipt that cannot be decrypted stays sealed.
+    fn decrypt_receipts(&self, id: &RecordId, receipts: &[StoredResponse]) -> Vec<StoredResponse> {
+        let decrypt = |receipt: &StoredResponse| {
+            self.decrypt(id, receipts_token(), receipt)
+                .unwrap_or_else(|_| StoredResponse::sealed(receipt.status(), &[]))
+        };
+        receipts.iter().map(decrypt).collect()
+    }
+
+    /// The version stays readable, because the inner store compares it.
+    fn encrypt_steps(&self, id: &RecordId, steps: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        let sealed = self.encrypt(id, steps_token(), steps)?;
+        Ok(match steps.version() {
+            Some(version) => sealed.with_version(version),
+            None => sealed,
+        })
+    }
+
     /// Steps that cannot be decrypted are an error only if they are needed. Otherwise they come back sealed, so no run
     /// can use them, but their record can still be settled or released.
     fn decrypt_record(&self, id: &RecordId, mut record: Record, needs_steps: bool) -> Result<Record, StoreError> {
@@ -190,7 +208,7 @@ impl<S: Store> Store for EncryptedStore<S> {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        let sealed = steps.map(|steps| self.encrypt(id, steps_token(), steps)).transpose()?;
+        let sealed = steps.map(|steps| self.encrypt_steps(id, steps)).transpose()?;
         self.store.renew(id, token, lease, sealed.as_ref()).await
     }
 
@@ -232,12 +250,20 @@ impl<S: Store> Store for EncryptedStore<S> {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        // Like steps, a receipt that cannot be decrypted stays sealed.
-        let decrypt = |receipt: &StoredResponse| {
-            self.decrypt(id, receipts_token(), receipt)
-                .unwrap_or_else(|_| StoredResponse::sealed(receipt.status(), &[]))
-        };
-        Ok(self.store.receipts(id, token).await?.map(|receipts| receipts.iter().map(decrypt).collect()))
+        Ok(self.store.receipts(id, token).await?.map(|receipts| self.decrypt_receipts(id, &receipts)))
+    }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        Ok(self.store.find_receipt(id, token, name_hash).await?.map(|receipts| self.decrypt_receipts(id, &receipts)))
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.store.replace_token(id, claim).await
     }
 }
 

@@ -1,8 +1,11 @@
-//! The statement that adds a receipt.
+//! The statement that adds a receipt, and the defaults for stores.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
-use super::StoreError;
+use super::{Claim, Claimed, Fenced, Lease, RecordId, Store, StoreError};
+
+/// How often a lease is ended if renewals with the old token keep arriving before the takeover.
+const MAX_TAKEOVERS: usize = 3;
 
 /// The statement that adds a [receipt](crate::Attempt::commit_once). Execute it in your transaction, just before the
 /// commit. If it fails, roll back.
@@ -37,4 +40,36 @@ impl fmt::Debug for ReceiptStatement {
 
 pub(super) fn unsupported() -> StoreError {
     StoreError::rejected("this store keeps no receipts")
+}
+
+/// Does the work of [`Store::replace_token`] with the required methods.
+pub(super) async fn take_over_own_record<S: Store + ?Sized>(
+    store: &S,
+    id: &RecordId,
+    claim: &Claim,
+) -> Result<Fenced, StoreError> {
+    // The record must not expire between the two writes.
+    let ended = Lease { term: Duration::ZERO, unsettled: claim.lease.life() };
+    for _ in 0..MAX_TAKEOVERS {
+        let is_ended = match claim.replaces {
+            Some(old) => store.renew(id, old, ended, None).await? == Fenced::Applied,
+            None => false,
+        };
+        if !is_ended {
+            let is_repeated = store.lookup(id).await?.is_some_and(|record| record.token == claim.token);
+            return Ok(if is_repeated { Fenced::Applied } else { Fenced::Lost });
+        }
+        let attempt = match store.claim(id, claim).await? {
+            Claimed::Acquired { attempt } => attempt,
+            Claimed::Existing(record) if record.token == claim.token => record.attempt,
+            Claimed::Existing(record) if Some(record.token) == claim.replaces => continue,
+            Claimed::Existing(_) => return Ok(Fenced::Lost),
+        };
+        if attempt > 1 {
+            return Ok(Fenced::Applied);
+        }
+        // The record was removed in between, and the claim has created one without its steps and receipts.
+        return store.release(id, claim.token).await.map(|_| Fenced::Lost);
+    }
+    Err(StoreError::unavailable("the lease kept being renewed while its token was replaced"))
 }

@@ -144,7 +144,6 @@ pub struct Lease {
 
 impl Lease {
     /// Returns how long a record exists if nothing changes it.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn life(&self) -> Duration {
         self.term.saturating_add(self.unsettled)
     }

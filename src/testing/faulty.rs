@@ -55,7 +55,7 @@ pub struct Faulty<S> {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// [`Store::claim`].
+    /// [`Store::claim`] and [`Store::replace_token`].
     Claim,
     /// [`Store::renew`].
     Renew,
@@ -63,7 +63,7 @@ pub enum Operation {
     Complete,
     /// [`Store::release`].
     Release,
-    /// [`Store::lookup`] and [`Store::receipts`].
+    /// [`Store::lookup`], [`Store::receipts`] and [`Store::find_receipt`].
     Lookup,
     /// [`Store::purge`].
     Purge,
@@ -241,5 +241,18 @@ impl<S: Store> Store for Faulty<S> {
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
         self.run(Operation::Lookup, self.inner.receipts(id, token)).await
+    }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.run(Operation::Lookup, self.inner.find_receipt(id, token, name_hash)).await
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.run(Operation::Claim, self.inner.replace_token(id, claim)).await
     }
 }

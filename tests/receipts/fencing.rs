@@ -69,6 +69,17 @@ async fn a_snapshot_that_shows_the_old_token_cannot_add_a_receipt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_from_before_a_new_token_cannot_add_a_receipt() {
+    for shop in Shop::servers().await {
+        for level in LEVELS {
+            let (old, mut tx) = (claimed(&shop.store, level).await, snapshot(&shop, level).await);
+            assert_eq!(shop.store.replace_token(&id(level), &claim().replacing(old)).await.unwrap(), Fenced::Applied);
+            tx.execute(shop.statement(level, old).await).await.expect_err(level);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_from_before_the_completion_cannot_repeat_a_receipt() {
     for shop in Shop::servers().await {
         let (token, mut late) = (claimed(&shop.store, "k").await, snapshot(&shop, "repeatable read").await);

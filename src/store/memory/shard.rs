@@ -104,7 +104,7 @@ impl Shard {
         let Some(entry) = self.held(id, token, now) else { return Fenced::Lost };
         let before = entry.content.len();
         let Content::Claimed(_, kept) = &mut entry.content else { return Fenced::Lost };
-        if let Some(steps) = steps {
+        if let Some(steps) = steps.filter(|steps| !kept.as_ref().is_some_and(|kept| steps.is_older_than(kept))) {
             *kept = Some(Box::new(steps.clone()));
             room.resize(entry.content.scope(), before, entry.content.len());
         }

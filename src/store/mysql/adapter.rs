@@ -14,7 +14,7 @@ use super::{
     statements::{BEGIN_READ_COMMITTED, COMMIT, RESTORE, SETTINGS},
 };
 use crate::{
-    response::StoredResponse,
+    response::{StoredResponse, version},
     store::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
         StoreError, Token,
@@ -23,7 +23,7 @@ use crate::{
         sql::{
             connections::Purpose,
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, page, token},
-            server::{MAX_TRIES, RETRY_DELAY, read, resend_after},
+            server::{MAX_TRIES, RETRY_DELAY, read, resend_after, when_unlocked},
         },
     },
 };
@@ -102,7 +102,20 @@ impl Store for MySqlStore {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.table.receipts(id, token).await
+        self.table.receipts(id, token, None).await
+    }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.table.receipts(id, token, Some(name_hash)).await
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.table.replace_token(id, claim).await
     }
 }
 
@@ -172,7 +185,7 @@ impl Table {
         is_fallback: bool,
     ) -> Result<Vec<WriteResult>, StoreError> {
         if let (true, [call]) = (is_fallback, calls) {
-            self.check_unlocked(session, &call.id).await?;
+            self.transact(session, &[self.lock(session, &call.id)]).await?;
         }
         if let Some(Call { write: Write::Claim(_), .. }) = calls.first() {
             return self.claim(session, calls).await;
@@ -251,23 +264,7 @@ impl Table {
 
     /// Claims one record with its own statements, which replace an expired or abandoned record.
     async fn take_over(&self, session: &mut Session, call: &Call, claim: &Claim) -> Result<Claimed, StoreError> {
-        let (scope, key) = identity(&call.id);
-        // No token is nil, so nil replaces nothing.
-        let replaces = claim.replaces.map_or([0; 16], |token| *token.as_uuid().as_bytes());
-        let [term, life, unsettled] = lease(claim.lease);
-        let update = fill(
-            &self.statements().take_over,
-            [
-                Value::Bytes(claim.token.as_uuid().as_bytes()),
-                Value::Bytes(claim.fingerprint.as_bytes()),
-                term,
-                life,
-                unsettled,
-                Value::Bytes(scope.as_bytes()),
-                Value::Bytes(key.as_bytes()),
-                Value::Bytes(&replaces),
-            ],
-        );
+        let update = fill_takeover(&self.statements().take_over, &call.id, claim);
         let (insert, row) = (&self.statements().insert, self.statement(call));
         let statements = [update, format!("{insert}{row}"), self.select(session, iter::once(&call.id))];
         for _ in 0..MAX_TRIES {
@@ -284,10 +281,27 @@ impl Table {
         Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
     }
 
-    /// Fails at once if the record is locked. Otherwise the server would wait for at least a second.
-    async fn check_unlocked(&self, session: &mut Session, id: &RecordId) -> Result<(), StoreError> {
+    pub(super) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        when_unlocked(|| self.clone().try_to_replace_token(id.clone(), claim.clone())).await
+    }
+
+    async fn try_to_replace_token(self, id: RecordId, claim: Claim) -> Result<Fenced, StoreError> {
+        let mut session = self.acquire_untested(Purpose::General).await?;
+        let update = fill_takeover(&self.statements().replace_token, &id, &claim);
+        let statements = [self.lock(&session, &id), update, self.select(&session, iter::once(&id))];
+        let replies = self.transact(&mut session, &statements).await?;
+        let is_applied = match replies.get(2).and_then(|reply| reply.rows.first()) {
+            Some(row) => token(row, 3)? == claim.token && (replies[1].affected > 0 || row.number(2)? == Some(0)),
+            None => false,
+        };
+        Ok(if is_applied { Fenced::Applied } else { Fenced::Lost })
+    }
+
+    /// Returns a statement that fails at once if the record is locked. Otherwise the server would wait for at least a
+    /// second.
+    fn lock(&self, session: &Session, id: &RecordId) -> String {
         let held = where_ids(&self.statements().lock, [identity(id)].iter().map(as_bytes), session.is_logged());
-        self.transact(session, &[format!("{held} for update nowait")]).await.map(drop)
+        format!("{held} for update nowait")
     }
 
     /// Reads the row of a record.
@@ -348,8 +362,10 @@ impl Table {
                 fill(&self.statements().row, owned.into_iter().chain(hash).chain(lease(claim.lease)))
             }
             Write::Renew(_, renewed, steps) => {
-                let steps = Value::Bytes(steps.as_ref().map_or(&[], |steps| &steps.as_encoded()[..]));
-                fill(&self.statements().renew, lease(*renewed).into_iter().chain([steps]).chain(owned))
+                let steps = steps.as_ref().map_or(&[][..], |steps| &steps.as_encoded()[..]);
+                let start = &steps[..steps.len().min(version::END)];
+                let steps = [start, start, steps].map(Value::Bytes);
+                fill(&self.statements().renew, lease(*renewed).into_iter().chain(steps).chain(owned))
             }
             Write::Complete(_, response, retention) => {
                 let outcome = [Value::Number(response.status().as_u16().into()), Value::Bytes(response.as_encoded())];
@@ -367,7 +383,17 @@ impl Table {
     }
 }
 
-pub(super) fn as_bytes<'a>((scope, key): &'a (Cow<'a, str>, &'a str)) -> (&'a [u8], &'a [u8]) {
+/// Fills in a statement that gives a record to a claim.
+fn fill_takeover(statement: &str, id: &RecordId, claim: &Claim) -> String {
+    let (scope, key) = identity(id);
+    // No token is nil, so nil replaces nothing.
+    let replaces = claim.replaces.map_or([0; 16], |token| *token.as_uuid().as_bytes());
+    let owner = [&claim.token.as_uuid().as_bytes()[..], claim.fingerprint.as_bytes()].map(Value::Bytes);
+    let record = [scope.as_bytes(), key.as_bytes(), &replaces].map(Value::Bytes);
+    fill(statement, owner.into_iter().chain(lease(claim.lease)).chain(record))
+}
+
+fn as_bytes<'a>((scope, key): &'a (Cow<'a, str>, &'a str)) -> (&'a [u8], &'a [u8]) {
     (scope.as_bytes(), key.as_bytes())
 }
 

@@ -6,8 +6,7 @@ use sqlx::mysql::MySqlRow;
 
 use super::{
     MySqlStore,
-    adapter::as_bytes,
-    protocol::where_ids,
+    protocol::{Value, fill},
     session::Table,
     statements::{BEGIN_READ_COMMITTED, COMMIT, LIMITS_WITHOUT_SNAPSHOT, RESTORE, SETTINGS, TAG},
 };
@@ -18,7 +17,7 @@ use crate::{
         ReceiptStatement, RecordId, StoreError, Token,
         sql::{
             connections::Purpose,
-            receipts::{Found, ReceiptTable, check_migrated},
+            receipts::{Found, ReceiptTable, Wanted, check_migrated},
             rows::identity,
             server::{MAINTENANCE_TIMEOUT, read},
         },
@@ -92,8 +91,8 @@ impl Table {
         ReceiptStatement::new(sql, parameter.join(","))
     }
 
-    pub(super) async fn receipts(&self, id: &RecordId, token: Token) -> Found {
-        self.resolve().await?.receipts.read(self, id, token).await
+    pub(super) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
+        self.resolve().await?.receipts.read(self, id, token, name_hash).await
     }
 
     fn receipts_name(&self) -> String {
@@ -141,16 +140,23 @@ impl ReceiptTable for Table {
     type Row = MySqlRow;
 
     /// Reads at read committed, because the level of the session might show a receipt before its commit, or wait for it.
-    async fn read_receipts(&self, ids: &[&RecordId]) -> Result<Vec<MySqlRow>, StoreError> {
+    async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<MySqlRow>, StoreError> {
         let mut session = self.acquire_untested(Purpose::General).await?;
-        let select = format!(
-            "{TAG}select scope, idempotency_key, token, receipt from {} left join {} \
-             using (scope, idempotency_key, created_at) where status = 'STARTED' and expires_at > utc_timestamp(6) and ",
-            self.name(),
-            self.receipts_name()
-        );
-        let ids: Vec<_> = ids.iter().map(|id| identity(id)).collect();
-        let select = where_ids(&select, ids.iter().map(as_bytes), session.is_logged());
+        let (records, receipts) = (self.name(), self.receipts_name());
+        // A join with a list of calls would read all receipts of a record for each of them.
+        let selects = (1..).zip(wanted).map(|(number, Wanted { id, names: [first, last], .. })| {
+            let (scope, key) = identity(id);
+            let [first, last, scope, key] =
+                [first, last, scope.as_bytes(), key.as_bytes()].map(|bytes| fill("?", [Value::Bytes(bytes)]));
+            let name = if first == last { format!("and r.name_hash = {first}") } else { String::new() };
+            format!(
+                "select {number}, t.token, r.receipt from {records} t left join {receipts} r on r.scope = t.scope \
+                 and r.idempotency_key = t.idempotency_key and r.created_at = t.created_at {name} \
+                 where t.scope = {scope} and t.idempotency_key = {key} \
+                 and t.status = 'STARTED' and t.expires_at > utc_timestamp(6)"
+            )
+        });
+        let select = format!("{TAG}{}", selects.collect::<Vec<_>>().join(" union all "));
         let settings = self.with_limits(SETTINGS, self.statement_time);
         let text = format!("{settings}; {BEGIN_READ_COMMITTED}; {select}; {COMMIT}; {RESTORE}");
         let replies = self.send(&mut session, self.statement_time, text).await?;

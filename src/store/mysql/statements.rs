@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use crate::store::sql::rows::is_late;
+
 /// The identity of a record, and its columns in the order that `rows::live_record` expects.
 const RECORD: &str = "scope, idempotency_key, expires_at <= utc_timestamp(6), token, request_hash, attempt, status, \
     response_body, \
@@ -104,8 +106,12 @@ pub(super) struct Statements {
     ///
     /// Values: token, hash, term, lifetime, unsettled time, scope, key, replaced token.
     pub(super) take_over: Arc<str>,
-    /// Values: term, lifetime, unsettled time, new steps or nothing, scope, key, token. The expiry of the record moves by the same time as
-    /// the lease.
+    /// Values: those of `take_over`.
+    pub(super) replace_token: Arc<str>,
+    /// The expiry of the record moves by the same time as the lease. Steps never replace newer ones.
+    ///
+    /// Values: term, lifetime, unsettled time, twice the start of the new steps, the new steps or nothing, scope, key,
+    /// token.
     pub(super) renew: Arc<str>,
     /// Values: status, response, four times the retention, scope, key, token.
     ///
@@ -164,10 +170,17 @@ impl Statements {
                  where scope = ? and idempotency_key = ? and (expires_at <= utc_timestamp(6) \
                  or status = 'STARTED' and token = ? and lease_until <= utc_timestamp(6))",
             ),
-            renew: named(
-                "update {table} set lease_until = {at}, expires_at = {at}, purge_at = least(purge_at, {at}), \
-                 response_body = coalesce(nullif(?, x''), response_body), updated_at = utc_timestamp(6) where scope = ? and idempotency_key = ? and token = ? \
+            replace_token: named(
+                "update {table} set token = ?, request_hash = ?, lease_until = {at}, expires_at = {at}, \
+                 purge_at = least(purge_at, {at}), updated_at = utc_timestamp(6) \
+                 where scope = ? and idempotency_key = ? and token = ? \
                  and status = 'STARTED' and expires_at > utc_timestamp(6)",
+            ),
+            renew: named(&
+                "update {table} set lease_until = {at}, expires_at = {at}, purge_at = least(purge_at, {at}), \
+                 response_body = case when {is_late} then response_body else coalesce(nullif(?, x''), response_body) end, \
+                 updated_at = utc_timestamp(6) where scope = ? and idempotency_key = ? and token = ? \
+                 and status = 'STARTED' and expires_at > utc_timestamp(6)".replace("{is_late}", &is_late("?", "response_body", |mark| format!("0x{mark}"))),
             ),
             complete: named(&format!("{COMPLETE}{OWNED}")),
             complete_all: named(COMPLETE),

@@ -108,7 +108,20 @@ impl Store for PostgresStore {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.table.receipts(id, token).await
+        self.table.receipts(id, token, None).await
+    }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.table.receipts(id, token, Some(name_hash)).await
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.table.replace_token(id, claim).await
     }
 }
 
@@ -224,10 +237,7 @@ impl Table {
 
     /// Claims one record with its own statements, which also replace an expired or abandoned record.
     async fn claim_one(&self, session: &mut Session, call: &Call, claim: &Claim, lock_timeout: i64) -> WriteResult {
-        let mut values = parameters(slice::from_ref(call));
-        values.push(Value::Integers(vec![Some(lock_timeout)]));
-        // No token is nil, so nil replaces nothing.
-        values.push(Value::Uuids(vec![claim.replaces.map_or(Uuid::nil(), |token| *token.as_uuid())]));
+        let values = claim_parameters(call, claim, lock_timeout);
         for _ in 0..MAX_TRIES {
             let mut rows = self.fetch(session, &self.statements().insert, &values[..values.len() - 1]).await?;
             if rows.is_empty() {
@@ -318,6 +328,15 @@ pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
     values.push(Value::Uuids(calls.iter().map(|call| *call.write.token().as_uuid()).collect()));
     values.extend((!bytes.is_empty()).then_some(Value::Blobs(bytes)));
     values.extend(numbers.into_iter().filter(|column| !column.is_empty()).map(Value::Integers));
+    values
+}
+
+/// Returns the parameters for a single claim. The last one is the token that it replaces.
+pub(super) fn claim_parameters<'a>(call: &'a Call, claim: &Claim, lock_timeout: i64) -> Vec<Value<'a>> {
+    let mut values = parameters(slice::from_ref(call));
+    values.push(Value::Integers(vec![Some(lock_timeout)]));
+    // No token is nil, so nil replaces nothing.
+    values.push(Value::Uuids(vec![claim.replaces.map_or(Uuid::nil(), |token| *token.as_uuid())]));
     values
 }
 

@@ -11,22 +11,24 @@ use sqlx::{AssertSqlSafe, postgres::PgRow};
 
 use super::{
     PostgresStore,
-    adapter::{batch_settings, identities},
+    adapter::{batch_settings, claim_parameters, identities},
     protocol::Value,
     schema::LOCK,
-    session::Table,
+    session::{SPLIT_LOCK_TIMEOUT_MS, Table},
     statements::{DURABLE, TAG, receipts_of},
 };
 use crate::{
     fingerprint::hex,
     response::StoredResponse,
     store::{
-        ReceiptStatement, RecordId, StoreError, Token,
+        Claim, Fenced, ReceiptStatement, RecordId, StoreError, Token,
+        batch::{Call, Write},
+        error::Retry,
         sql::{
             connections::Purpose,
-            receipts::{Found, ReceiptTable, check_migrated},
+            receipts::{Found, ReceiptTable, Wanted, check_migrated},
             rows::{Columns, identity},
-            server::read,
+            server::{read, when_unlocked},
         },
     },
 };
@@ -93,8 +95,23 @@ select (case when count(*) = 1 then '1'
         ReceiptStatement::new(sql, parameter.to_string())
     }
 
-    pub(super) async fn receipts(&self, id: &RecordId, token: Token) -> Found {
-        self.resolve().await?.receipts.read(self, id, token).await
+    pub(super) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
+        self.resolve().await?.receipts.read(self, id, token, name_hash).await
+    }
+
+    pub(super) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        when_unlocked(|| self.clone().try_to_replace_token(id.clone(), claim.clone())).await
+    }
+
+    async fn try_to_replace_token(self, id: RecordId, claim: Claim) -> Result<Fenced, StoreError> {
+        let call = Call::new(&id, Write::Claim(claim.clone()));
+        let values = claim_parameters(&call, &claim, SPLIT_LOCK_TIMEOUT_MS);
+        let mut session = self.acquire_untested(Purpose::General).await?;
+        match self.fetch(&mut session, &self.statements().replace_token, &values).await?.first() {
+            None => Ok(Fenced::Lost),
+            Some(row) if row.number(0)? == Some(1) => Ok(Fenced::Applied),
+            Some(_) => Err(StoreError::unavailable("the record is locked").with(Retry::RowLocked)),
+        }
     }
 
     fn receipts_name(&self) -> String {
@@ -149,9 +166,10 @@ create table if not exists {receipts} (
 impl ReceiptTable for Table {
     type Row = PgRow;
 
-    async fn read_receipts(&self, ids: &[&RecordId]) -> Result<Vec<PgRow>, StoreError> {
-        let [scopes, keys] = identities(ids.iter().copied());
-        let values = [scopes, keys, batch_settings(0)];
+    async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<PgRow>, StoreError> {
+        let [scopes, keys] = identities(wanted.iter().map(|wanted| &wanted.id));
+        let [first, last] = [0, 1].map(|at| Value::Blobs(wanted.iter().map(|wanted| &wanted.names[at][..]).collect()));
+        let values = [scopes, keys, first, last, batch_settings(0)];
         if self.resolve().await?.is_serializable.load(Ordering::Relaxed) {
             // A serializable read would abort slow transactions that add a receipt to the same page of the index.
             let begin = "begin isolation level read committed".to_owned();

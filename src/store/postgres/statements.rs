@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::store::Token;
+use crate::store::{Token, sql::rows::is_late};
 
 /// The start of each statement. It shows administrators in `pg_stat_activity` and in logs which application a statement
 /// belongs to.
@@ -81,13 +81,41 @@ with taken as (
 select 1::int8, (select attempt from taken), {record}
 from {table} t where t.scope = $1::text and t.idempotency_key = $2::text";
 
+/// Gives a record a new token, unless it is locked. A record that has the new token is written unchanged, as in `CONFIRM`.
+/// Returns 1 if it has written the record, 0 if the record is locked, and no row if the run has lost it.
+const REPLACE_TOKEN: &str = r"
+with owned as (
+    select from {table} t
+    where t.scope = $1::text and t.idempotency_key = $2::text and t.expires_at > clock_timestamp()
+        and (t.token = $3::uuid or t.token = $9::uuid and t.status = 'STARTED')
+), unlocked as (
+    select t.token = $3::uuid as is_repeated from {table} t
+    where t.scope = $1::text and t.idempotency_key = $2::text and t.expires_at > clock_timestamp()
+        and (t.token = $3::uuid or t.token = $9::uuid and t.status = 'STARTED')
+    for update skip locked
+), replaced as (
+    update {table} t set
+        token = $3::uuid, request_hash = $4::bytea,
+        lease_until = case when is_repeated then t.lease_until
+            when $5::int8 = 0 then statement_timestamp() else {$5::int8} end,
+        expires_at = case when is_repeated then t.expires_at else {$6::int8} end,
+        purge_at = case when is_repeated then t.purge_at else least(t.purge_at, {$7::int8}) end,
+        updated_at = case when is_repeated then t.updated_at else clock_timestamp() end
+    from {settings $8::int8}, unlocked
+    where t.scope = $1::text and t.idempotency_key = $2::text
+    returning 1
+)
+select (select count(*) from replaced) from owned";
+
 /// Renews each lease whose record still has its token and is not completed. The expiry of the record moves by the same
-/// time. The body is empty if there are no new steps. A lease of zero ends no later than `updated_at`, for `UNLESS_ABANDONED`.
+/// time. The body is empty if there are no new steps, and it never replaces newer ones. A lease of zero ends no later
+/// than `updated_at`, for `UNLESS_ABANDONED`.
 const RENEW: &str = r"
 update {table} t set
     lease_until = case when m.term = 0 then statement_timestamp() else {m.term} end,
     expires_at = {m.life}, updated_at = clock_timestamp(),
-    purge_at = least(t.purge_at, {m.purge}), response_body = coalesce(nullif(m.body, ''), t.response_body)
+    purge_at = least(t.purge_at, {m.purge}),
+    response_body = case when m.body = '' then t.response_body when {is_late} then t.response_body else m.body end
 from (
     select m.* from {settings ($8::int8[])[2]},
         unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[], $5::int8[], $6::int8[], $7::int8[])
@@ -154,8 +182,11 @@ select {record} from {table} t where t.scope = $1::text and t.idempotency_key = 
 
 /// Reads the receipts of records that have no response yet. The planner is guided as in `CLAIM`.
 const RECEIPTS: &str = r"
-select m.scope, m.key, uuid_send(t.token), r.receipt
-from (select * from unnest($1::text[], $2::text[]) as m(scope, key) limit ($3::int8[])[1]) m
+select m.ord, uuid_send(t.token), r.receipt
+from (
+    select * from unnest($1::text[], $2::text[], $3::bytea[], $4::bytea[]) with ordinality as m(scope, key, low, high, ord)
+    limit ($5::int8[])[1]
+) m
 cross join lateral (
     select t.token, t.created_at from {table} t
     where t.scope = m.scope and t.idempotency_key = m.key and t.status = 'STARTED' and t.expires_at > clock_timestamp()
@@ -164,6 +195,7 @@ cross join lateral (
 left join lateral (
     select r.receipt from {receipts} r
     where r.scope = m.scope and r.idempotency_key = m.key and r.created_at = t.created_at
+        and r.name_hash between m.low and m.high
     offset 0
 ) r on true";
 
@@ -296,6 +328,7 @@ pub(super) struct Statements {
     pub(super) claim: Statement,
     pub(super) insert: Statement,
     pub(super) replace: Statement,
+    pub(super) replace_token: Statement,
     pub(super) renew: Statement,
     pub(super) complete: Statement,
     pub(super) complete_one: Statement,
@@ -360,7 +393,11 @@ impl Statements {
             claim: batch(CLAIM),
             insert: one(INSERT),
             replace: one(REPLACE),
-            renew: batch(RENEW),
+            replace_token: one(REPLACE_TOKEN),
+            renew: batch(&RENEW.replace(
+                "{is_late}",
+                &is_late("m.body", "t.response_body", |mark| format!("decode('{mark}', 'hex')")),
+            )),
             complete: batch(COMPLETE),
             complete_one: one(COMPLETE_ONE),
             switch_role: unmarked(&SWITCH_ROLE.replace("{role}", &role)),

@@ -6,6 +6,7 @@
 use std::sync::LazyLock;
 
 use super::record::{COMPLETED, OWNER, STARTED, STEPS, TOKEN, UNSETTLED};
+use crate::response::version;
 
 pub(super) static SCRIPTS: LazyLock<Scripts> = LazyLock::new(Scripts::new);
 
@@ -64,7 +65,8 @@ if not record or string.sub(record, 1, #STARTED) ~= STARTED then return record e
 return {record, redis.call('PTTL', KEYS[1])}
 ";
 
-/// Arguments: the start of the record up to its token, the unsettled time, the expiry.
+/// Arguments: the start of the record up to its token, the unsettled time, the expiry, and new steps or nothing. Steps
+/// never replace newer ones.
 ///
 /// After a claim has succeeded, no later step may fail because the server is out of memory.
 const RENEW: &str = r"#!lua flags=allow-oom
@@ -75,7 +77,12 @@ if ARGV[3] == '0' then
     redis.call('DEL', key)
 else
     local steps = ARGV[4]
-    if steps == '' then steps = redis.call('GETRANGE', key, 'STEPS', '-1') end
+    local function version(text)
+        return string.sub(text, 1, MARK_LENGTH) == MARK and tonumber(string.sub(text, MARK_LENGTH + 1))
+    end
+    local new = version(string.sub(steps, NEW_VERSION))
+    local stored = new and version(redis.call('GETRANGE', key, STORED_VERSION))
+    if steps == '' or stored and new < stored then steps = redis.call('GETRANGE', key, 'STEPS', '-1') end
     redis.call('SET', key, head .. ' ' .. ARGV[2] .. steps, 'PX', ARGV[3])
 end
 return 1
@@ -131,11 +138,19 @@ if expires >= 0 then redis.call('PEXPIREAT', key, expires) end
 
 impl Scripts {
     fn new() -> Self {
+        // A line break precedes the steps. Lua counts from 1, and `GETRANGE` from 0.
+        let new_version = format!("{}, {}", version::START + 2, version::END + 1);
+        let stored_version = format!("'{}', '{}'", STEPS + 1 + version::START, STEPS + version::END);
+        let mark: String = version::MARK.iter().map(|byte| format!(r"\{byte}")).collect();
         let script = |body: &str| {
             let text = body
                 .replace("CONFIRM", CONFIRM.trim())
                 // Constants are inserted instead of variables, because a script runs from its start each time. The
                 // positions are strings, because Redis is slow with numbers as arguments.
+                .replace("NEW_VERSION", &new_version)
+                .replace("STORED_VERSION", &stored_version)
+                .replace("MARK_LENGTH", &version::MARK.len().to_string())
+                .replace("MARK", &format!("'{mark}'"))
                 .replace("STARTED_END", &(STARTED.len() + OWNER - 1).to_string())
                 .replace("COMPLETED_END", &(COMPLETED.len() + OWNER - 1).to_string())
                 .replace("STEPS", &STEPS.to_string())

@@ -8,7 +8,6 @@
 //! so only the receipt keeps it from committing the same name again.
 
 use std::{
-    collections::HashMap,
     mem,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
@@ -18,27 +17,36 @@ use std::{
 
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 
-use super::rows::{self, Columns, identity};
+use super::rows::{self, Columns};
 use crate::{
     response::StoredResponse,
     store::{RecordId, StoreError, Token, error::Retry},
 };
 
-/// The maximum number of records in one read.
+/// The maximum number of calls in one read.
 const MAX_BATCH: usize = 256;
 
 pub(crate) type Found = Result<Option<Vec<StoredResponse>>, StoreError>;
 
 /// Reads that wait for their turn. It is empty once they are being sent.
-type Batch = Mutex<Vec<(RecordId, Token, oneshot::Sender<Found>)>>;
+type Batch = Mutex<Vec<(Wanted, oneshot::Sender<Found>)>>;
+
+/// The receipts that one call reads.
+#[derive(Debug)]
+pub(crate) struct Wanted {
+    pub(crate) id: RecordId,
+    token: Token,
+    /// The first and the last `name_hash`. A range lets one statement read one receipt or all by the primary key.
+    pub(crate) names: [[u8; 16]; 2],
+}
 
 /// What each database implements.
 pub(crate) trait ReceiptTable: Clone + Send + Sync + 'static {
     type Row: Columns + Send;
 
-    /// Reads those of the records that are in flight or abandoned: scope, key, token and one committed receipt in each
-    /// row. A record without receipts has a row with null.
-    fn read_receipts(&self, ids: &[&RecordId]) -> impl Future<Output = Result<Vec<Self::Row>, StoreError>> + Send;
+    /// Reads those of the records that are in flight or abandoned. Each row has the number of its call, starting at 1,
+    /// the token and one committed receipt. A call that finds no receipt has a row with null.
+    fn read_receipts(&self, wanted: &[Wanted]) -> impl Future<Output = Result<Vec<Self::Row>, StoreError>> + Send;
 }
 
 /// The receipts of one store.
@@ -62,10 +70,18 @@ impl Receipts {
         Ok(self.has_table.load(Ordering::Relaxed))
     }
 
-    /// Reads the receipts of a record with the next batch. A batch that is under way may be older than a commit.
-    pub(crate) async fn read(&self, table: &impl ReceiptTable, id: &RecordId, token: Token) -> Found {
+    /// Reads one or all receipts of a record with the next batch. A batch that is under way may be older than a commit.
+    pub(crate) async fn read(
+        &self,
+        table: &impl ReceiptTable,
+        id: &RecordId,
+        token: Token,
+        name_hash: Option<&str>,
+    ) -> Found {
+        let name = name_hash.and_then(|digits| u128::from_str_radix(digits, 16).ok());
+        let names = name.map_or([0, u128::MAX], |name| [name; 2]).map(u128::to_be_bytes);
         let (caller, found) = oneshot::channel();
-        if let Some(batch) = self.enqueue(id, token, caller) {
+        if let Some(batch) = self.enqueue(Wanted { id: id.clone(), token, names }, caller) {
             let (table, turn) = (table.clone(), Arc::clone(&self.turn));
             tokio::spawn(async move {
                 let _turn = turn.lock().await;
@@ -76,8 +92,8 @@ impl Receipts {
     }
 
     /// Returns the batch if it is new.
-    fn enqueue(&self, id: &RecordId, token: Token, caller: oneshot::Sender<Found>) -> Option<Arc<Batch>> {
-        let (mut next, call) = (lock(&self.next), (id.clone(), token, caller));
+    fn enqueue(&self, wanted: Wanted, caller: oneshot::Sender<Found>) -> Option<Arc<Batch>> {
+        let (mut next, call) = (lock(&self.next), (wanted, caller));
         if let Some(batch) = next.upgrade() {
             let mut calls = lock(&batch);
             if (1..MAX_BATCH).contains(&calls.len()) {
@@ -92,34 +108,36 @@ impl Receipts {
 }
 
 async fn send(table: &impl ReceiptTable, batch: &Batch) {
-    let mut calls = mem::take(&mut *lock(batch));
-    calls.retain(|(.., caller)| !caller.is_closed());
-    let mut ids: Vec<_> = calls.iter().map(|(id, ..)| id).collect();
-    ids.sort_unstable_by_key(|id| (id.scope(), id.key()));
-    ids.dedup();
-    if ids.is_empty() {
+    let calls = mem::take(&mut *lock(batch));
+    let (wanted, callers): (Vec<_>, Vec<_>) = calls.into_iter().filter(|(_, caller)| !caller.is_closed()).unzip();
+    if wanted.is_empty() {
         return;
     }
-    let rows = match table.read_receipts(&ids).await {
-        Err(error) if error.retry() == Retry::Resend => table.read_receipts(&ids).await,
+    let rows = match table.read_receipts(&wanted).await {
+        Err(error) if error.retry() == Retry::Resend => table.read_receipts(&wanted).await,
         rows => rows,
     };
-    let records = rows.and_then(|rows| {
-        let mut records = HashMap::<_, Vec<_>>::new();
-        for row in &rows {
-            records.entry((row.text(0)?, row.text(1)?, rows::token(row, 2)?)).or_default().extend(row.bytes(3)?);
-        }
-        Ok(records)
-    });
-    let decode = |bytes: &Vec<u8>| StoredResponse::from_encoded(bytes.clone()).map_err(StoreError::damaged);
-    for (id, token, caller) in calls {
-        let (scope, key) = identity(&id);
-        let found = records.as_ref().map_err(StoreError::clone).and_then(|records| {
-            let receipts = records.get(&(scope.into_owned(), key.to_owned(), token));
-            receipts.map(|receipts| receipts.iter().map(decode).collect()).transpose()
-        });
-        drop(caller.send(found));
+    let found = rows.and_then(|rows| by_call(&wanted, &rows));
+    let decode = |bytes| StoredResponse::from_encoded(bytes).map_err(StoreError::damaged);
+    match found {
+        Ok(found) => callers.into_iter().zip(found).for_each(|(caller, receipts)| {
+            drop(caller.send(receipts.map(|receipts| receipts.into_iter().map(decode).collect()).transpose()));
+        }),
+        Err(error) => callers.into_iter().for_each(|caller| drop(caller.send(Err(error.clone())))),
     }
+}
+
+/// Returns the encoded receipts for each call whose record has its token.
+fn by_call(wanted: &[Wanted], rows: &[impl Columns]) -> Result<Vec<Option<Vec<Vec<u8>>>>, StoreError> {
+    let mut found = vec![None; wanted.len()];
+    for row in rows {
+        let at = row.number(0)?.and_then(|number| usize::try_from(number - 1).ok()).filter(|at| *at < wanted.len());
+        let at = at.ok_or_else(|| StoreError::unavailable("the database returned a receipt that nobody asked for"))?;
+        if rows::token(row, 1)? == wanted[at].token {
+            found[at].get_or_insert_with(Vec::new).extend(row.bytes(2)?);
+        }
+    }
+    Ok(found)
 }
 
 // A panic cannot leave the values in an inconsistent state.

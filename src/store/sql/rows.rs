@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::{
     fingerprint::{Fingerprint, hex},
     key::{IdempotencyKey, Scope},
-    response::StoredResponse,
+    response::{StoredResponse, version},
     store::{Cursor, Filter, Page, Phase, Record, RecordId, State, StoreError, Summary, Token},
 };
 
@@ -67,6 +67,15 @@ pub(crate) fn micros(duration: Duration) -> Option<i64> {
         return None;
     }
     i64::try_from(duration.as_nanos().div_ceil(1000)).ok()
+}
+
+/// Returns the condition under which the steps `new` are older than the steps `stored`. `literal` turns hexadecimal digits
+/// into bytes.
+pub(crate) fn is_late(new: &str, stored: &str, literal: impl Fn(&str) -> String) -> String {
+    let (mark, start) = (literal(&hex(version::MARK)), version::START + 1);
+    let has_version = |steps| format!("substr({steps}, {start}, {}) = {mark}", version::MARK.len());
+    let number = |steps| format!("substr({steps}, {}, {})", start + version::MARK.len(), version::DIGITS);
+    format!("{} and {} and {} < {}", has_version(new), has_version(stored), number(new), number(stored))
 }
 
 /// Reads columns by position, for any database. A value that cannot be read means that the record is damaged. The

@@ -4,7 +4,10 @@ use std::{fmt, time::Duration};
 
 use http::StatusCode;
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Database, Error, Pool, Transaction};
-use tokio::{task::spawn, time::timeout};
+use tokio::{
+    task::spawn,
+    time::{Instant, sleep, timeout},
+};
 
 #[cfg(feature = "mysql")]
 use super::mysql_number;
@@ -16,6 +19,7 @@ use crate::{
     store::{
         Claim, Lease, RecordId, StoreError, Token,
         batch::{Call, Write},
+        error::Retry,
     },
     task::to_end,
 };
@@ -59,6 +63,9 @@ pub(crate) const MAX_TRIES: u32 = 5;
 
 /// The pause before the second try. Each further pause is longer by this amount.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// The longest pause between two tries of a write whose record is locked.
+const MAX_LOCK_PAUSE: Duration = Duration::from_millis(200);
 
 /// The time limit for work that no request waits for, such as a check. The caller may have a shorter one.
 pub(crate) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -129,6 +136,26 @@ pub(crate) async fn read<T: Send + 'static>(
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, StoreError> {
     spawn(work).await.map_err(StoreError::unavailable)?
+}
+
+/// Repeats a write that does not wait for locks until its record is unlocked. It holds no connection in between, so any
+/// number of such calls delay no others.
+pub(crate) async fn when_unlocked<T, F>(write: impl Fn() -> F) -> Result<T, StoreError>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, StoreError>> + Send + 'static,
+{
+    let (start, mut pause, mut is_resent) = (Instant::now(), RETRY_DELAY, false);
+    loop {
+        match read(write()).await {
+            Err(error) if error.retry() == Retry::Resend && !is_resent => is_resent = true,
+            Err(error) if error.retry() == Retry::RowLocked && start.elapsed() < MAINTENANCE_TIMEOUT => {
+                sleep(pause).await;
+                pause = MAX_LOCK_PAUSE.min(2 * pause);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Returns whether the connection broke or was ended by the server. A new connection may work.

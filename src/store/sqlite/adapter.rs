@@ -114,7 +114,22 @@ impl Store for SqliteStore {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.table.receipts(id, token).await
+        self.table.receipts(id, token, None).await
+    }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.table.receipts(id, token, Some(name_hash)).await
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        // In a task, because a caller that is not polled for a while would hold the connection that writes.
+        let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());
+        tokio::spawn(async move { table.replace_token(&id, &claim).await }).await.map_err(StoreError::unavailable)?
     }
 }
 
@@ -165,6 +180,18 @@ impl Backend for Table {
 }
 
 impl Table {
+    /// Waits for the write lock, as every other write does.
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.check_once().await?;
+        let mut arguments = SqliteArguments::default();
+        let rows = async {
+            arguments.add(claim_as_json(id, claim).to_string()).map_err(Error::Encode)?;
+            self.transact(&mut self.writer_between_batches().await?, &self.statements.replace_token, arguments).await
+        };
+        let rows = rows.await.map_err(|error| self.failed(error))?;
+        Ok(if rows.is_empty() { Fenced::Lost } else { Fenced::Applied })
+    }
+
     /// Removes expired records in one transaction.
     async fn purge(&self, rows: usize) -> Result<usize, StoreError> {
         let mut arguments = SqliteArguments::default();
@@ -235,11 +262,7 @@ fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
         let (scope, key) = identity(&call.id);
         let token = hex(call.write.token().as_uuid().as_bytes());
         let member = match &call.write {
-            Write::Claim(claim) => {
-                let (hash, [term, life, unsettled]) = (hex(claim.fingerprint.as_bytes()), times(claim.lease));
-                let replaces = claim.replaces.map(|token| hex(token.as_uuid().as_bytes()));
-                json!([scope, key, token, hash, term, life, unsettled, replaces])
-            }
+            Write::Claim(claim) => claim_as_json(&call.id, claim),
             Write::Renew(_, lease, steps) => {
                 let ([term, life, unsettled], (start, length)) =
                     (times(*lease), steps.as_ref().map(&mut place).unzip());
@@ -262,6 +285,13 @@ fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
     }
     arguments.add(responses).map_err(Error::Encode)?;
     Ok(arguments)
+}
+
+fn claim_as_json(id: &RecordId, claim: &Claim) -> Value {
+    let ((scope, key), [term, life, unsettled]) = (identity(id), times(claim.lease));
+    let digits = |token: Token| hex(token.as_uuid().as_bytes());
+    let hash = hex(claim.fingerprint.as_bytes());
+    json!([scope, key, digits(claim.token), hash, term, life, unsettled, claim.replaces.map(digits)])
 }
 
 /// Returns the term of a lease, the lifetime of its record, and how long the record is kept unsettled.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
 
 use super::{
@@ -16,7 +16,7 @@ use crate::{
     store::{
         ReceiptStatement, RecordId, StoreError, Token,
         sql::{
-            receipts::{Found, ReceiptTable, check_migrated},
+            receipts::{Found, ReceiptTable, Wanted, check_migrated},
             rows::identity,
         },
     },
@@ -70,8 +70,8 @@ impl Table {
         ReceiptStatement::new(sql, parameter.to_string())
     }
 
-    pub(super) async fn receipts(self: &Arc<Self>, id: &RecordId, token: Token) -> Found {
-        self.receipts.read(self, id, token).await
+    pub(super) async fn receipts(self: &Arc<Self>, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
+        self.receipts.read(self, id, token, name_hash).await
     }
 
     fn receipts_name(&self) -> String {
@@ -114,16 +114,20 @@ end;
 impl ReceiptTable for Arc<Table> {
     type Row = SqliteRow;
 
-    async fn read_receipts(&self, ids: &[&RecordId]) -> Result<Vec<SqliteRow>, StoreError> {
+    async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<SqliteRow>, StoreError> {
         let select = format!(
-            "{TAG} select t.scope, t.idempotency_key, t.token, r.receipt from json_each($1) m \
+            "{TAG} select m.key + 1, t.token, r.receipt from json_each($1) m \
              cross join main.{} t on t.scope = m.value ->> 0 and t.idempotency_key = m.value ->> 1 \
-             left join main.{} r using (scope, idempotency_key, created_at) \
+             left join main.{} r on r.scope = t.scope and r.idempotency_key = t.idempotency_key \
+             and r.created_at = t.created_at and r.name_hash between unhex(m.value ->> 2) and unhex(m.value ->> 3) \
              where t.status = 'STARTED' and t.expires_at > {NOW}",
             self.name(),
             self.receipts_name()
         );
-        let ids: Vec<_> = ids.iter().map(|id| identity(id)).collect();
-        self.read(&select.into(), &[&json!(ids).to_string()], None).await
+        let calls = wanted.iter().map(|Wanted { id, names: [first, last], .. }| {
+            let (scope, key) = identity(id);
+            json!([scope, key, hex(first), hex(last)])
+        });
+        self.read(&select.into(), &[&calls.collect::<Value>().to_string()], None).await
     }
 }

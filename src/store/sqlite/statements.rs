@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::store::batch::Kind;
+use crate::store::{batch::Kind, sql::rows::is_late};
 
 /// The start of each text, which shows in logs which application a statement belongs to.
 pub(super) const TAG: &str = "/* tower-idempotency */";
@@ -63,7 +63,7 @@ where true
 on conflict (scope, idempotency_key) do nothing;";
 
 /// Renews each lease whose record still has its token and is not completed. New steps are in the same blob as
-/// responses.
+/// responses, and never replace newer ones.
 ///
 /// `purge_at` is never later than `expires_at`. If it does not change, its index is not written.
 const RENEW: &str = "
@@ -71,7 +71,7 @@ insert into main.{table} (id, scope, idempotency_key, status, attempt, token, re
     lease_until, expires_at, purge_at, response_body)
 select t.id, t.scope, t.idempotency_key, t.status, t.attempt, t.token, t.request_hash, t.created_at, {now},
     {in m.value ->> 3}, {in m.value ->> 4}, min(t.purge_at, {in m.value ->> 5}),
-    coalesce(substr($6, m.value ->> 6, m.value ->> 7), t.response_body)
+    case when {is_late} then t.response_body else coalesce({steps}, t.response_body) end
 from {rows $3}
 where t.token = unhex(m.value ->> 2) and t.status = 'STARTED'
 on conflict do update set updated_at = excluded.updated_at, lease_until = excluded.lease_until,
@@ -101,6 +101,18 @@ delete from main.{table} where id in (
     select t.id from {rows $5} where t.token = unhex(m.value ->> 2) and t.status = 'STARTED'
 )
 returning id, attempt;";
+
+/// Gives a record a new token. The parameter is a claim, as in a batch. Returns a row if the record has the new token,
+/// also from an earlier call.
+const REPLACE_TOKEN: &str = "
+update main.{table} set token = unhex($1 ->> 2), request_hash = unhex($1 ->> 3), updated_at = {now},
+    lease_until = {in $1 ->> 4}, expires_at = {in $1 ->> 5}, purge_at = min(purge_at, {in $1 ->> 6})
+where scope = $1 ->> 0 and idempotency_key = $1 ->> 1 and token = unhex($1 ->> 7)
+    and status = 'STARTED' and expires_at > {now}
+returning id;
+select id from main.{table}
+where scope = $1 ->> 0 and idempotency_key = $1 ->> 1 and token = unhex($1 ->> 2) and expires_at > {now};
+commit;";
 
 /// Ends the batch and makes it durable. It is part of the same text, so it is not reached after an error.
 const COMMIT: &str = "
@@ -151,6 +163,7 @@ pub(super) struct Statements {
     /// Indexed by the kinds of call in a batch.
     batches: Vec<Arc<str>>,
     pub(super) complete_in_transaction: Arc<str>,
+    pub(super) replace_token: Arc<str>,
     pub(super) lookup: Arc<str>,
     pub(super) list: Arc<str>,
     pub(super) purge: Arc<str>,
@@ -166,6 +179,7 @@ impl Statements {
                 &(RELEASE_SAVEPOINT.to_owned() + &batch(1 << Kind::Complete as usize)),
                 table,
             ),
+            replace_token: fill(REPLACE_TOKEN, table),
             lookup: fill(LOOKUP, table),
             list: fill(LIST, table),
             purge: fill(PURGE, table),
@@ -191,7 +205,8 @@ fn batch(kinds: usize) -> String {
 }
 
 fn fill(text: &str, table: &str) -> Arc<str> {
-    let mut text = text.to_owned();
+    let is_late = is_late("{steps}", "t.response_body", |mark| format!("x'{mark}'"));
+    let mut text = text.replace("{is_late}", &is_late).replace("{steps}", "substr($6, m.value ->> 6, m.value ->> 7)");
     for list in ["$1", "$2", "$3", "$4", "$5"] {
         text = text.replace(&format!("{{rows {list}}}"), &ROWS.replace("{list}", list));
     }
@@ -225,7 +240,8 @@ mod tests {
         let statements = Statements::new("idempotency_keys");
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
         sqlx::raw_sql(AssertSqlSafe(table.ddl())).execute(&mut connection).await.unwrap();
-        let all = [statements.batch(Kind::ALL.into_iter()), &statements.complete_in_transaction];
+        let all =
+            [statements.batch(Kind::ALL.into_iter()), &statements.complete_in_transaction, &statements.replace_token];
         let statements = all.into_iter().chain([&statements.lookup, &statements.list, &statements.purge]);
         let mut searches = 0;
         for statement in statements.flat_map(|text| text.split(';')) {

@@ -17,6 +17,9 @@ use crate::{
 /// The last write of a run.
 const RESPONSE: &str = "the response";
 
+/// The read that follows each commit of a receipt. The process dies on both sides of it.
+const RECEIPT: &str = "a receipt";
+
 /// A store in a crash test. [`Process::watch`] creates it.
 #[derive(Debug)]
 pub struct Watched<S> {
@@ -123,10 +126,26 @@ impl<S: Store> Store for Watched<S> {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        // This read follows each commit, so the process dies on both sides of it.
-        let has_receipt = |found: &Result<Option<Vec<_>>, _>| matches!(found, Ok(Some(found)) if !found.is_empty());
-        self.process.write_if("a receipt".into(), self.store.receipts(id, token), has_receipt).await
+        self.process.write_if(RECEIPT.into(), self.store.receipts(id, token), has_receipt).await
     }
+
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        self.process.write_if(RECEIPT.into(), self.store.find_receipt(id, token, name_hash), has_receipt).await
+    }
+
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        self.process.add_claim(Arc::downgrade(&self.store) as _, id.clone(), claim.token);
+        self.process.write("the new token".into(), self.store.replace_token(id, claim)).await
+    }
+}
+
+fn has_receipt(found: &Result<Option<Vec<StoredResponse>>, StoreError>) -> bool {
+    matches!(found, Ok(Some(found)) if !found.is_empty())
 }
 
 impl<S: TransactionalStore> TransactionalStore for Watched<S> {

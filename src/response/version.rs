@@ -1,0 +1,72 @@
+//! The version of a list of steps, by which a store recognizes a write that arrives late.
+//!
+//! It is the first header of the encoded steps, and has a fixed width. So a store finds it at a fixed position and needs
+//! no column for it, it disappears together with its steps, and releases that do not know it skip it.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::{Encoder, StoredResponse, encoding};
+
+/// The position of [`MARK`] in the encoding.
+pub(crate) const START: usize = encoding::PREFIX;
+
+/// The header line up to its value: the lengths of name and value, and the name.
+pub(crate) const MARK: &[u8] = b"\0\x0d\0\0\0\x0asteps-version";
+
+/// The number of decimal digits that follow the mark.
+pub(crate) const DIGITS: usize = 10;
+
+/// The position after the last digit.
+pub(crate) const END: usize = START + MARK.len() + DIGITS;
+
+static NAME: HeaderName = HeaderName::from_static("steps-version");
+
+impl StoredResponse {
+    /// Sets the version of steps. A renewal keeps stored steps with a higher one.
+    #[allow(dead_code, reason = "not every set of features writes one")]
+    pub(crate) fn with_version(self, version: u32) -> Self {
+        if self.version() == Some(version) {
+            return self;
+        }
+        let (others, body, trailers) = encoding::decode(&self.encoded);
+        let value = HeaderValue::try_from(format!("{version:0DIGITS$}")).expect("digits are a valid value");
+        let mut headers = HeaderMap::from_iter([(NAME.clone(), value)]);
+        headers.extend(
+            others.iter().filter(|(name, _)| **name != NAME).map(|(name, value)| (name.clone(), value.clone())),
+        );
+        let mut encoder =
+            Encoder::new(self.status(), &headers, |_| true, body.len()).of_kind(encoding::kind(&self.encoded));
+        encoder.push(&body);
+        encoder.finish(trailers.as_ref(), |_| true)
+    }
+
+    /// Returns the version of steps, if they have one.
+    pub(crate) fn version(&self) -> Option<u32> {
+        str::from_utf8(self.encoded.get(START..END)?.strip_prefix(MARK)?).ok()?.parse().ok()
+    }
+
+    /// Returns whether these steps must not replace the stored ones.
+    #[cfg(feature = "memory")]
+    pub(crate) fn is_older_than(&self, stored: &Self) -> bool {
+        self.version().zip(stored.version()).is_some_and(|(new, stored)| new < stored)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{Response, StatusCode};
+
+    use super::*;
+
+    #[test]
+    fn a_version_changes_nothing_else_and_survives_a_store() {
+        let plain = StoredResponse::of(&Response::builder().header("a", "b").body("steps".into()).unwrap());
+        for steps in [plain, StoredResponse::sealed(StatusCode::OK, b"steps")] {
+            let written = steps.clone().with_version(7).with_version(u32::MAX);
+            let read = StoredResponse::from_encoded(written.as_encoded().clone()).unwrap();
+            assert_eq!((steps.version(), read.version()), (None, Some(u32::MAX)));
+            assert_eq!((read.body(), read.is_sealed()), (steps.body(), steps.is_sealed()));
+            assert_eq!(read.decode().0.headers().len(), steps.decode().0.headers().len() + 1);
+        }
+    }
+}
