@@ -24,7 +24,9 @@ mod options {
 }
 pub(crate) mod outcome;
 mod preset;
+mod recommended;
 pub(crate) mod run_to_end;
+mod scope;
 mod senders;
 pub(crate) mod service;
 mod stream;
@@ -52,9 +54,7 @@ use crate::{
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
-/// use std::time::Duration;
-///
-/// use axum::{Router, routing::post};
+/// use axum::{Extension, Router, routing::post};
 /// use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Scope};
 ///
 /// /// Added to the extensions of a request by your authentication.
@@ -62,15 +62,13 @@ use crate::{
 /// struct Tenant(String);
 ///
 /// /// Takes its `Attempt`, so a route without the layer responds with 500 instead of charging twice.
-/// async fn create_charge(attempt: Attempt) -> String {
-///     format!("charged: {}", attempt.key().as_str())
+/// async fn create_charge(Extension(tenant): Extension<Tenant>, attempt: Attempt) -> String {
+///     format!("charged {}: {}", tenant.0, attempt.key().as_str())
 /// }
 ///
 /// let layer = IdempotencyLayer::new(MemoryStore::new())
-///     .scope(|request| request.extensions.get::<Tenant>().map(|tenant| Scope::new(tenant.0.as_str())))
-///     // Few clients retry a 409. So a retry waits for the first response, for longer than a crash can block
-///     // its key (30 s).
-///     .wait(Duration::from_secs(35));
+///     .recommended()
+///     .scope(|request| request.extensions.get::<Tenant>().map(|tenant| Scope::new(tenant.0.as_str())));
 ///
 /// // The layer guards only the routes that were added before it.
 /// let app: Router = Router::new().route("/charges", post(create_charge)).route_layer(layer);
@@ -143,7 +141,14 @@ impl<S> IdempotencyLayer<S> {
 impl<S: Store, Inner> Layer<Inner> for IdempotencyLayer<S> {
     type Service = Idempotency<Inner>;
 
+    /// # Panics
+    ///
+    /// Panics if the layer is [`recommended`](Self::recommended) and has no scope, or if its scope needs actix-web.
+    #[track_caller]
     fn layer(&self, inner: Inner) -> Self::Service {
+        self.shared.check_scope();
+        #[cfg(feature = "actix-web")]
+        self.shared.check_without_actix();
         Idempotency { inner, shared: Arc::clone(&self.shared) }
     }
 }

@@ -1,7 +1,9 @@
-//! Metrics, spans and events for operators. Without the features `metrics` and `tracing`, nothing is observed.
+//! Metrics, spans and events for operators. Without the features `metrics` and `tracing`, only warnings are logged.
 //!
 //! Observing cannot change what a request does. If a subscriber or an exporter panics, only that observation is lost.
 
+mod log;
+mod throttle;
 #[cfg(feature = "tracing")]
 mod tracing;
 
@@ -31,12 +33,21 @@ mod metrics_0_25 {
     pub(super) use metrics::{describe, emit};
 }
 
-#[cfg(not(any(feature = "metrics", feature = "tracing")))]
-pub(crate) use off::{Call, claimed, describe, emit, identified, request, set_outcome};
 #[cfg(any(feature = "metrics", feature = "tracing"))]
-pub(crate) use on::{Call, claimed, describe, emit, identified, request, set_outcome};
+mod request;
 
-use std::time::Duration;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread,
+    time::{Duration, Instant},
+};
+
+use http::StatusCode;
+#[cfg(any(feature = "metrics", feature = "tracing"))]
+pub(crate) use request::{identified, request, set_outcome};
+pub(crate) use throttle::Throttle;
+#[cfg(not(any(feature = "metrics", feature = "tracing")))]
+pub(crate) use unobserved::{identified, request, set_outcome};
 
 use crate::store::{RecordId, StoreError};
 
@@ -72,12 +83,16 @@ pub(crate) enum Outcome {
     Refused(&'static str),
 }
 
-#[cfg(any(feature = "metrics", feature = "tracing"))]
 impl Outcome {
     /// The names of all outcomes that are not refusals.
     #[cfg(feature = "metrics")]
     const NAMES: &str = "completed replayed cancelled interrupted pending streaming released abandoned superseded unprotected nested \
          keyless";
+
+    /// Returns whether an operator should hear of it.
+    fn is_alarming(self) -> bool {
+        matches!(self, Self::Interrupted | Self::Pending | Self::Abandoned | Self::Superseded | Self::Unprotected)
+    }
 
     /// Returns the name. For a refusal, it is the name of the problem type.
     fn name(self) -> &'static str {
@@ -115,6 +130,12 @@ pub(crate) enum Event<'a> {
     Purged(usize),
     /// A request carries credentials, but the layer has no scope.
     Unscoped,
+    /// A preset has replaced the scope function of the layer.
+    ScopeReplaced,
+    /// An error response was stored for a key with finished steps.
+    ErrorStoredOverSteps(&'a RecordId, StatusCode),
+    /// A 401 or 403 was stored.
+    DenialStored(&'a RecordId, StatusCode),
     /// A fingerprint that compares bytes has refused a request.
     Mismatch,
     /// A request has claimed its record. The number is the attempt.
@@ -122,7 +143,12 @@ pub(crate) enum Event<'a> {
     /// A guarded request has ended.
     Ended(Outcome),
     /// A store call ended. If it failed, `failure` is the kind of failure.
-    Called { operation: &'static str, took: Duration, failure: Option<&'static str>, error: Option<&'a StoreError> },
+    Called {
+        operation: &'static str,
+        took: Option<Duration>,
+        failure: Option<&'static str>,
+        error: Option<&'a StoreError>,
+    },
     /// Something that a gauge counts began.
     Entered(Gauged),
     /// Something that a gauge counts ended.
@@ -170,13 +196,100 @@ impl Drop for Level {
     }
 }
 
+/// A store call that has not ended yet.
+#[derive(Debug)]
+pub(crate) struct Call {
+    /// `None` once it has ended.
+    operation: Option<&'static str>,
+    /// Without the features, nothing reads the clock.
+    start: [Instant; IS_TIMED as usize],
+}
+
+const IS_TIMED: bool = cfg!(any(feature = "metrics", feature = "tracing"));
+
+impl Call {
+    pub(crate) fn start(operation: &'static str) -> Self {
+        Self { operation: Some(operation), start: std::array::from_fn(|_| Instant::now()) }
+    }
+
+    pub(crate) fn end(&mut self, error: Option<&StoreError>) {
+        self.emit(error.map(StoreError::name), error);
+    }
+
+    pub(crate) fn fail(&mut self, failure: &'static str) {
+        self.emit(Some(failure), None);
+    }
+
+    fn emit(&mut self, failure: Option<&'static str>, error: Option<&StoreError>) {
+        if let Some(operation) = self.operation.take().filter(|_| IS_TIMED || failure.is_some()) {
+            emit(&Event::Called { operation, took: self.start.first().map(Instant::elapsed), failure, error });
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.fail(if thread::panicking() { "panic" } else { "cancelled" });
+    }
+}
+
+/// Reports an event.
+pub(crate) fn emit(event: &Event<'_>) {
+    catch_panic(|| {
+        #[cfg(feature = "metrics")]
+        metrics_0_25::emit(event);
+        #[cfg(feature = "metrics-0_24")]
+        metrics_0_24::emit(event);
+        log::emit(event);
+    });
+}
+
+/// Returns whether a subscriber would get a warning now.
+pub(crate) fn is_heard() -> bool {
+    catch_panic(log::is_heard).unwrap_or_default()
+}
+
+/// Reports that a request has claimed its record. If the request ended now, it would count as interrupted.
+#[cfg_attr(feature = "tracing", expect(unused_variables, reason = "the span knows the key"))]
+pub(crate) fn claimed(id: &RecordId, attempt: u32) {
+    set_outcome(Outcome::Interrupted);
+    emit(&Event::Claimed(attempt));
+    #[cfg(feature = "tracing")]
+    request::claimed(attempt);
+    #[cfg(not(feature = "tracing"))]
+    if attempt > 1 {
+        catch_panic(|| log::taken_over(Some(&id.key_hash()), attempt));
+    }
+}
+
+/// Sets the outcome of a request that has run. Without a span, which would report it at its end, it is logged now.
+pub(crate) fn ran(id: &RecordId, attempt: u32, outcome: Outcome) {
+    set_outcome(outcome);
+    if !cfg!(feature = "tracing") && outcome.is_alarming() {
+        catch_panic(|| log::ended(outcome, Some(&id.key_hash()), attempt));
+    }
+}
+
+/// Describes the metrics to the installed exporter.
+pub(crate) fn describe() {
+    catch_panic(|| {
+        #[cfg(feature = "metrics")]
+        metrics_0_25::describe();
+        #[cfg(feature = "metrics-0_24")]
+        metrics_0_24::describe();
+    });
+}
+
+/// Catches a panic of a subscriber or an exporter, so it cannot block a key.
+fn catch_panic<T>(observe: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(observe)).ok()
+}
+
 /// Does nothing and costs nothing.
 #[cfg(not(any(feature = "metrics", feature = "tracing")))]
-mod off {
-    use std::future::Future;
-
-    use super::{Event, Outcome};
-    use crate::store::{RecordId, StoreError};
+mod unobserved {
+    use super::Outcome;
+    use crate::store::RecordId;
 
     pub(crate) fn request<F: Future>(flow: F) -> F {
         flow
@@ -184,175 +297,5 @@ mod off {
 
     pub(crate) fn identified(_: &RecordId) {}
 
-    pub(crate) fn claimed(_: u32) {}
-
     pub(crate) fn set_outcome(_: Outcome) {}
-
-    pub(crate) fn emit(_: &Event<'_>) {}
-
-    pub(crate) fn describe() {}
-
-    #[derive(Debug)]
-    pub(crate) struct Call;
-
-    impl Call {
-        pub(crate) fn start(_: &'static str) -> Self {
-            Self
-        }
-
-        pub(crate) fn end(&mut self, _: Option<&StoreError>) {}
-
-        pub(crate) fn fail(&mut self, _: &'static str) {}
-    }
-}
-
-/// Passes events on to the enabled features.
-#[cfg(any(feature = "metrics", feature = "tracing"))]
-mod on {
-    use std::{
-        cell::Cell,
-        future::Future,
-        panic::{AssertUnwindSafe, catch_unwind},
-        thread,
-        time::Instant,
-    };
-
-    use tokio::task_local;
-
-    #[cfg(feature = "metrics-0_24")]
-    use super::metrics_0_24;
-    #[cfg(feature = "metrics")]
-    use super::metrics_0_25;
-    #[cfg(feature = "tracing")]
-    use super::tracing;
-    use super::{Event, Outcome};
-    use crate::store::{RecordId, StoreError};
-
-    task_local! {
-        /// The guarded request that is being polled.
-        static REQUEST: Request;
-    }
-
-    /// Reports the outcome when it is dropped, so each request counts once, however it ends.
-    struct Request {
-        outcome: Cell<Outcome>,
-        #[cfg(feature = "tracing")]
-        trace: tracing::Trace,
-    }
-
-    impl Request {
-        fn new() -> Self {
-            Self {
-                outcome: Cell::new(Outcome::Cancelled),
-                #[cfg(feature = "tracing")]
-                trace: tracing::Trace::new(),
-            }
-        }
-    }
-
-    impl Drop for Request {
-        fn drop(&mut self) {
-            emit(&Event::Ended(self.outcome.get()));
-            #[cfg(feature = "tracing")]
-            catch_panic(|| self.trace.ended(self.outcome.get()));
-        }
-    }
-
-    /// Observes a guarded request in whatever task it is polled.
-    pub(crate) fn request<F: Future>(flow: F) -> impl Future<Output = F::Output> {
-        let request = Request::new();
-        #[cfg(feature = "tracing")]
-        let flow = request.trace.follow(flow);
-        REQUEST.scope(request, flow)
-    }
-
-    /// Reports which record the request is about.
-    #[cfg_attr(not(feature = "tracing"), expect(unused_variables, reason = "metrics name no key"))]
-    pub(crate) fn identified(id: &RecordId) {
-        #[cfg(feature = "tracing")]
-        with_request(|request| request.trace.identified(id));
-    }
-
-    /// Reports that the request has claimed its record. If the request ended now, it would count as interrupted.
-    pub(crate) fn claimed(attempt: u32) {
-        set_outcome(Outcome::Interrupted);
-        emit(&Event::Claimed(attempt));
-        #[cfg(feature = "tracing")]
-        with_request(|request| request.trace.claimed(attempt));
-    }
-
-    /// Sets the outcome of the request, which a later call can replace. Only `Superseded` is final, whatever response
-    /// the client gets.
-    pub(crate) fn set_outcome(outcome: Outcome) {
-        with_request(|request| {
-            if request.outcome.get() != Outcome::Superseded {
-                request.outcome.set(outcome);
-            }
-        });
-    }
-
-    /// Reports an event.
-    pub(crate) fn emit(event: &Event<'_>) {
-        catch_panic(|| {
-            #[cfg(feature = "metrics")]
-            metrics_0_25::emit(event);
-            #[cfg(feature = "metrics-0_24")]
-            metrics_0_24::emit(event);
-            #[cfg(feature = "tracing")]
-            tracing::emit(event);
-        });
-    }
-
-    /// Describes the metrics to the installed exporter.
-    pub(crate) fn describe() {
-        catch_panic(|| {
-            #[cfg(feature = "metrics")]
-            metrics_0_25::describe();
-            #[cfg(feature = "metrics-0_24")]
-            metrics_0_24::describe();
-        });
-    }
-
-    fn with_request(emit: impl FnOnce(&Request)) {
-        // There is no current request if, for example, the application settles a key.
-        catch_panic(|| REQUEST.try_with(emit));
-    }
-
-    /// Catches a panic of a subscriber or an exporter, so it cannot block a key.
-    pub(super) fn catch_panic<T>(observe: impl FnOnce() -> T) -> Option<T> {
-        catch_unwind(AssertUnwindSafe(observe)).ok()
-    }
-
-    /// A store call that has not ended yet.
-    #[derive(Debug)]
-    pub(crate) struct Call {
-        operation: &'static str,
-        /// `None` once it has ended.
-        start: Option<Instant>,
-    }
-
-    impl Call {
-        pub(crate) fn start(operation: &'static str) -> Self {
-            Self { operation, start: Some(Instant::now()) }
-        }
-
-        pub(crate) fn end(&mut self, error: Option<&StoreError>) {
-            self.emit(error.map(StoreError::name), error);
-        }
-
-        pub(crate) fn fail(&mut self, failure: &'static str) {
-            self.emit(Some(failure), None);
-        }
-
-        fn emit(&mut self, failure: Option<&'static str>, error: Option<&StoreError>) {
-            let Some(start) = self.start.take() else { return };
-            emit(&Event::Called { operation: self.operation, took: start.elapsed(), failure, error });
-        }
-    }
-
-    impl Drop for Call {
-        fn drop(&mut self) {
-            self.fail(if thread::panicking() { "panic" } else { "cancelled" });
-        }
-    }
 }

@@ -1,5 +1,7 @@
 //! Removes expired records, once or in the background.
 
+mod owned;
+
 use std::{
     future::Future,
     sync::Arc,
@@ -12,6 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+pub(crate) use self::owned::OwnedPurge;
 use crate::{
     observe::{self, Event},
     random::jittered,
@@ -20,6 +23,8 @@ use crate::{
 };
 
 /// Removes expired records from a store in batches, so that the table stays small and no statement takes long.
+///
+/// A [`recommended`](crate::IdempotencyLayer::recommended) layer or `Once` does this by itself.
 ///
 /// Expired records count as absent whether or not they have been purged, so a purge only frees space. It never removes
 /// a record in flight. Any number of instances can purge one store at the same time.

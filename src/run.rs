@@ -39,6 +39,7 @@ pub(crate) use self::{
     executions::{Execution, Executions},
     policy::Function,
     result::Encoded,
+    supervision::Progress,
     writes::Ending,
 };
 use crate::{

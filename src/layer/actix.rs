@@ -4,6 +4,7 @@ mod body;
 mod convert;
 mod exchange;
 mod extract;
+mod scope;
 
 use std::{
     fmt,
@@ -15,18 +16,17 @@ use std::{
 };
 
 use actix_web::{
-    Error, HttpRequest,
+    Error,
     body::{EitherBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
 };
 use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt, poll_fn};
 
-use self::{convert::Caller, exchange::exchange};
+use self::exchange::exchange;
+pub(super) use self::scope::ActixScope;
 use crate::{
-    key::Scope,
     layer::{IdempotencyLayer, config::Shared},
     observe,
-    run::Function,
     store::Store,
     task::{MustFinish, poll_in_slot},
 };
@@ -40,15 +40,6 @@ pub struct ActixMiddleware<Inner> {
 
 /// For [actix-web](crate::guide::actix).
 impl<S: Store> IdempotencyLayer<S> {
-    /// Sets the owner of a key as [`scope`](Self::scope) does, from actix-web's own request and its extensions.
-    ///
-    /// Other frameworks have no such request, so there this layer refuses each guarded request with 401.
-    #[must_use]
-    pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
-        self.scope(|head| head.extensions.get::<Caller>().map(|caller| caller.0.clone()))
-            .set(|config| config.actix_scope = Some(Function(Arc::new(scope))))
-    }
-
     /// Refuses all further guarded requests of actix-web with 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)), and
     /// then waits as [`drain`](Self::drain) does. Returns how many runs are left.
     ///
@@ -77,6 +68,7 @@ where
     type Future = Ready<Result<Self::Transform, ()>>;
 
     fn new_transform(&self, inner: Inner) -> Self::Future {
+        self.shared.check_scope();
         ready(Ok(ActixMiddleware { inner: Rc::new(inner), shared: Arc::clone(&self.shared) }))
     }
 }

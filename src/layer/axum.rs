@@ -1,7 +1,7 @@
-//! Support for axum: `Attempt` as an extractor, `Outcome` as a part of a response, and `Checked` for input that can be
+//! Support for axum: the scope from an extractor, `Attempt` as an extractor, `Outcome` as a part of a response, and `Checked` for input that can be
 //! corrected.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, fmt::Display, sync::Arc};
 
 use axum::{
     body::Body,
@@ -11,14 +11,79 @@ use axum::{
 use http::request::Parts;
 
 use crate::{
+    key::Scope,
     layer::{
+        IdempotencyLayer,
         failure::{Unguarded, attempt_or_unguarded},
         outcome::Outcome,
     },
     run::{Attempt, StepError},
 };
 
-/// Refuses a request that no [`IdempotencyLayer`](crate::IdempotencyLayer) guards: with 400 if it has no key, and with
+/// For axum.
+impl<S> IdempotencyLayer<S> {
+    /// Takes the [scope](Self::scope) from the extractor with which your handlers authenticate.
+    ///
+    /// `state` is the state of your router, or `()`. The scope is the text that the result of `scope` displays, so user
+    /// 7 has `Scope::new("7")`. If the extractor rejects a request, the client gets its rejection, and no record is
+    /// read or written. Use a tuple of extractors to check a permission too.
+    ///
+    /// The extractor runs as the function of [`scope_async`](Self::scope_async) does, and once more if the handler takes
+    /// it. The handler sees what it has added to the extensions, so an extractor can cache its result there.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")] {
+    /// use axum::{Router, extract::FromRequestParts, http::{StatusCode, request::Parts}, routing::post};
+    /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
+    /// # #[derive(Clone, Default)]
+    /// # struct Sessions;
+    /// # impl Sessions { async fn find(&self, _: &http::HeaderMap) -> Option<u64> { None } }
+    ///
+    /// struct User {
+    ///     id: u64,
+    /// }
+    ///
+    /// impl FromRequestParts<Sessions> for User {
+    ///     type Rejection = StatusCode;
+    ///
+    ///     async fn from_request_parts(head: &mut Parts, sessions: &Sessions) -> Result<Self, StatusCode> {
+    ///         let id = sessions.find(&head.headers).await.ok_or(StatusCode::UNAUTHORIZED)?;
+    ///         Ok(Self { id })
+    ///     }
+    /// }
+    ///
+    /// let sessions = Sessions::default();
+    /// let idempotency = IdempotencyLayer::new(MemoryStore::new())
+    ///     .recommended()
+    ///     .scope_from(sessions.clone(), |user: User| user.id);
+    /// let app: Router = Router::new()
+    ///     .route("/charges", post(async |user: User| format!("charged user {}", user.id)))
+    ///     .route_layer(idempotency)
+    ///     .with_state(sessions);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn scope_from<State, E, Id>(self, state: State, scope: impl Fn(E) -> Id + Send + Sync + 'static) -> Self
+    where
+        State: Send + Sync + 'static,
+        E: FromRequestParts<State> + 'static,
+        Id: Display,
+    {
+        let shared = Arc::new((state, scope));
+        self.authenticate(move |mut head| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let (state, scope) = &*shared;
+                match E::from_request_parts(&mut head, state).await {
+                    Ok(caller) => Ok((Scope::new(scope(caller).to_string()), head.extensions)),
+                    Err(rejection) => Err(rejection.into_response()),
+                }
+            }
+        })
+    }
+}
+
+/// Refuses a request that no [`IdempotencyLayer`] guards: with 400 if it has no key, and with
 /// 500 if it has one. A 500 means that the client did its part, but the layer is missing on this route or does not
 /// guard this method.
 ///
@@ -33,7 +98,7 @@ impl<State: Sync> FromRequestParts<State> for Attempt {
     }
 }
 
-/// `None` if the request has no key, or if no [`IdempotencyLayer`](crate::IdempotencyLayer) guards the route.
+/// `None` if the request has no key, or if no [`IdempotencyLayer`] guards the route.
 impl<State: Sync> OptionalFromRequestParts<State> for Attempt {
     type Rejection = Infallible;
 
@@ -79,7 +144,8 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
 /// Frees the key if the inner extractor refuses the request, so the client can send a corrected request with the same
 /// key.
 ///
-/// Without it, the 400, 415 or 422 of `Json<T>` is stored as the response for the key, and the corrected request is
+/// A [`recommended`](IdempotencyLayer::recommended) layer does not need it. In any other, the 400, 415 or 422 of `Json<T>`
+/// is stored as the response for the key, and the corrected request is
 /// refused because its content is different. Freeing the key is safe, because the handler has not run when an extractor
 /// refuses.
 ///

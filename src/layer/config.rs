@@ -13,7 +13,6 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Response, header, request, response};
 
 use crate::{
-    deprecated::names::marked_outcome,
     key::{self, IdempotencyKey, KeyError, KeySyntax, Profile, Scope},
     layer::{
         fingerprinter::{Credentials, Fingerprinter, Hashing, sent_uri},
@@ -21,8 +20,9 @@ use crate::{
         key_source::{KeySource, Place},
         outcome::Outcome,
         preset::Preset,
+        scope::ScopeSource,
     },
-    observe::{self, Event},
+    observe::{self, Event, Throttle},
     reject::Rejection,
     run::{Engine, Function, Run},
     store::RecordId,
@@ -36,13 +36,20 @@ const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct Shared {
     pub(crate) engine: Arc<Engine>,
     pub(crate) config: Config,
-    /// Whether the warning about credentials without a scope was already logged.
-    has_warned_unscoped: Arc<AtomicBool>,
-    /// Whether the usual causes of a mismatch were already logged.
-    has_explained_mismatch: Arc<AtomicBool>,
+    pub(crate) warnings: Arc<Warnings>,
     /// Whether actix-web is about to stop, so no more runs may start on its workers.
     #[cfg(feature = "actix-web")]
     pub(crate) is_stopping: Arc<AtomicBool>,
+}
+
+/// What a layer has logged, so that it does not flood the log.
+#[derive(Debug, Default)]
+pub(crate) struct Warnings {
+    unscoped: AtomicBool,
+    mismatch: AtomicBool,
+    replaced_scope: AtomicBool,
+    pub(crate) error_over_steps: Throttle,
+    pub(crate) denial: Throttle,
 }
 
 impl Shared {
@@ -50,8 +57,7 @@ impl Shared {
         Self {
             engine: Arc::new(engine),
             config: Config::default(),
-            has_warned_unscoped: Arc::default(),
-            has_explained_mismatch: Arc::default(),
+            warnings: Arc::default(),
             #[cfg(feature = "actix-web")]
             is_stopping: Arc::default(),
         }
@@ -69,26 +75,31 @@ impl Shared {
 
     /// Starts the fingerprint of a request.
     pub(crate) fn fingerprint(&self, head: &request::Parts) -> Hashing {
+        self.warn_of_replaced_scope();
         let credentials = self.config.credentials(head);
         if credentials.as_ref().is_some_and(|credentials| !credentials.is_empty())
-            && !self.has_warned_unscoped.swap(true, Ordering::Relaxed)
+            && !self.warnings.unscoped.swap(true, Ordering::Relaxed)
         {
             observe::emit(&Event::Unscoped);
         }
         self.config.fingerprint.start(head, credentials.as_ref())
     }
 
+    /// Logs once that a preset has replaced the scope function.
+    pub(crate) fn warn_of_replaced_scope(&self) {
+        if self.config.has_replaced_scope && !self.warnings.replaced_scope.swap(true, Ordering::Relaxed) {
+            observe::emit(&Event::ScopeReplaced);
+        }
+    }
+
     /// Logs once why an equal retry can be a mismatch, if it can with this fingerprint.
     pub(crate) fn explain_mismatch(&self) {
-        if self.config.fingerprint.compares_bytes() && !self.has_explained_mismatch.swap(true, Ordering::Relaxed) {
+        if self.config.fingerprint.compares_bytes() && !self.warnings.mismatch.swap(true, Ordering::Relaxed) {
             observe::emit(&Event::Mismatch);
         }
     }
 }
 
-type ScopeOf = dyn Fn(&request::Parts) -> Option<Scope> + Send + Sync;
-#[cfg(feature = "actix-web")]
-type ActixScopeOf = dyn Fn(&actix_web::HttpRequest) -> Option<Scope> + Send + Sync;
 type OutcomeOf = dyn Fn(&response::Parts) -> Outcome + Send + Sync;
 type Commits = dyn Fn(&response::Parts) -> bool + Send + Sync;
 type Customize = dyn Fn(&Rejection, &mut Response<Bytes>) + Send + Sync;
@@ -101,10 +112,12 @@ pub(crate) struct Config {
     pub(crate) key_syntax: KeySyntax,
     pub(crate) require_key: bool,
     pub(crate) guard_keyless: bool,
-    pub(crate) scope: Option<Function<ScopeOf>>,
-    #[cfg(feature = "actix-web")]
-    pub(crate) actix_scope: Option<Function<ActixScopeOf>>,
+    pub(crate) scope: Option<ScopeSource>,
+    /// Whether a preset has replaced a scope function of the user.
+    pub(crate) has_replaced_scope: bool,
     pub(crate) fingerprint: Fingerprinter,
+    /// Whether the user or a preset has chosen the fingerprint.
+    pub(crate) has_own_fingerprint: bool,
     pub(crate) request_limit: usize,
     pub(crate) response_time: Option<Duration>,
     pub(crate) stream_grace_period: Duration,
@@ -137,9 +150,9 @@ impl Default for Config {
             require_key: false,
             guard_keyless: false,
             scope: None,
-            #[cfg(feature = "actix-web")]
-            actix_scope: None,
+            has_replaced_scope: false,
             fingerprint: Fingerprinter::new(),
+            has_own_fingerprint: false,
             request_limit: 1024 * 1024,
             response_time: None,
             stream_grace_period: Duration::from_secs(10 * 60),
@@ -187,11 +200,7 @@ impl Config {
 
     /// Returns the identity of the record for this key and the caller of this request.
     pub(crate) fn scoped(&self, head: &request::Parts, key: IdempotencyKey) -> Result<RecordId, Rejection> {
-        let scope = match &self.scope {
-            None => Scope::NONE,
-            // An empty scope identifies no caller.
-            Some(scope) => (scope.0)(head).filter(|scope| !scope.is_empty()).ok_or(Rejection::UnknownCaller)?,
-        };
+        let scope = self.scope.as_ref().map_or(Ok(Scope::NONE), |source| source.of(head))?;
         let scope = match self.preset {
             // A path contains no space, so this is unambiguous.
             Preset::AgenticCommerce => Scope::new(format!("{} {}", sent_uri(head).path(), scope.as_str())),
@@ -216,12 +225,6 @@ impl Config {
             found = Some(key);
         }
         Ok(found)
-    }
-
-    /// Returns what a response says about its request.
-    pub(crate) fn outcome_of(&self, head: &response::Parts) -> Outcome {
-        let by_layer = || self.outcome.as_ref().map_or_else(|| Outcome::of(head), |function| (function.0)(head));
-        marked_outcome(&head.extensions).or_else(|| head.extensions.get().copied()).unwrap_or_else(by_layer)
     }
 
     /// Returns whether a response commits the handler's transaction. An error response does so only if the handler

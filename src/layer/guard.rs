@@ -17,13 +17,14 @@ use crate::{
         framing::{frame, unmark},
         keyless,
         outcome::Outcome,
+        scope::{ScopeSource, authenticate},
         stream,
         upload::{collect, discard},
     },
     observe,
     reject::Rejection,
     response::{REPLAYED, StoredResponse},
-    run::{Attempt, Reply, Run, Start},
+    run::{Attempt, Progress, Reply, Run, Start},
     store::Token,
     task::{Catch, MustFinish},
 };
@@ -48,6 +49,14 @@ where
     R::Error: Into<BoxError>,
 {
     let is_head = head.method == Method::HEAD;
+    let body = match matches!(shared.config.scope, Some(ScopeSource::Async(_))) {
+        // Boxed, because other layers do not need the space.
+        true => match Box::pin(authenticate(&shared.config, &mut head, body)).await {
+            Ok(body) => body,
+            Err(refusal) => return Ok(refusal.map(|data| Body::buffered(data, None))),
+        },
+        false => body,
+    };
     let (mut run, data, trailers) = 'keyed: {
         let body = match read(&shared, &head, body, must_finish).await {
             Ok((Some(run), data, trailers)) => break 'keyed (run, data, trailers),
@@ -192,7 +201,8 @@ where
     R::Error: Into<BoxError>,
 {
     unmark(&mut head.headers);
-    match if is_interruption(run, head, None) { Outcome::Interrupted } else { shared.config.outcome_of(head) } {
+    let progress = if head.status.as_u16() < 400 { Progress::default() } else { Box::pin(run.progress()).await };
+    match if is_interruption(run, head, None) { Outcome::Interrupted } else { shared.outcome_of(head, progress) } {
         Outcome::Done => {}
         Outcome::NothingDone => {
             let _ = run.end_without_effect().await;
@@ -225,6 +235,7 @@ where
         run.abandon().await;
     } else {
         run.complete(stored).await?;
+        shared.warn_of_stored(&run.id, head, progress);
     }
     Ok(body)
 }

@@ -177,7 +177,7 @@ fn may_be_replayed(status: &str, config: &Config) -> bool {
     let (Ok(status), None) = (status.parse::<StatusCode>(), &config.outcome) else { return true };
     let mut response = HttpResponse::new(());
     *response.status_mut() = status;
-    Outcome::of(&response.into_parts().0) == Outcome::Done
+    Outcome::of(&response.into_parts().0) == Outcome::Done && config.preset.is_final(status)
 }
 
 /// Creates the layer's own responses by status, exactly as clients get them.

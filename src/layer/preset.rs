@@ -20,6 +20,19 @@ pub(crate) enum Preset {
 pub(crate) struct Echo(Option<HeaderValue>);
 
 impl Preset {
+    pub(crate) fn is_none(&self) -> bool {
+        matches!(self, Self::None)
+    }
+
+    /// Returns whether the sender stops at this status. After any other, its retry has to run.
+    pub(crate) fn is_final(&self, status: StatusCode) -> bool {
+        match self {
+            Self::None => true,
+            Self::Webhook(_) => status.is_success(),
+            Self::AgenticCommerce => !status.is_server_error(),
+        }
+    }
+
     pub(crate) fn is_webhook(&self) -> bool {
         matches!(self, Self::Webhook(_))
     }

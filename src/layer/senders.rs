@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Method, request, response};
+use http::{Method, request};
 
 use crate::{
     key::{self, Scope},
@@ -11,9 +11,9 @@ use crate::{
         IdempotencyLayer,
         fingerprinter::Fingerprinter,
         key_source::{KeySource, Place},
-        outcome::Outcome,
         preset::Preset,
     },
+    observe,
     run::Function,
 };
 
@@ -70,12 +70,10 @@ impl<S> IdempotencyLayer<S> {
         let scope = scope.into();
         assert!(!scope.is_empty(), "a webhook needs a scope that names its sender and endpoint");
         self.engine_mut().policy.wait.get_or_insert(Duration::from_secs(10));
-        self.preset(Preset::Webhook(Function(Arc::new(verify))), 35 * DAY)
+        self.preset(Preset::Webhook(Function(Arc::new(verify))), 35 * DAY, move |_| Some(scope.clone()))
             .methods([Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
             .key_source(id)
-            .scope(move |_| Some(scope.clone()))
             .fingerprint(Fingerprinter::nothing())
-            .outcome(|response| final_if(response.status.is_success(), response))
     }
 
     /// Sets the layer up for the Agentic Commerce Protocol. `caller` is a [`scope`](Self::scope) function. Default: no
@@ -97,26 +95,29 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn agentic_commerce(self, caller: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
-        self.preset(Preset::AgenticCommerce, DAY)
+        self.preset(Preset::AgenticCommerce, DAY, caller)
             .methods([Method::POST])
             .key_source(KeySource::header(key::HEADERS[0].clone()))
-            .scope(caller)
             .fingerprint(Fingerprinter::new().semantic_body())
-            .outcome(|response| final_if(!response.status.is_server_error(), response))
     }
 
     #[track_caller]
-    fn preset(self, preset: Preset, least_retention: Duration) -> Self {
-        assert!(matches!(self.shared.config.preset, Preset::None), "a layer can have only one preset");
+    fn preset(
+        self,
+        preset: Preset,
+        least_retention: Duration,
+        scope: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static,
+    ) -> Self {
+        assert!(self.shared.config.preset.is_none(), "a layer can have only one preset");
         let retention = self.shared.engine.policy.retention.max(least_retention);
-        self.set(|config| config.preset = preset).retention(retention).require_key()
-    }
-}
-
-/// A failure counts as an interruption, because only the handler can know that it did nothing.
-fn final_if(is_final: bool, response: &response::Parts) -> Outcome {
-    match Outcome::of(response) {
-        Outcome::Done if !is_final => Outcome::Interrupted,
-        outcome => outcome,
+        let has_scope = self.shared.config.scope.is_some();
+        let layer = self.scope(scope).retention(retention).require_key();
+        let layer =
+            layer.set(|config| (config.preset, config.outcome, config.has_replaced_scope) = (preset, None, has_scope));
+        // If the subscriber is installed later, the first request warns.
+        if has_scope && observe::is_heard() {
+            layer.shared.warn_of_replaced_scope();
+        }
+        layer
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn emit(event: &Event<'_>) {
                     histogram!(STORE_DURATION, "operation" => operation, "error_type" => failure.unwrap_or_default())
                 }
             };
-            histogram.record(took);
+            histogram.record(took.unwrap_or_default());
         }
         Event::Entered(what) => gauge(what).increment(1.0),
         Event::Left(what) => gauge(what).decrement(1.0),
@@ -82,6 +82,9 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::GivenUp(_)
         | Event::ResultNotStored(_)
         | Event::StepsChanged(..)
+        | Event::ScopeReplaced
+        | Event::ErrorStoredOverSteps(..)
+        | Event::DenialStored(..)
         | Event::Mismatch
         | Event::Unscoped => {}
     }

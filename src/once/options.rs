@@ -7,6 +7,26 @@ use crate::run::{OnAbandoned, OnOutage};
 
 /// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
 impl Once {
+    /// Sets it up for production, with the parts of [`IdempotencyLayer::recommended`](crate::IdempotencyLayer::recommended)
+    /// that do not concern HTTP. Your own settings take precedence, whether you make them before or after this call.
+    ///
+    /// * A duplicate [waits](Self::wait) for the result, for 5 s longer than the lease, also if this process is running
+    ///   the work. At most [1,000 calls](Self::max_waiters) wait at the same time.
+    /// * A task [purges](crate::Purge) expired records. It ends when this and its clones are dropped.
+    #[must_use]
+    pub fn recommended(mut self) -> Self {
+        Arc::make_mut(&mut self.engine).recommend();
+        self
+    }
+
+    /// Limits how many calls [wait](Self::wait) at the same time. Further ones are refused at once. Default: no limit,
+    /// or 1,000 with [`recommended`](Self::recommended).
+    #[must_use]
+    pub fn max_waiters(mut self, waiters: usize) -> Self {
+        Arc::make_mut(&mut self.engine).policy.max_waiters = Some(waiters);
+        self
+    }
+
     /// Sets how long a crash can block a key. Default: 30 s.
     ///
     /// # Panics

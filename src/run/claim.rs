@@ -43,6 +43,7 @@ impl Run {
     /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
     /// this one for the same request, if there is one.
     pub(crate) async fn start(&mut self, outer: Option<Token>, recognize: &Recognize<'_>) -> Start {
+        self.engine.keep_purging();
         let mut deadline = None;
         let (mut takeovers, mut place) = (0, Place::default());
         while takeovers < TAKEOVERS {
@@ -65,7 +66,7 @@ impl Run {
                 Contender::Owner(token) => {
                     self.execution = None;
                     self.must_finish.set(false);
-                    if deadline <= Instant::now() {
+                    if deadline <= Instant::now() || !place.enter(&self.engine) {
                         return self.refused(Rejection::InFlight);
                     }
                     // Boxed, because most runs do not have to wait.
@@ -79,7 +80,7 @@ impl Run {
     }
 
     fn longest_wait(&self, contender: &Contender) -> Duration {
-        match (self.engine.policy.wait, contender) {
+        match (self.engine.policy.wait(), contender) {
             (Some(wait), _) => wait,
             (None, Contender::Owner(owner))
                 if self.waits_for_lease && !self.engine.executions.runs(&self.id, *owner) =>
@@ -170,7 +171,7 @@ impl Run {
                 return Err(Contender::Owner(owner));
             }
         }
-        observe::claimed(self.attempt);
+        observe::claimed(&self.id, self.attempt);
         Ok(Start::Run { attempt: self.attempt })
     }
 
@@ -185,7 +186,7 @@ impl Run {
             OnOutage::Proceed => {
                 // A drain waits for this run too.
                 self.execution();
-                observe::set_outcome(Outcome::Unprotected);
+                observe::ran(&self.id, 0, Outcome::Unprotected);
                 return Start::Unprotected;
             }
             OnOutage::Refuse if error.is_full() => Rejection::StoreFull,

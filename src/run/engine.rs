@@ -17,6 +17,7 @@ use tokio::{
 use super::{Executions, Policy};
 use crate::{
     observe,
+    purge::OwnedPurge,
     response::StoredResponse,
     store::{Store, StoreError, TransactionalStore},
 };
@@ -39,6 +40,7 @@ pub(crate) struct Engine {
     pub(super) backlog: Arc<Semaphore>,
     pub(super) failed_claims: Arc<Semaphore>,
     pub(super) freeing: Arc<Semaphore>,
+    purge: Option<Arc<OwnedPurge>>,
 }
 
 impl Engine {
@@ -53,6 +55,21 @@ impl Engine {
             backlog: room(BACKLOG),
             failed_claims: room(FAILED_CLAIMS),
             freeing: room(BACKLOG),
+            purge: None,
+        }
+    }
+
+    /// Applies the recommended set-up.
+    pub(crate) fn recommend(&mut self) {
+        self.policy.is_recommended = true;
+        self.purge.get_or_insert_with(|| Arc::new(OwnedPurge::new(Arc::clone(&self.store))));
+        self.keep_purging();
+    }
+
+    /// Starts the purge of the recommended set-up, unless it is running.
+    pub(super) fn keep_purging(&self) {
+        if let Some(purge) = &self.purge {
+            purge.keep_running();
         }
     }
 

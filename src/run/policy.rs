@@ -25,6 +25,10 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time for which an abandoned record is kept.
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
 
+/// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
+const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
+const RECOMMENDED_WAITERS: usize = 1000;
+
 /// The options that control runs.
 #[derive(Debug, Clone)]
 pub(crate) struct Policy {
@@ -32,12 +36,15 @@ pub(crate) struct Policy {
     pub(crate) retention: Duration,
     pub(crate) abandoned: OnAbandoned,
     pub(crate) wait: Option<Duration>,
+    pub(crate) max_waiters: Option<usize>,
     pub(crate) outage: OnOutage,
     pub(crate) store_timeout: Duration,
     pub(crate) max_runs: Option<Arc<Semaphore>>,
     pub(crate) response_limit: usize,
     pub(crate) max_steps: usize,
     pub(crate) run_timeout: Option<Duration>,
+    /// Changes the defaults of the other options, so the order of the setters does not matter.
+    pub(crate) is_recommended: bool,
 }
 
 impl Default for Policy {
@@ -47,12 +54,14 @@ impl Default for Policy {
             retention: Duration::from_secs(24 * 60 * 60),
             abandoned: OnAbandoned::Rerun,
             wait: None,
+            max_waiters: None,
             outage: OnOutage::Refuse,
             store_timeout: Duration::from_secs(5),
             max_runs: None,
             max_steps: 1000,
             run_timeout: None,
             response_limit: 1024 * 1024,
+            is_recommended: false,
         }
     }
 }
@@ -107,6 +116,15 @@ impl Policy {
     pub(crate) fn set_run_timeout(&mut self, longest: Duration) {
         assert!(!longest.is_zero(), "the run timeout must be above zero");
         self.run_timeout = Some(longest);
+    }
+
+    /// Returns how long a retry waits for the first response.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        self.wait.or_else(|| self.is_recommended.then(|| self.lease + RECOMMENDED_MARGIN))
+    }
+
+    pub(crate) fn max_waiters(&self) -> usize {
+        self.max_waiters.unwrap_or(if self.is_recommended { RECOMMENDED_WAITERS } else { usize::MAX })
     }
 
     /// Returns the lease of a claim. A record that has to be settled is kept until then.

@@ -21,7 +21,37 @@ pub(super) struct Supervision {
     pub(super) cause: Option<StoreError>,
 }
 
+/// What a key has begun: steps, receipts or its transaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub(crate) this_run: bool,
+    pub(crate) earlier_runs: bool,
+    pub(crate) has_finished_steps: bool,
+}
+
+impl Progress {
+    pub(crate) fn has_begun(self) -> bool {
+        self.this_run || self.earlier_runs
+    }
+}
+
 impl Run {
+    pub(crate) async fn progress(&self) -> Progress {
+        let steps = self.engine.executions.used_steps(&self.id, self.claim.token);
+        let mut progress = Progress {
+            this_run: steps.is_some() || self.has_open_transaction() || self.has_own_failure(),
+            earlier_runs: false,
+            has_finished_steps: steps.is_some_and(|steps| steps.journal().finished() > 0),
+        };
+        if self.attempt > 1 && !progress.this_run {
+            let steps = super::steps::Steps::default();
+            let read = self.engine.read_steps(&self.id, self.claim.token, &steps).await;
+            progress.has_finished_steps = steps.journal().finished() > 0;
+            progress.earlier_runs = read.is_err() || progress.has_finished_steps;
+        }
+        progress
+    }
+
     /// Awaits a part of the work. Returns `None` if the run has taken too long, and the caller has to abandon it.
     pub(crate) fn supervise<F: Future>(&mut self, work: F) -> Supervised<'_, F> {
         if let Some(longest) = self.engine.policy.run_timeout {

@@ -2,7 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{
+        Arc, Mutex, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -11,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{Reply, Run, Start};
+use super::{Engine, Reply, Run, Start};
 use crate::{
     fingerprint::Fingerprint,
     response::StoredResponse,
@@ -25,15 +28,23 @@ type Queues = HashMap<(RecordId, Fingerprint), Weak<Queue>>;
 
 /// The queues of a layer and its clones.
 #[derive(Default)]
-pub(super) struct Waiters(Mutex<Queues>);
+pub(super) struct Waiters {
+    queues: Mutex<Queues>,
+    count: Arc<AtomicUsize>,
+}
 
-/// The place at the head of a queue, once a waiter has reached it.
+/// The place of one retry among the waiters.
 #[derive(Default)]
-pub(super) struct Place(Option<OwnedMutexGuard<Option<StoredResponse>>>);
+pub(super) struct Place {
+    /// The number of waiters, once it includes this one.
+    count: Option<Arc<AtomicUsize>>,
+    /// The head of its queue, once it has reached it.
+    head: Option<OwnedMutexGuard<Option<StoredResponse>>>,
+}
 
 impl Waiters {
     fn queue(&self, request: (RecordId, Fingerprint)) -> Arc<Queue> {
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(&request).and_then(Weak::upgrade) {
             return queue;
         }
@@ -48,10 +59,27 @@ impl Waiters {
 }
 
 impl Place {
+    /// Counts this retry as waiting. Returns `false` if there is no room for it.
+    pub(super) fn enter(&mut self, engine: &Engine) -> bool {
+        let (count, most) = (&engine.executions.waiters.count, engine.policy.max_waiters());
+        if self.count.is_none() && count.fetch_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok() {
+            self.count = Some(Arc::clone(count));
+        }
+        self.count.is_some()
+    }
+
     /// Leaves the queue, and passes a stored response on to the other waiters.
     pub(super) fn leave(&mut self, start: &Start) {
-        if let (Some(mut head), Start::Reply(Reply::Stored(response))) = (self.0.take(), start) {
+        if let (Some(mut head), Start::Reply(Reply::Stored(response))) = (self.head.take(), start) {
             *head = Some(response.clone());
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if let Some(count) = &self.count {
+            count.fetch_sub(1, Relaxed);
         }
     }
 }
@@ -59,13 +87,13 @@ impl Place {
 impl Run {
     /// Waits until another claim is worth it, or until `deadline`. Returns the response if another waiter has got it.
     pub(super) async fn wait(&self, place: &mut Place, owner: Token, deadline: Instant) -> Option<StoredResponse> {
-        if place.0.is_none() {
+        if place.head.is_none() {
             let queue = self.engine.executions.waiters.queue((self.id.clone(), self.claim.fingerprint));
-            place.0 = Arc::clone(&queue).try_lock_owned().ok();
-            if place.0.is_none() {
-                place.0 = timeout_at(deadline, queue.lock_owned()).await.ok();
+            place.head = Arc::clone(&queue).try_lock_owned().ok();
+            if place.head.is_none() {
+                place.head = timeout_at(deadline, queue.lock_owned()).await.ok();
                 // The key may have another owner by now.
-                return place.0.as_deref().cloned().flatten();
+                return place.head.as_deref().cloned().flatten();
             }
         }
         self.wait_for(owner, deadline).await;

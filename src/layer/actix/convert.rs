@@ -3,20 +3,11 @@
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, body::MessageBody, http as actix};
 use http::{HeaderMap, Request, Response, Version, request};
 
-use crate::{
-    key::Scope,
-    layer::{config::Config, outcome::Outcome},
-    run::Attempt,
-    store::StoreError,
-};
+use crate::{layer::outcome::Outcome, run::Attempt, store::StoreError};
 
 const SAME_STATUSES: &str = "both versions of `http` allow the statuses 100 to 999";
 
-/// What the function of `actix_scope` has returned.
-#[derive(Clone)]
-pub(super) struct Caller(pub(super) Scope);
-
-pub(super) fn request_head(request: &HttpRequest, config: &Config) -> http::Result<request::Parts> {
+pub(super) fn request_head(request: &HttpRequest) -> http::Result<request::Parts> {
     let builder = Request::builder().method(request.method().as_str()).uri(request.uri().to_string());
     let (mut head, ()) = builder.body(())?.into_parts();
     head.version = match request.version() {
@@ -25,9 +16,6 @@ pub(super) fn request_head(request: &HttpRequest, config: &Config) -> http::Resu
         _ => Version::HTTP_11,
     };
     head.headers = headers(request.headers());
-    if let Some(scope) = config.actix_scope.as_ref().and_then(|scope| (scope.0)(request)) {
-        head.extensions.insert(Caller(scope));
-    }
     if let Some(outer) = request.extensions().get::<Attempt>() {
         head.extensions.insert(outer.clone());
     }

@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    pin::pin,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
@@ -22,7 +23,7 @@ use super::{
     convert,
 };
 use crate::{
-    layer::{body::Body, config::Shared, guard::guard, outcome::Outcome},
+    layer::{body::Body, config::Shared, guard::guard, outcome::Outcome, scope::Caller, upload::discard},
     observe,
     reject::Rejection,
     run::Attempt,
@@ -57,9 +58,21 @@ where
     if let Some(refusal) = refusal_at_shutdown(&shared) {
         return Ok(request.into_response(convert::to_actix(refusal)));
     }
-    let head = convert::request_head(request.request(), &shared.config).map_err(ErrorBadRequest)?;
+    let mut head = convert::request_head(request.request()).map_err(ErrorBadRequest)?;
     let mut echo = shared.config.preset.echo(&head.headers);
     let upload = Upload::take(&mut request);
+    match shared.actix_caller(request.request()).await {
+        Ok(None) => {}
+        Ok(Some(scope)) => drop(head.extensions.insert(Caller(scope))),
+        Err(error) => {
+            observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
+            discard(&head, pin!(upload), shared.config.request_limit).await;
+            let mut refusal = request.error_response(error);
+            // Another idempotency layer around this one must not store it.
+            refusal.response_mut().extensions_mut().insert(Outcome::NothingDone);
+            return Ok(refusal);
+        }
+    }
     let handler = Handler { shared: &shared, inner: &*inner, request: Some(request).into(), response: None.into() };
     let response = guard(Arc::clone(&shared), &handler, Box::new(head), upload, must_finish).await?;
     let response = echo.add_to(response).map(Download);

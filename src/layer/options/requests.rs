@@ -1,13 +1,10 @@
 //! Options for which requests are guarded, and how a retry is recognized.
 
-use std::sync::Arc;
-
-use http::{HeaderName, Method, header, request};
+use http::{HeaderName, Method, header};
 
 use crate::{
-    key::{KeySyntax, Scope},
+    key::KeySyntax,
     layer::{IdempotencyLayer, fingerprinter::Fingerprinter},
-    run::Function,
 };
 
 /// Headers that cannot carry the key, because they have another meaning.
@@ -123,26 +120,11 @@ impl<S> IdempotencyLayer<S> {
         self.set(|config| config.guard_keyless = true)
     }
 
-    /// Sets the owner of a key, such as a tenant, an account or a user. If the function returns `None` or an empty
-    /// scope, the request is refused with 401. Default: all requests share one scope, and the credentials are part of
-    /// the fingerprint.
-    ///
-    /// Without a scope, no caller gets the response of a caller with other credentials. But if two callers use the same
-    /// key, the second one is refused as a mismatch. So is a retry after a token or cookie has changed; see
-    /// [`Fingerprinter`]. If your callers may share their keys, return the same scope for every request.
-    ///
-    /// Use only what your authentication has verified in a layer outside of this one, never what the client merely
-    /// claims.
-    #[must_use]
-    pub fn scope(self, scope: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
-        self.set(|config| config.scope = Some(Function(Arc::new(scope))))
-    }
-
     /// Sets which parts of a request must be equal in a retry. Default: method, path and query, `Content-Type` and
     /// body, and the credentials while no scope is set; see [`Fingerprinter`].
     #[must_use]
     pub fn fingerprint(self, fingerprinter: Fingerprinter) -> Self {
-        self.set(|config| config.fingerprint = fingerprinter)
+        self.set(|config| (config.fingerprint, config.has_own_fingerprint) = (fingerprinter, true))
     }
 
     /// Sets the maximum size of a request body in bytes. A larger request with a key is refused with 413. Default:

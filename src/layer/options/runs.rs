@@ -124,6 +124,15 @@ impl<S> IdempotencyLayer<S> {
         self.engine_mut().policy.set_wait(longest);
         self
     }
+
+    /// Limits how many retries [wait](Self::wait) at the same time, in this layer and its clones. Each of them holds its
+    /// connection and its body. Further ones get 409 at once, so with 0 none waits. Default: no limit, or 1,000 if the
+    /// layer is [`recommended`](Self::recommended).
+    #[must_use]
+    pub fn max_waiters(mut self, waiters: usize) -> Self {
+        self.engine_mut().policy.max_waiters = Some(waiters);
+        self
+    }
 }
 
 /// What happens if the store fails, or if too many requests run at once.

@@ -141,7 +141,7 @@ impl Journal {
         self.is_in_doubt() || self.steps.iter().any(|step| step.stored.is_finished() || step.is_delivered)
     }
 
-    pub(super) fn finished(&self) -> usize {
+    pub(in crate::run) fn finished(&self) -> usize {
         self.steps.iter().filter(|step| step.stored.is_finished()).count()
     }
 

@@ -52,7 +52,12 @@ pub(super) fn unconfirmed() -> Failure {
 
 impl Engine {
     /// Adds the steps in the record to the journal, if the record is ours.
-    pub(super) async fn read_steps(&self, id: &RecordId, token: Token, steps: &Steps) -> Result<Fenced, StoreError> {
+    pub(in crate::run) async fn read_steps(
+        &self,
+        id: &RecordId,
+        token: Token,
+        steps: &Steps,
+    ) -> Result<Fenced, StoreError> {
         let record = self.with_timeout("lookup", self.store.lookup(id)).await?;
         let Some(record) = record.filter(|record| record.token == token) else { return Ok(Fenced::Lost) };
         steps.journal().merge(record.decode_steps()?);

@@ -1,0 +1,93 @@
+//! The scope from actix-web's own request, or from an extractor.
+
+use std::{fmt::Display, sync::Arc};
+
+use actix_web::{Error, FromRequest, HttpRequest};
+use futures_util::future::{FutureExt, LocalBoxFuture};
+
+use crate::{
+    key::Scope,
+    layer::{IdempotencyLayer, config::Shared, scope::ScopeSource},
+    run::Function,
+    store::Store,
+};
+
+/// A scope function that needs actix-web.
+#[derive(Debug, Clone)]
+pub(crate) enum ActixScope {
+    Request(Function<OfRequest>),
+    Extractor(Function<Extract>),
+}
+
+type OfRequest = dyn Fn(&HttpRequest) -> Option<Scope> + Send + Sync;
+type Extract = dyn Fn(&HttpRequest) -> LocalBoxFuture<'static, Result<Scope, Error>> + Send + Sync;
+
+/// The scope in [actix-web](crate::guide::actix).
+impl<S: Store> IdempotencyLayer<S> {
+    /// Takes the [scope](Self::scope) from the extractor with which your handlers authenticate.
+    ///
+    /// The scope is the text that the result of `scope` displays, so user 7 has `Scope::new("7")`. If the extractor
+    /// fails, the client gets its error, and no record is read or written. Use a tuple of extractors to check a
+    /// permission too.
+    ///
+    /// The extractor runs as the function of [`scope_async`](Self::scope_async) does, and once more if the handler takes
+    /// it. It sees no body, and only the application data and path parameters that exist where you call `wrap`.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")] {
+    /// use actix_web::web::ReqData;
+    /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
+    /// # #[derive(Clone)]
+    /// # struct User { id: u64 }
+    ///
+    /// let idempotency = IdempotencyLayer::new(MemoryStore::new())
+    ///     .recommended()
+    ///     .actix_scope_from(|user: ReqData<User>| user.id);
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// The layer panics if you use it outside of actix-web.
+    #[must_use]
+    pub fn actix_scope_from<E, Id>(self, scope: impl Fn(E) -> Id + Send + Sync + 'static) -> Self
+    where
+        E: FromRequest + 'static,
+        Id: Display,
+    {
+        let scope = Arc::new(scope);
+        self.scope_source(ScopeSource::Actix(ActixScope::Extractor(Function(Arc::new(move |request| {
+            let (caller, scope) = (E::extract(request), Arc::clone(&scope));
+            async move { Ok(Scope::new(scope(caller.await.map_err(Into::into)?).to_string())) }.boxed_local()
+        })))))
+    }
+
+    /// Sets the owner of a key as [`scope`](Self::scope) does, from actix-web's own request and its extensions.
+    ///
+    /// Other frameworks have no such request, so there this layer refuses each guarded request with 401.
+    #[must_use]
+    pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
+        self.scope_source(ScopeSource::Actix(ActixScope::Request(Function(Arc::new(scope)))))
+    }
+}
+
+impl Shared {
+    /// Returns what a scope function for actix-web says about a request, or the application's refusal.
+    pub(super) async fn actix_caller(&self, request: &HttpRequest) -> Result<Option<Scope>, Error> {
+        match &self.config.scope {
+            Some(ScopeSource::Actix(ActixScope::Request(scope))) => Ok((scope.0)(request)),
+            Some(ScopeSource::Actix(ActixScope::Extractor(scope))) => (scope.0)(request).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    #[track_caller]
+    pub(in crate::layer) fn check_without_actix(&self) {
+        let Some(ScopeSource::Actix(scope)) = &self.config.scope else { return };
+        assert!(
+            matches!(scope, ActixScope::Request(_)) && !self.engine.policy.is_recommended,
+            "the scope of this layer needs a request of actix-web, so it would refuse every request here. Use \
+             `scope_from` (axum), `scope_async` or `scope`"
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! Warnings and other events, through the crate `tracing`. They need no feature.
+
+use std::{error::Error, io, iter};
+
+use tracing::{Level, debug, enabled, error, field, warn};
+
+use super::{Event, Outcome};
+use crate::store::StoreError;
+
+/// The target of all spans and events, whatever file they are in.
+pub(super) const TARGET: &str = "tower_idempotency";
+
+/// Returns whether a subscriber would get a warning now.
+pub(super) fn is_heard() -> bool {
+    enabled!(target: TARGET, Level::WARN)
+}
+
+pub(super) fn taken_over(key_hash: Option<&String>, attempt: u32) {
+    warn!(
+        target: TARGET,
+        { idempotency.key_hash = key_hash, idempotency.attempt = attempt },
+        "a key was taken over after an interrupted run"
+    );
+}
+
+/// `attempt` is 0 if the request has not claimed its record.
+pub(super) fn ended(outcome: Outcome, key_hash: Option<&String>, attempt: u32) {
+    let (name, attempt) = (outcome.name(), (attempt > 0).then_some(attempt));
+    macro_rules! emit {
+        ($level:ident) => {
+            $level!(
+                target: TARGET,
+                { idempotency.outcome = name, idempotency.key_hash = key_hash, idempotency.attempt = attempt },
+                "a guarded request ended"
+            )
+        };
+    }
+    if outcome.is_alarming() { emit!(warn) } else { emit!(debug) }
+}
+
+pub(super) fn emit(event: &Event<'_>) {
+    match *event {
+        Event::LeaseLost(id) => {
+            let hash = id.key_hash();
+            warn!(
+                target: TARGET,
+                { idempotency.key_hash = hash },
+                "a run ended after another run had taken over its key"
+            );
+        }
+        Event::GivenUp(id) => {
+            let hash = id.key_hash();
+            error!(
+                target: TARGET,
+                { idempotency.key_hash = hash },
+                "the store failed for too long, so the outcome of a run was never stored"
+            );
+        }
+        Event::StepsChanged(id, why) => {
+            let hash = id.key_hash();
+            warn!(target: TARGET, { idempotency.key_hash = hash, reason = why }, "a step has no result");
+        }
+        Event::ResultNotStored(id) => {
+            let hash = id.key_hash();
+            warn!(
+                target: TARGET,
+                { idempotency.key_hash = hash },
+                "a result was not stored, because it is too large or cannot be written as JSON"
+            );
+        }
+        Event::Purged(records) => debug!(target: TARGET, records, "expired records were removed"),
+        Event::Mismatch => warn!(
+            target: TARGET,
+            "a key came back with a different request. If this was a retry, its client may have reordered JSON members, \
+             form fields or query parameters, sent `+` for `%20`, or added a charset. `Fingerprinter::semantic` accepts \
+             such retries"
+        ),
+        Event::Unscoped => warn!(
+            target: TARGET,
+            "requests carry credentials, but the layer has no `scope`. If two callers use the same key, the second one \
+             is refused. A retry is also refused if its token or cookie has changed. Set a scope with \
+             `IdempotencyLayer::scope_from`, `actix_scope_from`, `scope_async` or `scope`"
+        ),
+        Event::ScopeReplaced => warn!(
+            target: TARGET,
+            "a preset (`webhook` or `agentic_commerce`) has replaced the scope function that was set before it, so that \
+             function neither separates nor checks callers. Set it after the preset, or give this route a layer of its own"
+        ),
+        Event::ErrorStoredOverSteps(id, status) => {
+            let hash = id.key_hash();
+            warn!(
+                target: TARGET,
+                { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
+                "an error response was stored over finished steps, so no retry will finish their work. To let a retry \
+                 continue, use `IdempotencyLayer::recommended` and respond with 5xx, or add `Outcome::Interrupted` to the \
+                 response. If the error is final, add `Outcome::Done`"
+            );
+        }
+        Event::DenialStored(id, status) => {
+            let hash = id.key_hash();
+            warn!(
+                target: TARGET,
+                { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
+                "a 401 or 403 was stored, so a retry with valid credentials gets it too. Use \
+                 `IdempotencyLayer::recommended`, and check the caller in the scope function (`scope_from`) or before the \
+                 first step. If the refusal is final, add `Outcome::Done` to the response"
+            );
+        }
+        Event::Called { operation, took, failure: Some(failure), error } => {
+            let (cause, seconds) = (error.and_then(cause).map(field::display), took.map(|took| took.as_secs_f64()));
+            warn!(
+                target: TARGET,
+                { idempotency.operation = operation, "error.type" = failure, cause, seconds },
+                "a store call failed"
+            );
+        }
+        // These are fields of the span.
+        Event::Called { .. } | Event::Claimed(_) | Event::Ended(_) | Event::Entered(_) | Event::Left(_) => {}
+    }
+}
+
+/// Returns the kind of the operating system's error, or the code of the database's error. The message is not logged,
+/// because a database may quote the key in it.
+fn cause(error: &StoreError) -> Option<String> {
+    iter::successors(error.source(), |error| (**error).source()).find_map(|error| {
+        #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+        if let Some(code) = code(error) {
+            return Some(code);
+        }
+        Some(error.downcast_ref::<io::Error>()?.kind().to_string())
+    })
+}
+
+/// Returns the code of a database error: an SQLSTATE, with the error number on MySQL, or the result code of SQLite.
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+fn code(error: &(dyn Error + 'static)) -> Option<String> {
+    let error = error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>()?;
+    let code = error.code()?;
+    // Most MySQL errors share one SQLSTATE.
+    #[cfg(feature = "mysql")]
+    if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
+        return Some(format!("SQLSTATE {code}, error {}", error.number()));
+    }
+    Some(if code.len() == 5 { format!("SQLSTATE {code}") } else { format!("SQLite code {code}") })
+}

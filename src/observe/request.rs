@@ -1,0 +1,76 @@
+//! Follows one guarded request to its outcome, for its span and its counter.
+
+use std::cell::Cell;
+
+use tokio::task_local;
+
+#[cfg(feature = "tracing")]
+use super::tracing;
+use super::{Event, Outcome, catch_panic, emit};
+use crate::store::RecordId;
+
+task_local! {
+    /// The guarded request that is being polled.
+    static REQUEST: Request;
+}
+
+/// Reports the outcome when it is dropped, so each request counts once, however it ends.
+struct Request {
+    outcome: Cell<Outcome>,
+    #[cfg(feature = "tracing")]
+    trace: tracing::Trace,
+}
+
+impl Request {
+    fn new() -> Self {
+        Self {
+            outcome: Cell::new(Outcome::Cancelled),
+            #[cfg(feature = "tracing")]
+            trace: tracing::Trace::new(),
+        }
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        emit(&Event::Ended(self.outcome.get()));
+        #[cfg(feature = "tracing")]
+        catch_panic(|| self.trace.ended(self.outcome.get()));
+    }
+}
+
+/// Observes a guarded request in whatever task it is polled.
+pub(crate) fn request<F: Future>(flow: F) -> impl Future<Output = F::Output> {
+    let request = Request::new();
+    #[cfg(feature = "tracing")]
+    let flow = request.trace.follow(flow);
+    REQUEST.scope(request, flow)
+}
+
+/// Reports which record the request is about.
+#[cfg_attr(not(feature = "tracing"), expect(unused_variables, reason = "metrics name no key"))]
+pub(crate) fn identified(id: &RecordId) {
+    #[cfg(feature = "tracing")]
+    with_request(|request| request.trace.identified(id));
+}
+
+/// Adds the attempt to the span of the request.
+#[cfg(feature = "tracing")]
+pub(super) fn claimed(attempt: u32) {
+    with_request(|request| request.trace.claimed(attempt));
+}
+
+/// Sets the outcome of the request, which a later call can replace. Only `Superseded` is final, whatever response
+/// the client gets.
+pub(crate) fn set_outcome(outcome: Outcome) {
+    with_request(|request| {
+        if request.outcome.get() != Outcome::Superseded {
+            request.outcome.set(outcome);
+        }
+    });
+}
+
+fn with_request(emit: impl FnOnce(&Request)) {
+    // There is no current request if, for example, the application settles a key.
+    catch_panic(|| REQUEST.try_with(emit));
+}
