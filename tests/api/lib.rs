@@ -8,6 +8,8 @@
 #[rustfmt::skip]
 mod release_61e1f3f;
 #[rustfmt::skip]
+mod release_6393538;
+#[rustfmt::skip]
 mod release_d6770f4;
 
 mod prelude {
