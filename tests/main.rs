@@ -168,6 +168,7 @@ mod releases {
     mod orders;
     mod program;
 
+    mod features;
     mod payments;
     mod records;
     mod values;

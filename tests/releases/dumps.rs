@@ -59,6 +59,13 @@ impl Database {
             .await
             .run(&format!("update idempotency_keys set {times} where idempotency_key not like 'refuse%'"))
             .await;
+        if dump.contains("idempotency_keys_receipts") {
+            // A receipt belongs to the record that was created at its time.
+            let follow = "update idempotency_keys_receipts set created_at = (select created_at from idempotency_keys k \
+                where k.scope = idempotency_keys_receipts.scope \
+                and k.idempotency_key = idempotency_keys_receipts.idempotency_key)";
+            database.pool().await.run(follow).await;
+        }
         Some(database)
     }
 
@@ -108,6 +115,16 @@ impl Database {
         };
         lines.sort();
         lines
+    }
+
+    /// Returns what the shop's own transactions have committed, sorted. Redis has no such transactions.
+    pub(super) async fn bookings(&self) -> Option<Vec<String>> {
+        if matches!(self, Self::Redis(_)) {
+            return None;
+        }
+        let mut entries = self.pool().await.column("select entry from bookings", 0).await;
+        entries.sort();
+        Some(entries)
     }
 
     async fn pool(&self) -> Box<dyn SqlPool> {

@@ -41,6 +41,14 @@ impl Order {
             }
             orders.push(Self::new("steps", "running"));
         }
+        if release == "6393538" {
+            let senders = ["semantic", "meaning", "body-key", "body-fields", "body-webhook", "agentic"];
+            let work = ["items", "items receipts", "scoped encrypted items receipts", "once items receipts"];
+            for options in senders.into_iter().chain(work) {
+                orders.extend(["paid", "interrupted"].map(|ending| Self::new(&format!("{options} steps"), ending)));
+            }
+            orders.push(Self::new("items receipts steps", "running"));
+        }
         orders
     }
 
@@ -64,17 +72,21 @@ impl Order {
         amount: u32,
         changed: &[(&'static str, &str)],
     ) -> impl Future<Output = Answer> + use<> {
+        let key = self.key();
+        let has_key_in_body = self.options.contains("body-");
         let (content_type, body) = match self.options.contains("multipart") {
+            _ if has_key_in_body => {
+                ("application/json", format!(r#"{{ "id": "{key}", "shop": "a:b%", "line": 7, "amount": {amount} }}"#))
+            }
             true => ("multipart/form-data; boundary=cut", format!("--cut\r\na: b\r\n\r\n{amount}\r\n--cut--\r\n")),
             false => {
                 ("application/json", format!(r#"{{ "to": "\u00e9\n", "fee": [0.50, 1e21], "amount": {amount} }}"#))
             }
         };
-        let key = self.key();
         let mut headers = BTreeMap::from([
             ("accept", "*/*"),
             ("content-type", content_type),
-            ("idempotency-key", &key),
+            ("idempotency-key", if has_key_in_body { "" } else { &key }),
             ("x-note", "retry"),
             ("x-options", &self.options),
         ]);
@@ -113,8 +125,13 @@ pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
 pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance, witness: &Instance) {
     for order in Order::all(release) {
         let key = order.key();
-        let other = order.send(shop, 2999, &[]).await;
-        assert!(other.status == 400 && other.text().contains("key-reused"), "{key}: {other:?}");
+        // Deliveries of a webhook are the same event, whatever their bodies.
+        if !order.options.contains("webhook") {
+            let other = order.send(shop, 2999, &[]).await;
+            let is_agentic = order.options.contains("agentic");
+            let (status, code) = if is_agentic { (422, "idempotency_conflict") } else { (400, "key-reused") };
+            assert!(other.status == status && other.text().contains(code), "{key}: {other:?}");
+        }
 
         let retry = order.retry(shop, &[]).await;
         match order.ending {
@@ -124,12 +141,23 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
             "interrupted" => {
                 // The result of the finished step and the key of the unfinished one are those of the first run.
                 let steps = first[&key].strip_prefix("first run 1").unwrap();
+                // Only the last item and the last receipt are left to run.
+                let steps = steps.replace("; ran gone, a, b é, book, seat", "; ran c, confirm");
                 assert_eq!(report(&retry), format!("retry run 2{steps}"), "{key}");
                 assert_replays(order.retry(witness, &[]).await, &describe(retry));
             }
             _ => assert_replays(retry, &first[&key]),
         }
     }
+}
+
+/// Returns the sorted bookings that exist when each order of a release has been retried: each of them once.
+pub(super) fn bookings(release: &str) -> Vec<String> {
+    let orders = Order::all(release).into_iter().filter(|order| order.options.contains("receipts"));
+    let entries = orders.flat_map(|order| ["book", "confirm", "seat"].map(|name| format!("{} {name}", order.key())));
+    let mut entries = Vec::from_iter(entries);
+    entries.sort();
+    entries
 }
 
 /// Returns what the handler says about its run.

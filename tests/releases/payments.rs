@@ -42,9 +42,19 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_61e1f3f_shares_its_payments_in_both_directions() {
+    share_payments_with("61e1f3f").await;
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_6393538_shares_its_payments_in_both_directions() {
+    share_payments_with("6393538").await;
+}
+
+async fn share_payments_with(release: &str) {
     for store in SQL_STORES {
         let Some(database) = Database::empty(store).await else { continue };
-        let both = [PAYMENTS, &released("61e1f3f", "payments")].map(|program| start(program, &database));
+        let both = [PAYMENTS, &released(release, "payments")].map(|program| start(program, &database));
         for number in 0..2 {
             let first = describe(pay(&both[number], number).await);
             assert_replays(pay(&both[1 - number], number).await, &first);

@@ -5,7 +5,7 @@ use std::{env, fs, path::PathBuf, process::Command};
 use crate::support::{example::Running, root};
 
 /// The released commits, oldest first.
-pub(super) const RELEASES: [&str; 2] = ["d6770f4", "61e1f3f"];
+pub(super) const RELEASES: [&str; 3] = ["d6770f4", "61e1f3f", "6393538"];
 
 /// A process that serves HTTP. It is killed when this is dropped.
 pub(super) struct Instance {

@@ -5,7 +5,7 @@ use tower_idempotency::{IdempotencyKey, IdempotencyLayer, SqliteStore, store::Re
 
 use super::{
     dumps::{Database, STORES},
-    orders::{Order, place_all, report, retry_all},
+    orders::{Order, bookings, place_all, report, retry_all},
     program::{Instance, RELEASES, add_golden, read_golden, released},
 };
 
@@ -21,20 +21,21 @@ async fn records_of_61e1f3f_work_with_and_without_migrate() {
     retry_from_dumps("61e1f3f").await;
 }
 
+/// Its interrupted runs have items and receipts, which must not run again.
+#[tokio::test]
+async fn records_of_6393538_work_with_and_without_migrate() {
+    retry_from_dumps("6393538").await;
+}
+
 /// So 61e1f3f can read them. This test needs no build of the release.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_61e1f3f_wrote() {
-    for store in STORES {
-        let (Some(old), Some(new)) = (load("61e1f3f", store).await, Database::empty(store).await) else { continue };
-        let shop = Instance::start(SHOP, &[&new.url(), "--migrate"]);
-        place_all("61e1f3f", &shop).await;
-        let (old, new) = (old.records().await, new.records().await);
-        assert_eq!((old.len(), new.len()), (31, 31));
-        // Encrypted records have a random nonce.
-        for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
-            assert_eq!(new, old);
-        }
-    }
+    compare_new_records("61e1f3f", 31).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_records_have_the_bytes_that_6393538_wrote() {
+    compare_new_records("6393538", 52).await;
 }
 
 #[tokio::test]
@@ -109,28 +110,21 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_61e1
                 database.records().await.into_iter().find(|line| line.contains("plain-interrupted")).unwrap(),
             ));
         }
-        assert_eq!(results.first(), results.last());
+        assert!(results.windows(2).all(|pair| pair[0] == pair[1]), "{results:#?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_61e1f3f_shares_a_store_in_both_directions() {
-    let old = released("61e1f3f", "shop");
-    for store in STORES {
-        for programs in [[&old, SHOP], [SHOP, &old]] {
-            let Some(database) = Database::empty(store).await else { continue };
-            println!("{} writes first", programs[0]);
-            let shops = programs.map(|program| Instance::start(program, &[&database.url(), "--migrate"]));
-            let first = place_all("61e1f3f", &shops[0]).await;
-            retry_all("61e1f3f", &first, &shops[1], &shops[0]).await;
+    share_stores_with("61e1f3f").await;
+}
 
-            let order = Order::new("wait steps", "paid");
-            let race = join_all(shops.iter().cycle().take(16).map(|shop| order.first(shop))).await;
-            assert!(race.iter().all(|response| response.status == 201), "{race:?}");
-            assert_eq!(race.iter().filter(|response| !response.is_replay()).count(), 1);
-        }
-    }
+/// Each version finishes the runs that the other one interrupted after steps, items and receipts.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_6393538_shares_a_store_in_both_directions() {
+    share_stores_with("6393538").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,7 +133,7 @@ async fn add_missing_dumps() {
     for release in RELEASES {
         for store in STORES {
             let database = Database::empty(store).await.unwrap();
-            let shop = Instance::start(&released(release, "shop"), &[&database.url(), "--migrate"]);
+            let shop = start_and_migrate(&released(release, "shop"), release, &database);
             let responses = serde_json::to_string_pretty(&place_all(release, &shop).await).unwrap() + "\n";
             drop(shop);
             add_golden(release, &format!("shop-{store}.dump"), &database.dump());
@@ -152,10 +146,14 @@ async fn add_missing_dumps() {
 async fn retry_from_dumps(release: &str) {
     let first = serde_json::from_str(&read_golden(release, "shop.json")).unwrap();
     for store in STORES {
-        for migrate in ["", "--migrate"] {
+        for migrates in [false, true] {
             let Some(database) = load(release, store).await else { continue };
-            let shop = Instance::start(SHOP, &[&database.url(), migrate]);
+            let shop = match migrates {
+                true => start_and_migrate(SHOP, release, &database),
+                false => Instance::start(SHOP, &[&database.url()]),
+            };
             retry_all(release, &first, &shop, &shop).await;
+            assert_booked_once(release, &database).await;
 
             // New work runs on the older table too, with its steps.
             let order = Order::new("new steps", "interrupted");
@@ -163,6 +161,50 @@ async fn retry_from_dumps(release: &str) {
             assert!(report(&order.retry(&shop, &[]).await).starts_with("retry run 2, charge first "));
         }
     }
+}
+
+async fn compare_new_records(release: &str, count: usize) {
+    for store in STORES {
+        let (Some(old), Some(new)) = (load(release, store).await, Database::empty(store).await) else { continue };
+        let shop = start_and_migrate(SHOP, release, &new);
+        place_all(release, &shop).await;
+        let (old, new) = (old.records().await, new.records().await);
+        assert_eq!((old.len(), new.len()), (count, count));
+        // Encrypted records have a random nonce.
+        for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
+            assert_eq!(new, old);
+        }
+    }
+}
+
+async fn share_stores_with(release: &str) {
+    let old = released(release, "shop");
+    for store in STORES {
+        for programs in [[&old, SHOP], [SHOP, &old]] {
+            let Some(database) = Database::empty(store).await else { continue };
+            println!("{} writes first", programs[0]);
+            let shops = programs.map(|program| start_and_migrate(program, release, &database));
+            let first = place_all(release, &shops[0]).await;
+            retry_all(release, &first, &shops[1], &shops[0]).await;
+            assert_booked_once(release, &database).await;
+
+            let order = Order::new("wait steps", "paid");
+            let race = join_all(shops.iter().cycle().take(16).map(|shop| order.first(shop))).await;
+            assert!(race.iter().all(|response| response.status == 201), "{race:?}");
+            assert_eq!(race.iter().filter(|response| !response.is_replay()).count(), 1);
+        }
+    }
+}
+
+async fn assert_booked_once(release: &str, database: &Database) {
+    if let Some(entries) = database.bookings().await {
+        assert_eq!(entries, bookings(release));
+    }
+}
+
+/// Creates the table for receipts only if the release has them.
+fn start_and_migrate(program: &str, release: &str, database: &Database) -> Instance {
+    Instance::start(program, &[&database.url(), "--migrate", if release == "6393538" { "--receipts" } else { "" }])
 }
 
 async fn load(release: &str, store: &str) -> Option<Database> {

@@ -1,9 +1,12 @@
-//! A service that compiles against each release and against today's source: `shop URL [--migrate]`.
+//! A service that compiles against each release and against today's source: `shop URL [--migrate] [--receipts]`.
 //!
 //! Each request chooses the options of its layer in `x-options`, and how its handler ends in `x-ending`. Whatever a run
 //! produces contains its `x-note`. None of these headers is part of a fingerprint.
 
 #![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature with the name of the release")]
+
+#[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+mod bookings;
 
 use std::{env, future, panic::resume_unwind, sync::Arc, time::Duration};
 
@@ -27,6 +30,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let store = open(&env::args().nth(1).ok_or("no URL")?, env::args().any(|word| word == "--migrate")).await?;
+    #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+    bookings::open(&env::args().nth(1).ok_or("no URL")?).await?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("listening on http://{}", listener.local_addr()?);
     Ok(axum::serve(listener, Router::new().fallback(serve).with_state(store)).await?)
@@ -38,6 +43,10 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
             let store = $store;
             if migrates {
                 store.migrate().await?;
+            }
+            #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+            if env::args().any(|word| word == "--receipts") {
+                store.migrate_receipts().await?;
             }
             Arc::new(store)
         }};
@@ -82,8 +91,26 @@ fn layer(mut store: Arc<dyn Store>, options: &str) -> IdempotencyLayer<Arc<dyn S
         "wait" => layer.wait(HOUR),
         #[cfg(not(feature = "61e1f3f"))]
         "long-key" => layer.key_syntax(tower_idempotency::KeySyntax::new().max_length(1024)),
+        #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+        option => with_sender(layer, option),
+        #[cfg(any(feature = "d6770f4", feature = "61e1f3f"))]
         _ => layer,
     })
+}
+
+#[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+fn with_sender<S>(layer: IdempotencyLayer<S>, option: &str) -> IdempotencyLayer<S> {
+    use tower_idempotency::KeySource;
+
+    match option {
+        "semantic" => layer.fingerprint(Fingerprinter::new().semantic()),
+        "meaning" => layer.fingerprint(Fingerprinter::new().semantic_body()),
+        "body-key" => layer.key_source(KeySource::json("/id")),
+        "body-fields" => layer.key_source(KeySource::json_fields(["/id", "/shop", "/line"])),
+        "body-webhook" => layer.webhook("gateway events", KeySource::json("/id"), |_, _| true),
+        "agentic" => layer.agentic_commerce(|head| Some(text(&head.headers, "x-tenant").into())),
+        _ => layer,
+    }
 }
 
 async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
@@ -117,6 +144,8 @@ async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String
 async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
     let note = text(headers, "x-note");
     let report = format!("{note} run {}", attempt.number());
+    #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+    let order = bookings::Order::begin(&attempt, headers).await;
     #[cfg(not(feature = "d6770f4"))]
     let report = if text(headers, "x-options").contains("steps") {
         let finished = attempt.step("charge", async |key| Ok::<_, ()>(format!("{note} {key}"))).await.unwrap();
@@ -125,6 +154,11 @@ async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
         format!("{report}, charge {finished}, ship {unfinished}")
     } else {
         report
+    };
+    #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+    let report = match order {
+        Some(order) => report + &order.end(text(headers, "x-ending") != "interrupted").await,
+        None => report,
     };
     match text(headers, "x-ending") {
         "interrupted" => resume_unwind(Box::new(report)),

@@ -1,4 +1,4 @@
-//! Fingerprints, step keys, stored steps and results of `Once` are byte for byte those of 61e1f3f.
+//! Fingerprints, step keys, stored steps and results of `Once` are byte for byte those of the releases.
 //!
 //! They outlive the process in stores and at gateways. If a test here fails, change the code and not the golden file.
 
@@ -13,11 +13,14 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tower::ServiceExt;
 use tower_idempotency::{
-    Attempt, Fingerprint, Fingerprinter, IdempotencyKey, IdempotencyLayer, MemoryStore, Once, Scope, Store,
+    Attempt, Fingerprint, Fingerprinter, IdempotencyKey, IdempotencyLayer, KeySource, MemoryStore, Once, Scope, Store,
     store::{Record, RecordId, State},
 };
 
+use super::program::read_golden;
+
 type Headers = &'static [(&'static str, &'static str)];
+type Layer = IdempotencyLayer<Arc<MemoryStore>>;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const FORM: (&str, &str) = ("content-type", "multipart/form-data; boundary=cut; charset=utf-8");
@@ -35,6 +38,13 @@ const REQUESTS: &[(&str, &str, &str, Headers, &str)] = &[
     ("broken-form", "POST", "/charges", &[FORM], "--cut\r\n\r\none"),
     ("bearer", "POST", "/charges", &[("authorization", LONG), ("authorization", "second")], "text"),
     ("cookies", "POST", "/charges", &[("cookie", "b=1;  a=2"), ("x-api-key", "k"), ("cookie", "c=3")], "text"),
+];
+
+/// Requests for the options of 6393538. Each has a key in its header and in its body.
+const EVENTS: &[(&str, &str, Headers, &str)] = &[
+    ("string", "/charges", &[JSON], r#"{"id":"evt \u0031","data":{"a/b":"x:y%"},"amount":10.50}"#),
+    ("integer", "/v1/charges?b=x+y&a=%31", &[JSON], r#"{ "data": { "a/b": -7 }, "id": 9007199254740993, "to": "é" }"#),
+    ("no-type", "/charges?", &[("authorization", "Bearer a")], r#"{"id":"a:b","data":{"a/b":"\"c\""},"n":[1e21,-0]}"#),
 ];
 
 /// A header for each word that marks a credential, and common headers that are none.
@@ -57,9 +67,7 @@ async fn fingerprints_and_step_keys_of_requests_are_those_of_the_release() {
     for (mode, fingerprinter) in modes {
         for scope in [None, Some("shop")] {
             for (name, method, target, headers, body) in REQUESTS {
-                let head = Request::builder().method(*method).uri(*target);
-                let head = headers.iter().fold(head, |head, (name, value)| head.header(*name, *value));
-                let values = values_of(head.body(Body::from(*body)).unwrap(), fingerprinter.clone(), scope).await;
+                let values = values_of(request(method, target, headers, body), fingerprinter.clone(), scope).await;
                 lines.push(format!("{mode} {} {name} {values}", scope.unwrap_or("-")));
             }
         }
@@ -91,6 +99,62 @@ async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_rele
     assert_golden(&lines, include_str!("../golden/61e1f3f/once.txt"));
 }
 
+#[tokio::test]
+async fn semantic_fingerprints_are_those_of_6393538() {
+    let modes = [("semantic", Fingerprinter::new().semantic()), ("body", Fingerprinter::new().semantic_body())];
+    let form: Headers = &[("content-type", "application/x-www-form-urlencoded")];
+    let form = ("url-encoded", "POST", "/charges?z=1&a=x+y&a=%32", form, "b=%C3%A9&a=x+y&a");
+    let mut lines = Vec::new();
+    for (mode, fingerprinter) in modes {
+        for scope in [None, Some("shop")] {
+            for (name, method, target, headers, body) in REQUESTS.iter().chain([&form]) {
+                let values = values_of(request(method, target, headers, body), fingerprinter.clone(), scope).await;
+                lines.push(format!("{mode} {} {name} {values}", scope.unwrap_or("-")));
+            }
+        }
+    }
+    assert_golden(&lines, &read_golden("6393538", "semantic.txt"));
+}
+
+#[tokio::test]
+async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_6393538() {
+    let senders: [(_, fn(Layer) -> Layer); 6] = [
+        ("plain", |layer| layer),
+        ("header", |layer| layer.key_source(KeySource::header(HeaderName::from_static("idempotency-key")))),
+        ("json", |layer| layer.key_source(KeySource::json("/id"))),
+        ("json-fields", |layer| layer.key_source(KeySource::json_fields(["/id", "/data/a~1b"]))),
+        ("webhook", |layer| layer.webhook("gateway", KeySource::json("/id"), |_, _| true)),
+        ("agentic-commerce", |layer| layer.agentic_commerce(|_| Some("agent é".into()))),
+    ];
+    let mut lines = Vec::new();
+    for (sender, set_up) in senders {
+        for (name, target, headers, body) in EVENTS {
+            let (attempt, values) = run(request("POST", target, headers, body), set_up).await;
+            let (scope, key) = (attempt.scope().as_str(), attempt.key().as_str());
+            lines.push(format!("{sender} {name} {scope:?} {key:?} {values} {}", attempt.stable_key("charge é")));
+        }
+    }
+    assert_golden(&lines, &read_golden("6393538", "senders.txt"));
+}
+
+#[tokio::test]
+async fn stored_items_and_their_keys_are_those_of_6393538() {
+    let store = Arc::new(MemoryStore::new());
+    let work = Once::new(store.clone()).key_from("orders", 7001).input("two chairs");
+    let id = work.id().unwrap();
+    let refund = async |attempt: Attempt| {
+        attempt.item("declined", async |_| Err::<(), _>(())).await.unwrap_err();
+        let line = async |key| Ok::<_, ()>((key, step_key(&attempt, "within").await, attempt.stable_key("line")));
+        attempt.item("line \"é\"", line).await.unwrap();
+        step_key(&attempt, "notify").await;
+        Err::<(), _>(())
+    };
+    work.run(refund).await.unwrap_err();
+    let steps = store.lookup(&id).await.unwrap().unwrap().steps.unwrap();
+    let lines = [format!("{} {}", id.key().as_str(), steps.as_encoded().escape_ascii())];
+    assert_golden(&lines, &read_golden("6393538", "items.txt"));
+}
+
 /// Has a failed step, a plain one, and one within another. The first attempt fails after them.
 async fn order(attempt: Attempt) -> Result<serde_json::Value, ()> {
     attempt.step("declined", async |_| Err::<(), _>(())).await.unwrap_err();
@@ -100,24 +164,35 @@ async fn order(attempt: Attempt) -> Result<serde_json::Value, ()> {
     if attempt.is_rerun() { Ok(json!({ "charge": charge, "shipment": shipment })) } else { Err(()) }
 }
 
-/// Returns the stored fingerprint of a request, and the key of its step.
-async fn values_of(mut request: Request<Body>, fingerprinter: Fingerprinter, scope: Option<&'static str>) -> String {
+fn request(method: &str, target: &str, headers: Headers, body: &'static str) -> Request<Body> {
+    let head = Request::builder().method(method).uri(target);
+    headers.iter().fold(head, |head, (name, value)| head.header(*name, *value)).body(Body::from(body)).unwrap()
+}
+
+async fn values_of(request: Request<Body>, fingerprinter: Fingerprinter, scope: Option<&'static str>) -> String {
+    let set_up = |layer: Layer| match scope {
+        Some(scope) => layer.fingerprint(fingerprinter).scope(move |_| Some(Scope::from(scope))),
+        None => layer.fingerprint(fingerprinter),
+    };
+    run(request, set_up).await.1
+}
+
+/// Returns the attempt of a request, and a line with its stored fingerprint and the key of its step.
+async fn run(mut request: Request<Body>, set_up: impl FnOnce(Layer) -> Layer) -> (Attempt, String) {
     let store = Arc::new(MemoryStore::new());
-    let mut layer = IdempotencyLayer::new(store.clone()).fingerprint(fingerprinter);
-    if let Some(scope) = scope {
-        layer = layer.scope(move |_| Some(Scope::from(scope)));
-    }
+    let layer = set_up(IdempotencyLayer::new(store.clone()));
     let seen = Arc::new(Mutex::new(None));
     let noted = seen.clone();
     let handler = move |attempt: Attempt| async move {
         let key = step_key(&attempt, "charge").await;
-        *noted.lock().unwrap() = Some((RecordId::new(attempt.scope().clone(), attempt.key().clone()), key));
+        *noted.lock().unwrap() = Some((attempt, key));
     };
     let routes = Router::new().route("/charges", any(handler)).layer(layer);
     request.headers_mut().insert("idempotency-key", "\"order 7001\"".parse().unwrap());
     assert_eq!(routes.clone().nest("/v1", routes).oneshot(request).await.unwrap().status(), 200);
-    let (id, key) = seen.lock().unwrap().take().unwrap();
-    format!("{} {key}", hex(store.lookup(&id).await.unwrap().unwrap().fingerprint.as_bytes()))
+    let (attempt, key) = seen.lock().unwrap().take().unwrap();
+    let record = store.lookup(&RecordId::new(attempt.scope().clone(), attempt.key().clone())).await.unwrap().unwrap();
+    (attempt, format!("{} {key}", hex(record.fingerprint.as_bytes())))
 }
 
 async fn step_key(attempt: &Attempt, name: &str) -> String {

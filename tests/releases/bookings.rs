@@ -1,0 +1,119 @@
+//! The part of the shop that has items and receipts, which came with 6393538.
+
+use std::sync::{Mutex, OnceLock};
+
+use http::HeaderMap;
+use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
+use tower_idempotency::{Attempt, Receipt, SqliteStore};
+
+use super::text;
+
+static POOL: OnceLock<Pool> = OnceLock::new();
+
+enum Pool {
+    MySql(MySqlPool),
+    Postgres(PgPool),
+    Sqlite(SqlitePool),
+}
+
+/// The items and receipts of one run. Each result contains the note of the run that produced it.
+pub(super) struct Order<'a> {
+    attempt: &'a Attempt,
+    note: &'a str,
+    /// Redis has no receipts, so steps take their place.
+    pool: Option<&'static Pool>,
+    results: String,
+    /// The names of the work that ran in this attempt.
+    ran: Mutex<Vec<&'static str>>,
+}
+
+/// Connects to the database of a SQL store, and creates the table that transactions with receipts write to.
+pub(super) async fn open(url: &str) -> sqlx::Result<()> {
+    macro_rules! with_table {
+        ($pool:expr) => {{
+            let pool = $pool;
+            sqlx::raw_sql("create table if not exists bookings (entry text not null)").execute(&pool).await?;
+            pool
+        }};
+    }
+    let pool = match url.split_once(':') {
+        Some(("mysql", _)) => Pool::MySql(with_table!(MySqlPool::connect(url).await?)),
+        Some(("postgres", _)) => Pool::Postgres(with_table!(PgPool::connect(url).await?)),
+        Some(("sqlite", file)) => {
+            Pool::Sqlite(with_table!(SqlitePool::connect_with(SqliteStore::options(file)).await?))
+        }
+        _ => return Ok(()),
+    };
+    POOL.get_or_init(|| pool);
+    Ok(())
+}
+
+impl<'a> Order<'a> {
+    /// Runs the first items and receipts, if the options ask for them.
+    pub(super) async fn begin(attempt: &'a Attempt, headers: &'a HeaderMap) -> Option<Self> {
+        let options = text(headers, "x-options");
+        if !options.contains("items") {
+            return None;
+        }
+        let (note, pool) = (text(headers, "x-note"), POOL.get().filter(|_| options.contains("receipts")));
+        let mut order = Self { attempt, note, pool, results: String::new(), ran: Mutex::default() };
+        // A retry has another order and leaves one out, which works only if the record knows them as items.
+        let (a, b) = if attempt.is_rerun() {
+            let b = order.item("b é").await;
+            (order.item("a").await, b)
+        } else {
+            order.item("gone").await;
+            (order.item("a").await, order.item("b é").await)
+        };
+        let booking = order.book("book").await;
+        let seat = attempt.item("row 7", async |_| Ok::<_, ()>(order.book("seat").await)).await.unwrap();
+        order.results = format!(", items {a} {b}, receipts {booking} {seat}, stable {}", attempt.stable_key("charge"));
+        Some(order)
+    }
+
+    /// Returns the report. A run that finishes adds an item and a receipt to those of earlier attempts.
+    pub(super) async fn end(self, finishes: bool) -> String {
+        if finishes {
+            self.item("c").await;
+            self.book("confirm").await;
+        }
+        format!("{}; ran {}", self.results, self.ran.into_inner().unwrap().join(", "))
+    }
+
+    async fn item(&self, name: &'static str) -> String {
+        self.attempt.item(name, async |key| Ok::<_, ()>(format!("{} {key}", self.run(name)))).await.unwrap()
+    }
+
+    async fn book(&self, name: &'static str) -> String {
+        let Some(pool) = self.pool else {
+            return self.attempt.step(name, async |_| Ok::<_, ()>(self.run(name))).await.unwrap();
+        };
+        let entry = format!("{} {name}", self.attempt.key().as_str());
+        self.attempt.commit_once(name, |receipt| pool.commit(entry, receipt, self.run(name))).await.unwrap()
+    }
+
+    fn run(&self, name: &'static str) -> String {
+        self.ran.lock().unwrap().push(name);
+        self.note.to_owned()
+    }
+}
+
+impl Pool {
+    async fn commit(&self, entry: String, receipt: Receipt<String>, result: String) -> sqlx::Result<String> {
+        macro_rules! commit {
+            ($pool:expr, $insert:literal) => {{
+                let mut tx = $pool.begin().await?;
+                sqlx::query($insert).bind(entry).execute(&mut *tx).await?;
+                let statement = receipt.statement(&result);
+                sqlx::query(AssertSqlSafe(statement.sql)).bind(statement.parameter).execute(&mut *tx).await?;
+                tx.commit().await?;
+            }};
+        }
+        match self {
+            Self::MySql(pool) => commit!(pool, "insert into bookings values (?)"),
+            Self::Postgres(pool) => commit!(pool, "insert into bookings values ($1)"),
+            Self::Sqlite(pool) => commit!(pool, "insert into bookings values (?)"),
+        }
+        Ok(result)
+    }
+}
