@@ -1,29 +1,36 @@
-//! An axum handler behind the layer, with a graceful shutdown.
+//! An axum handler behind the layer, with authentication and a graceful shutdown. It needs no database.
 //!
 //! ```sh
 //! cargo run --example axum
-//! curl -i http://127.0.0.1:3000/v1/charges -H 'Idempotency-Key: order-1' -d '19.99 EUR'   # send this twice
+//! # Send this twice.
+//! curl -i http://127.0.0.1:3000/v1/charges -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' -d '19.99 EUR'
 //! ```
 //!
-//! In an application of your own, enable the feature `signal` of tokio too.
+//! In an application of your own, add `tracing-subscriber`, and enable the feature `signal` of tokio.
 
-use std::{error::Error, time::Duration};
+use std::{env, error::Error, time::Duration};
 
-use axum::{Router, http::StatusCode, routing::post};
+use axum::{
+    Router,
+    extract::FromRequestParts,
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    routing::post,
+};
 use tokio::{net::TcpListener, signal::ctrl_c};
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let idempotency = IdempotencyLayer::new(MemoryStore::new())
-        // A retry waits for the first response. A crash blocks a key for 30 s at most, so 35 s are always enough.
-        .wait(Duration::from_secs(35));
+    tracing_subscriber::fmt().init(); // Prints the layer's warnings.
+    // This store forgets its keys at a restart. `examples/postgres.rs` keeps them.
+    let idempotency = IdempotencyLayer::new(MemoryStore::new()).recommended().scope_from((), |user: User| user.name);
     let app = Router::new()
         .route("/v1/charges", post(create_charge))
         // Call this after adding the routes, because it guards only those.
         .route_layer(idempotency.clone());
 
-    let listener = TcpListener::bind("127.0.0.1:3000").await?;
+    let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
+    println!("listening on http://{}", listener.local_addr()?);
     // In a container, wait for SIGTERM too.
     let stop = async { ctrl_c().await.expect("Ctrl-C can be awaited") };
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
@@ -36,10 +43,28 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Runs once for each key. A retry gets the same response.
-async fn create_charge(attempt: Attempt, amount: String) -> (StatusCode, String) {
+async fn create_charge(user: User, attempt: Attempt, amount: String) -> (StatusCode, String) {
     if attempt.is_rerun() {
         // An earlier run was interrupted. If you call your payment gateway in a step, `attempt.step(..)`, it does not
         // charge again.
     }
-    (StatusCode::CREATED, format!("charged {amount}\n"))
+    (StatusCode::CREATED, format!("charged {amount} to {}\n", user.name))
+}
+
+/// A caller with a valid token.
+struct User {
+    name: &'static str,
+}
+
+impl<State: Sync> FromRequestParts<State> for User {
+    type Rejection = StatusCode;
+
+    /// Yours would look the token up, or verify its signature.
+    async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, StatusCode> {
+        match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
+            Some(b"Bearer anna") => Ok(Self { name: "Anna" }),
+            Some(b"Bearer bert") => Ok(Self { name: "Bert" }),
+            _ => Err(StatusCode::UNAUTHORIZED),
+        }
+    }
 }

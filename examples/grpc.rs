@@ -12,7 +12,7 @@ use std::{error::Error, net::SocketAddr, time::Duration};
 
 use axum::{extract, routing::post};
 use bytes::Bytes;
-use http::{Response, response::Parts, uri::PathAndQuery};
+use http::{HeaderValue, Response, header, request, response::Parts, uri::PathAndQuery};
 use tokio::net::TcpListener;
 use tonic::{
     Code, Request, Status, client, server,
@@ -21,7 +21,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 use tower::service_fn;
-use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome, Rejection};
+use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome, Rejection, Scope};
 
 /// The method `rpc Charge(ChargeRequest) returns (ChargeReply)` of the service `payments.v1.Payments`.
 const CHARGE: &str = "/payments.v1.Payments/Charge";
@@ -45,9 +45,15 @@ struct ChargeReply {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().init(); // Prints the layer's warnings.
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let layer = IdempotencyLayer::new(MemoryStore::new()).require_key().rejection_response(refuse).outcome(outcome);
+    let layer = IdempotencyLayer::new(MemoryStore::new())
+        .recommended()
+        .require_key()
+        .scope_async(authenticate)
+        .rejection_response(refuse)
+        .outcome(outcome);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = Server::builder().layer(layer.clone()).add_routes(routes()).serve_with_incoming_shutdown(
         TcpIncoming::from(listener),
@@ -64,6 +70,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     match layer.drain(Duration::from_secs(10)).await {
         0 => Ok(()),
         left => Err(format!("{left} guarded requests were cut off").into()),
+    }
+}
+
+/// Finds the caller, before each run and each replay. Yours would look the token up, or verify its signature.
+async fn authenticate(head: request::Parts) -> Result<Scope, Response<tonic::body::Body>> {
+    match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
+        Some(b"Bearer anna") => Ok(Scope::new("Anna")),
+        _ => Err(Status::unauthenticated("unknown token").into_http()),
     }
 }
 
@@ -110,43 +124,51 @@ fn refuse(rejection: &Rejection, response: &mut Response<Bytes>) {
 fn outcome(head: &Parts) -> Outcome {
     match Status::from_header_map(&head.headers).map(|status| status.code()) {
         Some(Code::Unavailable | Code::ResourceExhausted) => Outcome::NothingDone,
-        _ => Outcome::Done,
+        _ => Outcome::of(head),
     }
 }
 
-/// The client's side: a charge, its retry, and two mistakes.
+/// The client's side: a charge, its retry, and three mistakes.
 async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
     let mut payments = client::Grpc::new(channel);
 
-    let first = send(&mut payments, Some("invoice-17"), 1999).await?;
+    let first = send(&mut payments, "anna", Some("invoice-17"), 1999).await?;
     println!("first:    {:?}", first.get_ref());
     assert!(!first.metadata().contains_key("idempotent-replayed"));
     assert_eq!(first.metadata().get("grpc-status").unwrap(), "0");
 
-    let retry = send(&mut payments, Some("invoice-17"), 1999).await?;
+    let retry = send(&mut payments, "anna", Some("invoice-17"), 1999).await?;
     println!("retry:    {:?}, {:?}", retry.get_ref(), retry.metadata());
     assert_eq!(retry.get_ref(), first.get_ref());
     assert_eq!(retry.metadata().get("idempotent-replayed").unwrap(), "true");
     // It came as a trailer both times, behind the message.
     assert_eq!(retry.metadata().get("grpc-status").unwrap(), "0");
 
-    let other = send(&mut payments, Some("invoice-17"), 2999).await.unwrap_err();
+    let other = send(&mut payments, "anna", Some("invoice-17"), 2999).await.unwrap_err();
     println!("mismatch: {:?}, {}", other.code(), other.message());
     assert_eq!(other.code(), Code::InvalidArgument);
 
-    let bare = send(&mut payments, None, 500).await.unwrap_err();
+    let bare = send(&mut payments, "anna", None, 500).await.unwrap_err();
     println!("no key:   {:?}, {}", bare.code(), bare.message());
     assert_eq!(bare.code(), Code::InvalidArgument);
+
+    let stranger = send(&mut payments, "expired", Some("invoice-17"), 1999).await.unwrap_err();
+    println!("stranger: {:?}, {}", stranger.code(), stranger.message());
+    assert_eq!(stranger.code(), Code::Unauthenticated);
     Ok(())
 }
 
 async fn send(
     payments: &mut client::Grpc<Channel>,
+    token: &str,
     key: Option<&str>,
     amount: u64,
 ) -> Result<tonic::Response<ChargeReply>, Box<Status>> {
     let mut request = Request::new(ChargeRequest { amount, currency: "eur".to_owned() });
+    let token = format!("Bearer {token}").parse();
+    let token = token.map_err(|_| Status::invalid_argument("the token does not fit into metadata"))?;
+    request.metadata_mut().insert("authorization", token);
     if let Some(key) = key {
         let key = key.parse().map_err(|_| Status::invalid_argument("the key does not fit into metadata"))?;
         request.metadata_mut().insert("idempotency-key", key);

@@ -6,6 +6,7 @@
 
 use std::{
     convert::Infallible,
+    env,
     error::Error,
     sync::{
         Arc,
@@ -15,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -25,24 +26,26 @@ use hyper_util::{
 };
 use tokio::net::TcpListener;
 use tower::{Layer, service_fn};
-use tower_idempotency::{Attempt, Body, IdempotencyLayer, MemoryStore};
+use tower_idempotency::{Attempt, Body, IdempotencyLayer, MemoryStore, Scope};
 
 /// How long open requests may take after Ctrl-C.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let listener = TcpListener::bind("127.0.0.1:3000").await?;
-    println!("listening on http://127.0.0.1:3000. Send this twice:");
-    println!("  curl -i http://127.0.0.1:3000/orders -H 'Idempotency-Key: order-1' -d '3 umbrellas'");
+    tracing_subscriber::fmt().init(); // Prints the layer's warnings.
+    let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    println!("listening on {url}\nSend this twice:");
+    println!("  curl -i {url}/orders -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' -d '3 umbrellas'");
 
     // One layer for the whole server, so that `drain` below waits for the runs of all connections.
     let layer = IdempotencyLayer::new(MemoryStore::new())
-        // Other methods pass through to `place`, which refuses them.
+        .recommended()
+        // Other methods pass through to `place`, which refuses them. So no order is placed without `authenticate`.
         .methods([Method::POST])
         .require_key()
-        // Most clients do not repeat a 409, so a retry waits for the first response.
-        .wait(Duration::from_secs(35));
+        .scope_async(authenticate);
     let orders = Arc::new(AtomicU64::new(0));
     let service = layer.layer(service_fn(move |request| place(Arc::clone(&orders), request)));
 
@@ -84,6 +87,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     match layer.drain(GRACE).await {
         0 => Ok(()),
         left => Err(format!("{left} requests were interrupted").into()),
+    }
+}
+
+/// Finds the caller, before each run and each replay. Yours would look the token up, or verify its signature.
+async fn authenticate(head: Parts) -> Result<Scope, Response<Full<Bytes>>> {
+    match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
+        Some(b"Bearer anna") => Ok(Scope::new("Anna")),
+        Some(b"Bearer bert") => Ok(Scope::new("Bert")),
+        _ => Err(response(StatusCode::UNAUTHORIZED, "unknown token\n")),
     }
 }
 

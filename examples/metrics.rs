@@ -7,18 +7,19 @@
 //! It prints its address and `curl` lines to try. `docs/observability.md` explains each metric, and `docs/grafana-dashboard.json` shows
 //! them.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{error::Error, time::Duration};
 
 use axum::{
     Router,
-    http::{StatusCode, header},
+    extract::FromRequestParts,
+    http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
 use clap::Parser;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use tokio::{net::TcpListener, time::sleep};
-use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome, Purge};
+use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome};
 
 /// An order service whose metrics Prometheus can read.
 #[derive(Debug, Parser)]
@@ -35,6 +36,7 @@ const BUCKETS: [f64; 10] = [0.000_1, 0.000_5, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let options = Options::parse();
+    tracing_subscriber::fmt().init(); // Prints the layer's warnings.
     // Install the exporter before you create the layer, which describes its metrics to it.
     let exporter = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Full("idempotency_store_duration_seconds".to_owned()), &BUCKETS)?
@@ -49,9 +51,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     });
 
-    let store = Arc::new(MemoryStore::new());
-    let layer = IdempotencyLayer::new(Arc::clone(&store));
-    Purge::new(store).spawn();
+    let layer = IdempotencyLayer::new(MemoryStore::new()).recommended().scope_from((), |user: User| user.name);
     let app = Router::new().route("/orders", post(place)).route_layer(layer).route(
         "/metrics",
         get(async move || ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], exporter.render())),
@@ -62,8 +62,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .map_err(|error| format!("cannot listen on {}: {error}", options.listen))?;
     let address = listener.local_addr()?;
     println!("listening on http://{address}; send each of these twice:");
-    println!("  curl -i http://{address}/orders -H 'Idempotency-Key: order-1' -d '3 umbrellas'");
-    println!("  curl -i http://{address}/orders -H 'Idempotency-Key: order-2' -d 'a rare book'");
+    let order = format!("curl -i http://{address}/orders -H 'Authorization: Bearer anna'");
+    println!("  {order} -H 'Idempotency-Key: order-1' -d '3 umbrellas'");
+    println!("  {order} -H 'Idempotency-Key: order-2' -d 'a rare book'");
     println!("and then look:");
     println!("  curl http://{address}/metrics");
     axum::serve(listener, app).with_graceful_shutdown(stop()).await?;
@@ -71,12 +72,29 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Places an order. The first attempt to order a rare book is interrupted, so its retry takes over the key.
-async fn place(attempt: Option<Attempt>, wanted: String) -> Response {
+async fn place(_: User, attempt: Option<Attempt>, wanted: String) -> Response {
     if wanted.contains("rare") && !attempt.is_some_and(|attempt| attempt.is_rerun()) {
         return (StatusCode::GATEWAY_TIMEOUT, Outcome::Interrupted, "the bookseller did not respond in time\n")
             .into_response();
     }
     (StatusCode::CREATED, format!("ordered: {wanted}\n")).into_response()
+}
+
+/// A caller with a valid token.
+struct User {
+    name: &'static str,
+}
+
+impl<State: Sync> FromRequestParts<State> for User {
+    type Rejection = StatusCode;
+
+    /// Yours would look the token up, or verify its signature.
+    async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, StatusCode> {
+        match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
+            Some(b"Bearer anna") => Ok(Self { name: "Anna" }),
+            _ => Err(StatusCode::UNAUTHORIZED),
+        }
+    }
 }
 
 async fn stop() {

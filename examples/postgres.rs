@@ -1,97 +1,136 @@
-//! Exactly once, with PostgreSQL: a charge and the response to its request commit in one transaction.
+//! A payments API for production: a user's card is charged in a step, and the booking commits with the response.
 //!
 //! ```sh
 //! createdb shop
-//! DATABASE_URL=postgres://localhost/shop cargo run --example postgres --features postgres
+//! DATABASE_URL=postgres:///shop cargo run --example postgres --features postgres
+//! psql shop -c "insert into tokens values ('anna', 1, now() + '1 day')"
 //! # Send this twice. There is one charge, even if the server crashes in between.
-//! curl -i http://127.0.0.1:3000/v1/charges -H 'Idempotency-Key: order-1' -H 'Content-Type: application/json' \
-//!     -d '{"amount": 1999, "customer": "cus_7"}'
+//! curl -i http://127.0.0.1:3000/v1/charges -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' --json 1999
 //! ```
 //!
-//! In an application of your own, enable the feature `signal` of tokio too, and add `serde` with `derive`.
+//! In an application of your own, add `tracing-subscriber`, and enable the feature `signal` of tokio.
 
-use std::{env, error::Error, time::Duration};
+use std::{env, error::Error, io, time::Duration};
 
-use axum::{Json, Router, http::StatusCode, routing::post};
-use serde::{Deserialize, Serialize};
-use sqlx::PgPool;
-use tokio::{net::TcpListener, signal::ctrl_c};
-use tower_idempotency::{
-    Checked, Fingerprinter, IdempotencyLayer, PostgresStore, PostgresTransaction, Purge, TransactionError,
+use axum::{
+    Json, Router,
+    extract::FromRequestParts,
+    http::{StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
+    routing::post,
 };
+use sqlx::{PgPool, query, query_scalar, raw_sql};
+use tokio::net::TcpListener;
+use tower_idempotency::{Attempt, IdempotencyLayer, Outcome, PostgresStore, PostgresTransaction};
+
+const TABLES: &str = "
+    create table if not exists tokens (token text primary key, user_id bigint not null, expires timestamptz not null);
+    create table if not exists payments (id text primary key, user_id bigint not null, cents bigint not null)";
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres://localhost/shop")?;
+    let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres:///shop")?;
     let pool = PgPool::connect(&url).await?;
-    sqlx::query(
-        "create table if not exists charges (
-            id bigint generated always as identity primary key,
-            amount bigint not null,
-            customer text not null
-        )",
-    )
-    .execute(&pool)
-    .await?;
-
-    // The keys need a table in the same database.
-    let store = PostgresStore::new(pool.clone());
-    store.migrate().await?;
-    // Deletes expired keys in the background.
-    let purge = Purge::new(store.clone()).spawn();
-
-    let idempotency = IdempotencyLayer::transactional(store)
-        // Without a key there is no transaction, so the client gets 400.
-        .require_key()
-        // A retry is the same request even if its JSON is in another order.
-        .fingerprint(Fingerprinter::new().semantic())
-        // A retry waits for the first response. A crash blocks a key for 30 s at most, so 35 s are always enough.
-        .wait(Duration::from_secs(35));
-    let app = Router::new().route("/v1/charges", post(create_charge)).route_layer(idempotency.clone());
-
+    raw_sql(TABLES).execute(&pool).await?;
+    PostgresStore::new(pool.clone()).migrate().await?;
     let address = env::args().nth(1).unwrap_or_else(|| "127.0.0.1:3000".to_owned());
-    let listener = TcpListener::bind(address).await?;
+    serve(&address, Router::new().route("/v1/charges", post(pay)), pool).await
+}
+
+async fn serve(address: &str, routes: Router<PgPool>, pool: PgPool) -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().init(); // Prints the layer's warnings.
+    let store = PostgresStore::new(pool.clone());
+    store.check().await?; // Names a missing table or right.
+    let idempotency = IdempotencyLayer::transactional(store)
+        .recommended()
+        .require_key()
+        .scope_from(pool.clone(), |user: User| user.id);
+    let app = routes.route_layer(idempotency.clone()).with_state(pool);
+
+    let (listener, stop) = (TcpListener::bind(address).await?, stop_signal()?);
     println!("listening on http://{}", listener.local_addr()?);
-    // In a container, wait for SIGTERM too.
-    let stop = async { ctrl_c().await.expect("Ctrl-C can be awaited") };
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
 
-    // All connections are closed now. Handlers whose clients disconnected may still be running.
-    let left = idempotency.drain(Duration::from_secs(10)).await;
-    purge.stop().await;
-    pool.close().await;
-    if left > 0 {
-        return Err(format!("{left} requests were interrupted, and their charges rolled back").into());
+    // Handlers whose client has disconnected may still be running.
+    match idempotency.drain(Duration::from_secs(20)).await {
+        0 => Ok(()),
+        left => Err(format!("{left} requests were interrupted").into()),
     }
-    Ok(())
 }
 
-#[derive(Deserialize)]
-struct NewCharge {
-    /// In cents.
-    amount: i64,
-    customer: String,
+/// Waits for Ctrl-C, or for the SIGTERM that a container gets.
+#[cfg(unix)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
-#[derive(Serialize)]
-struct Charge {
-    id: i64,
-    amount: i64,
-    customer: String,
+/// Waits for Ctrl-C.
+#[cfg(not(unix))]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
 }
 
-/// Runs once for each key. `Checked` frees the key if the JSON is invalid, so the client can correct it.
-async fn create_charge(
+/// Charges and books once for each key. After a crash or a 500, the retry skips the step if it has finished.
+async fn pay(
+    user: User,
+    attempt: Attempt,
     transaction: PostgresTransaction,
-    Checked(Json(new)): Checked<Json<NewCharge>>,
-) -> Result<(StatusCode, Json<Charge>), TransactionError> {
-    let NewCharge { amount, customer } = new;
+    Json(cents): Json<u32>,
+) -> Result<Response, AnyError> {
+    let Some(charge) = attempt.step("charge", |key| charge_card(key, cents)).await? else {
+        return Ok((StatusCode::PAYMENT_REQUIRED, Outcome::Done, "declined").into_response());
+    };
     let mut tx = transaction.begin().await?;
-    let id = sqlx::query_scalar("insert into charges (amount, customer) values ($1, $2) returning id")
-        .bind(amount)
-        .bind(&customer)
-        .fetch_one(&mut *tx)
-        .await?;
-    // Do not commit here. The layer commits the charge together with this response, and rolls it back after an error.
-    Ok((StatusCode::CREATED, Json(Charge { id, amount, customer })))
+    let insert = query("insert into payments values ($1, $2, $3)").bind(&charge).bind(user.id).bind(i64::from(cents));
+    insert.execute(&mut *tx).await?;
+    // Do not commit here. The layer commits the row together with this response, and rolls it back after an error.
+    Ok((StatusCode::CREATED, charge).into_response())
+}
+
+/// Stands for your gateway. Send `key` as its idempotency key. Return `None` for a decline, and `Err` if unsure.
+async fn charge_card(key: String, cents: u32) -> io::Result<Option<String>> {
+    println!("gateway: {key} charges {cents} cents");
+    Ok((cents <= 100_000).then(|| format!("ch_{key}")))
+}
+
+/// A caller with a valid token.
+struct User {
+    id: i64,
+}
+
+impl FromRequestParts<PgPool> for User {
+    type Rejection = StatusCode;
+
+    async fn from_request_parts(head: &mut Parts, pool: &PgPool) -> Result<Self, StatusCode> {
+        let value = head.headers.get(header::AUTHORIZATION);
+        let token = value.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let find = query_scalar("select user_id from tokens where token = $1 and expires > now()").bind(token);
+        // A 503 says that nothing was done. A 500 before the first step would be stored.
+        let id = find.fetch_optional(pool).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        id.map(|id| Self { id }).ok_or(StatusCode::UNAUTHORIZED)
+    }
+}
+
+/// Turns every unexpected error into a 500.
+struct AnyError(String);
+
+impl<E: Error> From<E> for AnyError {
+    fn from(error: E) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl IntoResponse for AnyError {
+    fn into_response(self) -> Response {
+        eprintln!("error: {}", self.0);
+        StatusCode::INTERNAL_SERVER_ERROR.into_response()
+    }
 }

@@ -54,6 +54,7 @@ pub mod migrating {}
 #[doc = include_str!("../docs/observability.md")]
 pub mod observability {}
 
+// Its example is a part of `examples/postgres.rs`.
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/production.md")]
 pub mod production {}

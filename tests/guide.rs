@@ -41,10 +41,6 @@ mod migrating {}
 mod observability {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/production.md")]
-mod production {}
-
-#[cfg(doctest)]
 #[doc = include_str!("../docs/questions.md")]
 mod questions {}
 

@@ -201,6 +201,7 @@ mod examples {
     mod metrics;
     mod payments;
     mod postgres;
+    mod servers;
 }
 
 /// What holds for any bytes. `scripts/fuzz` includes the same files.
@@ -220,6 +221,7 @@ mod docs {
         mod import;
         mod keyed_gateway;
         mod keyless_gateway;
+        mod new_scope;
         mod new_store;
         mod own_table;
         mod repositories;

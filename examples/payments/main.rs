@@ -13,28 +13,32 @@
 //! cargo run --example payments --features sqlite -- --store sqlite:payments.db
 //! ```
 
+mod accounts;
 mod charges;
 mod ledger;
 mod options;
 mod page;
 mod store;
 
-use std::{error::Error, iter, process::ExitCode, sync::Arc, time::Duration};
+use std::{error::Error, io, iter, process::ExitCode, sync::Arc, time::Duration};
 
 use axum::{
     Router,
+    extract::Request,
     routing::{get, post},
 };
 use tokio::{net::TcpListener, time::sleep};
+use tower::ServiceExt;
 use tower_idempotency::{IdempotencyLayer, Store};
 
-use crate::{charges::Shop, ledger::Ledger, options::Options};
+use crate::{accounts::Account, charges::Shop, ledger::Ledger, options::Options};
 
 /// How long open requests may take when the server stops.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_writer(io::stderr).init(); // Prints the layer's warnings.
     match store::open_and_serve(&Options::from_args()).await {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
@@ -65,18 +69,29 @@ async fn serve<S: Store>(
     if let Some(wait) = options.wait {
         layer = layer.wait(wait);
     }
+    // This is the set-up for your own service.
+    let for_accounts = layer.clone().recommended().scope_from((), |account: Account| account.name);
+
+    // Guests, such as the page, share their keys and get the layer's defaults, so you can see a 409.
+    let shop = Shop { ledger, delay: options.delay };
+    let guarded = |layer| post(charges::create).route_layer(layer).with_state::<()>(shop.clone());
+    let (accounts, guests) = (guarded(for_accounts), guarded(layer.clone()));
+    let create = async move |request: Request| {
+        let route = if accounts::api_key(request.headers()).is_some() { accounts } else { guests };
+        route.oneshot(request).await
+    };
 
     let listener = TcpListener::bind(&options.listen)
         .await
         .map_err(|error| format!("cannot listen on {}: {error}; try `--listen 127.0.0.1:0`", options.listen))?;
     let address = listener.local_addr()?;
     let app = Router::new()
-        .route("/v1/charges", post(charges::create).route_layer(layer.clone()).get(charges::list))
+        .route("/v1/charges", post(create).get(charges::list))
         .route("/v1/charges/{id}", get(charges::find))
         // The same handler without the layer, for comparison. Here each request makes a charge.
         .route("/v1/unguarded/charges", post(charges::create))
         .merge(page::routes(options, address)?)
-        .with_state(Shop { ledger, delay: options.delay });
+        .with_state(shop);
 
     let (stopping, deadline) = (stop_signal(), stop_signal());
     println!("{}", page::greeting(options, address));

@@ -17,7 +17,7 @@ A small payments API in which a charge can be retried without charging twice
   --require-key       refuse a charge without a key
   --delay-ms N        how long each charge takes
   --lease-ms N        how long a crash blocks a key [default: 30000]
-  --wait-ms N         how long a retry waits while the first request runs; without this, it gets 409 at once
+  --wait-ms N         how long a retry waits while the first request runs; without this, a guest gets 409 at once
   --allow-crash       let the page crash this process
   -h, --help          print this text";
 

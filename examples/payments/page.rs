@@ -20,7 +20,7 @@ pub(crate) fn greeting(options: &Options, address: SocketAddr) -> String {
     let charge = |key: &str| {
         format!(
             "http://{address}/v1/charges -H 'Idempotency-Key: {quote}{key}{quote}' -H 'Content-Type: application/json' \
-             -d '{{\"amount\": 1999, \"currency\": \"EUR\", \"customer_id\": \"cus_7\"}}'"
+             -H 'Authorization: Bearer sk_anna' -d '{{\"amount\": 1999, \"currency\": \"EUR\", \"customer_id\": \"cus_7\"}}'"
         )
     };
     format!(

@@ -58,10 +58,8 @@ pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn E
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 async fn serve_in_database<S>(options: &Options, store: S, ledger: Arc<dyn Ledger>) -> Result<usize, Box<dyn Error>>
 where
-    S: tower_idempotency::store::TransactionalStore + Clone,
+    S: tower_idempotency::store::TransactionalStore,
 {
-    // Deletes expired keys in the background.
-    tower_idempotency::Purge::new(store.clone()).spawn();
     let layer = match options.plain {
         true => IdempotencyLayer::new(store),
         false => IdempotencyLayer::transactional(store),

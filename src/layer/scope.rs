@@ -57,6 +57,7 @@ impl<S> IdempotencyLayer<S> {
     }
 
     /// Sets the owner of a key as [`scope`](Self::scope) does, with an async function that authenticates the caller.
+    /// Default: no scope.
     ///
     /// The function gets a copy of the head. It runs before the body is read, and before every run and every replay, so
     /// a caller who has lost a token or a permission gets no stored response. If it returns a response, the client gets

@@ -34,6 +34,7 @@ fn setters() -> BTreeMap<String, String> {
         "src/layer/options/requests.rs",
         "src/layer/options/responses.rs",
         "src/layer/options/runs.rs",
+        "src/layer/scope.rs",
         "src/layer/senders.rs",
     ]
     .map(read)
@@ -82,7 +83,9 @@ fn every_documented_default_is_the_real_one() {
     assert_ne!(format!("{:?}", layer.clone().lease(Duration::from_secs(7))), defaults, "`Debug` shows the options");
     for (option, value) in table() {
         if let Some(explicit) = set(layer.clone(), &option, &value) {
-            assert_eq!(format!("{explicit:?}"), defaults, "the default of {option} is not {value}");
+            // The layer also notes that the fingerprint was chosen, so `recommended` keeps it.
+            let explicit = format!("{explicit:?}").replace("has_own_fingerprint: true", "has_own_fingerprint: false");
+            assert_eq!(explicit, defaults, "the default of {option} is not {value}");
             // The setter of `fingerprint` spells out what its default covers.
             let agrees = option == "fingerprint" || setters[&option].starts_with(&value);
             assert!(agrees, "the setter of {option} does not state {value}");
@@ -91,6 +94,8 @@ fn every_documented_default_is_the_real_one() {
         let field = match (option.as_str(), value.as_str()) {
             ("max_steps", steps) => &format!("{steps},"),
             (_, "no preset") if defaults.contains(" preset: None") => continue,
+            // It sets the field of `scope`.
+            ("scope_async", "none") if defaults.contains(" scope: None") => continue,
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
             // `http::stream_ends` measures it.

@@ -149,7 +149,10 @@ fn every_file_that_is_linked_exists() {
         for link in read(file).split("](").skip(1) {
             let target = link.split(')').next().unwrap();
             if !target.contains("://") && !target.starts_with('#') {
-                assert!(root().join(target).exists(), "{file} links to {target}");
+                let (page, heading) = target.split_once('#').unwrap_or((target, ""));
+                assert!(root().join(page).exists(), "{file} links to {target}");
+                let is_heading = |line: &str| line.starts_with('#') && anchor(line) == heading;
+                assert!(heading.is_empty() || read(page).lines().any(is_heading), "{file} links to {target}");
             }
         }
     }

@@ -21,15 +21,14 @@ struct Shop {
 impl Shop {
     fn open() -> Self {
         let running = Running::start(Command::new(env!("CARGO_BIN_EXE_metrics")).args(["--listen", "127.0.0.1:0"]));
-        let line = running.next_line().unwrap();
-        let url = line.strip_prefix("listening on ").unwrap().split(';').next().unwrap().to_owned();
+        let url = running.url().split(';').next().unwrap().to_owned();
         while !running.next_line().expect("it says where its metrics are").ends_with("/metrics") {}
         Self { _running: running, url, http: Client::new() }
     }
 
     async fn order(&self, key: &str, wanted: &'static str) -> StatusCode {
         let request = self.http.post(format!("{}/orders", self.url)).header("idempotency-key", key).body(wanted);
-        request.send().await.unwrap().status()
+        request.bearer_auth("anna").send().await.unwrap().status()
     }
 
     async fn metrics(&self) -> String {

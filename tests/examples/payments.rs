@@ -26,6 +26,20 @@ fn a_charge_is_made_once_and_its_response_is_repeated_to_the_byte() {
 }
 
 #[test]
+fn accounts_have_their_own_keys_whichever_api_key_they_use() {
+    let example = Example::start(&[]);
+    let pay = |api_key: &str| {
+        let lines = format!("authorization: Bearer {api_key}\r\nidempotency-key: a\r\n{JSON}");
+        example.send("POST /v1/charges", &lines, &charge(5))
+    };
+    assert_eq!(pay("sk_revoked").status, 401);
+    let first = pay("sk_anna");
+    assert!(first.is_first() && pay("sk_bert").is_first() && example.charge(Some("a"), 5).is_first());
+    assert_eq!(pay("sk_anna_new").body, first.body);
+    assert_eq!(example.ledger().len(), 3);
+}
+
+#[test]
 fn a_charge_is_at_its_location() {
     let example = Example::start(&[]);
     for created in [example.charge(Some("a"), 1), example.charge(Some("a"), 1), example.charge(None, 2)] {
@@ -285,7 +299,7 @@ fn the_printed_lines_work_when_pasted() {
     assert!(first.starts_with("HTTP/1.1 201 ") && !first.contains("idempotent-replayed"), "{first}");
     assert!(retry.starts_with("HTTP/1.1 201 ") && retry.contains("idempotent-replayed: true"), "{retry}");
     let statuses = run(at_once);
-    assert_eq!(statuses.lines().filter(|status| matches!(*status, "201" | "409")).count(), 20, "{statuses}");
+    assert_eq!(statuses.lines().filter(|status| *status == "201").count(), 20, "{statuses}");
     let ledger: Value = serde_json::from_str(&run(ledger)).unwrap();
     assert_eq!(ledger.as_array().unwrap().len(), 2, "{ledger}");
 }

@@ -1,39 +1,193 @@
-//! Runs the example for PostgreSQL as a user does, and pays twice with one key.
+//! Runs the README's server, and the example that `docs/production.md` prints, under the failures that they are meant for.
 
-use std::process::Command;
+use std::{fs, iter, process::Command, sync::Arc};
 
-use reqwest::{Client, StatusCode};
+use reqwest::Client;
 
-use crate::support::{example::Running, postgres::Server};
+use crate::support::{
+    calls::until,
+    example::Running,
+    postgres::{Database, Server},
+    root,
+    sql::SqlPool,
+};
+
+const README: &str = env!("CARGO_BIN_EXE_readme");
+const EXAMPLE: &str = env!("CARGO_BIN_EXE_postgres");
+
+fn read(file: &str) -> String {
+    fs::read_to_string(root().join(file)).unwrap()
+}
+
+/// The Rust examples of a page.
+fn examples(page: &str) -> Vec<&str> {
+    page.split("```rust").skip(1).filter_map(|rest| rest.split_once('\n')?.1.split("```").next()).collect()
+}
+
+#[test]
+fn the_programs_are_what_the_pages_print() {
+    let program = read("tests/docs/readme_server.rs");
+    assert_eq!(examples(&read("README.md")), [program.split_once("\n\n").unwrap().1]);
+    let (page, program) = (read("docs/production.md"), read("examples/postgres.rs"));
+    assert!(examples(&page)[0].contains(".recommended()"));
+    for example in examples(&page) {
+        assert!(program.contains(example), "examples/postgres.rs lacks {example}");
+    }
+}
+
+/// A program on a database that is set up as the README says.
+struct Shop {
+    program: &'static str,
+    running: Running,
+    url: String,
+    /// The keys that the gateway has got from processes that have ended.
+    gateway: Vec<String>,
+    pool: Arc<dyn SqlPool>,
+    database: Database,
+}
+
+/// The status of a response, whether it is a replay, and its body.
+type Reply = (u16, bool, String);
+
+impl Shop {
+    async fn open(program: &'static str) -> Option<Self> {
+        let database = Server::shared()?.database().await;
+        let pool: Arc<dyn SqlPool> = Arc::new(database.pool(2).await);
+        pool.run(read("README.md").split("psql shop -c \"").nth(1).unwrap().split('"').next().unwrap()).await;
+        let running = start(program, &database);
+        Some(Self { program, url: running.url(), running, gateway: Vec::new(), pool, database })
+    }
+
+    /// Sends a payment. Its key is always the same.
+    fn send(&self, token: &str, body: &'static str) -> impl Future<Output = reqwest::Result<Reply>> + use<> {
+        let request = Client::new().post(format!("{}/v1/charges", self.url)).bearer_auth(token).body(body);
+        let sent = request.header("idempotency-key", "order-1").header("content-type", "application/json").send();
+        async {
+            let response = sent.await?;
+            let is_replay = response.headers().contains_key("idempotent-replayed");
+            Ok((response.status().as_u16(), is_replay, response.text().await?))
+        }
+    }
+
+    /// Sends a payment, and repeats it after a 503, which a busy machine can cause.
+    async fn pay(&self, token: &str, body: &'static str) -> Reply {
+        until("a response", async || Some(self.send(token, body).await.unwrap()).filter(|reply| reply.0 != 503)).await
+    }
+
+    /// Waits until the handler has charged, and waits for the locked table. Returns its session.
+    async fn blocked_session(&self) -> String {
+        let waiting = "select pid::text from pg_locks where relation = 'payments'::regclass and not granted
+            and database = (select oid from pg_database where datname = current_database())";
+        until("the handler waits", async || self.pool.column(waiting, 0).await.pop()).await
+    }
+
+    fn kill(&mut self) {
+        self.running.process.kill().unwrap();
+        let key = |line: String| Some(line.strip_prefix("gateway: ")?.split(' ').next()?.to_owned());
+        self.gateway.extend(iter::from_fn(|| self.running.next_line()).filter_map(key));
+    }
+
+    fn restart(&mut self) {
+        self.kill();
+        self.running = start(self.program, &self.database);
+        self.url = self.running.url();
+    }
+
+    /// Checks that the gateway was called once, and that its charge is the only booking and the response.
+    async fn assert_paid_once(mut self, reply: &Reply) {
+        self.kill();
+        let charges: Vec<_> = self.gateway.iter().map(|key| format!("ch_{key}")).collect();
+        assert_eq!((reply.0, &charges), (201, &vec![reply.2.clone()]), "{}", self.program);
+        assert_eq!(self.pool.column("select id from payments", 0).await, charges, "{}", self.program);
+    }
+}
+
+fn start(program: &str, database: &Database) -> Running {
+    Running::start_quietly(Command::new(program).arg("127.0.0.1:0").env("DATABASE_URL", database.url()))
+}
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_example_for_postgresql_charges_once_for_each_key_and_stops_in_order() {
-    let database = or_skip!(Server::shared()).database().await;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postgres"));
-    let mut running = Running::start(command.arg("127.0.0.1:0").env("DATABASE_URL", database.url()));
-    let line = running.next_line().unwrap();
-    let url = format!("{}/v1/charges", line.strip_prefix("listening on ").unwrap());
+async fn a_payment_that_is_killed_between_its_charge_and_its_booking_is_finished_by_its_retry() {
+    for program in [README, EXAMPLE] {
+        let mut shop = or_skip!(Shop::open(program).await);
+        let lock = shop.pool.hold("lock table payments").await;
+        let first = tokio::spawn(shop.send("anna", "1999"));
+        shop.blocked_session().await;
+        shop.restart();
+        assert!(first.await.unwrap().is_err());
+        drop(lock);
+        // Saves waiting for the lease.
+        shop.pool.run("update idempotency_keys set lease_until = now() + '300 ms'").await;
+        let retry = shop.pay("anna", "1999").await;
+        shop.restart();
+        assert_eq!(shop.pay("anna", "1999").await, (201, true, retry.2.clone()));
+        shop.assert_paid_once(&retry).await;
+    }
+}
 
-    let http = Client::new();
-    let pay = async |key: &str, body: &'static str| {
-        let request = http.post(&url).header("idempotency-key", key).header("content-type", "application/json");
-        let response = request.body(body).send().await.unwrap();
-        (response.status(), response.headers().contains_key("idempotent-replayed"), response.text().await.unwrap())
+#[tokio::test(flavor = "multi_thread")]
+async fn a_payment_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
+    for (program, failure) in [README, EXAMPLE].into_iter().flat_map(|it| [(it, "cancel"), (it, "terminate")]) {
+        let shop = or_skip!(Shop::open(program).await);
+        let lock = shop.pool.hold("lock table payments").await;
+        let first = tokio::spawn(shop.send("anna", "1999"));
+        shop.pool.run(&format!("select pg_{failure}_backend({})", shop.blocked_session().await)).await;
+        assert!(matches!(first.await.unwrap(), Ok((500 | 503, false, _))));
+        drop(lock);
+        let retry = shop.pay("anna", "1999").await;
+        shop.assert_paid_once(&retry).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_authentication_and_invalid_input_leave_the_key_free_and_a_new_token_gets_the_replay() {
+    for program in [README, EXAMPLE] {
+        let shop = or_skip!(Shop::open(program).await);
+        shop.pool.run("alter table tokens rename to away").await;
+        assert_eq!(shop.send("anna", "1999").await.unwrap().0, 503);
+        shop.pool.run("alter table away rename to tokens").await;
+        assert_eq!(shop.pay("unknown", "1999").await.0, 401);
+        assert_eq!(shop.pay("anna", "\"ten\"").await.0, 422);
+        let first = shop.pay("anna", "1999").await;
+
+        shop.pool.run("update tokens set expires = now(); insert into tokens values ('new', 1, 'infinity')").await;
+        assert_eq!(shop.pay("anna", "1999").await.0, 401);
+        assert_eq!(shop.pay("new", " 1999 ").await, (201, true, first.2.clone()));
+        shop.assert_paid_once(&first).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_decline_is_final_and_another_user_has_other_keys() {
+    for program in [README, EXAMPLE] {
+        let shop = or_skip!(Shop::open(program).await);
+        assert_eq!(shop.pay("anna", "100001").await.0, 402);
+        assert_eq!(shop.pay("anna", "100001").await, (402, true, "declined".into()));
+        shop.pool.run("insert into tokens values ('bert', 2, 'infinity')").await;
+        assert_eq!(shop.pay("bert", "5").await.0, 201);
+        assert_eq!(shop.pool.column("select user_id::text from payments", 0).await, ["2"]);
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_finishes_a_payment_whose_client_has_left_before_it_stops() {
+    use nix::{
+        sys::signal::{Signal, kill},
+        unistd::Pid,
     };
-    // Invalid JSON leaves the key free.
-    assert_eq!(pay("order-1", "{}").await.0, StatusCode::UNPROCESSABLE_ENTITY);
-    let order = r#"{"amount": 1999, "customer": "cus_7"}"#;
-    let charge = r#"{"id":1,"amount":1999,"customer":"cus_7"}"#.to_owned();
-    assert_eq!(pay("order-1", order).await, (StatusCode::CREATED, false, charge.clone()));
-    assert_eq!(pay("order-1", order).await, (StatusCode::CREATED, true, charge));
-    let charges: i64 =
-        sqlx::query_scalar("select count(*) from charges").fetch_one(&database.pool(1).await).await.unwrap();
-    assert_eq!(charges, 1);
 
-    #[cfg(unix)]
-    {
-        let process = nix::unistd::Pid::from_raw(running.process.id().cast_signed());
-        nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGINT).unwrap();
-        assert_eq!(running.exit_code(), Some(0));
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        let mut shop = or_skip!(Shop::open(EXAMPLE).await);
+        let lock = shop.pool.hold("lock table payments").await;
+        let first = tokio::spawn(shop.send("anna", "1999"));
+        shop.blocked_session().await;
+        first.abort();
+        kill(Pid::from_raw(shop.running.process.id().cast_signed()), signal).unwrap();
+        let address = shop.url.strip_prefix("http://").unwrap();
+        until("it stops listening", async || tokio::net::TcpStream::connect(address).await.err()).await;
+        drop(lock);
+        assert_eq!(tokio::task::block_in_place(|| shop.running.exit_code()), Some(0));
+        assert_eq!(shop.pool.number("select count(*) from payments").await, 1);
     }
 }

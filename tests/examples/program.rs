@@ -47,11 +47,7 @@ pub(super) struct Example {
 
 impl Example {
     pub(super) fn start(arguments: &[&str]) -> Self {
-        Self::start_with(arguments, Stdio::inherit())
-    }
-
-    fn start_with(arguments: &[&str], stderr: Stdio) -> Self {
-        let running = Running::start(command(arguments).args(["--listen", "127.0.0.1:0"]).stderr(stderr));
+        let running = Running::start_quietly(command(arguments).args(["--listen", "127.0.0.1:0"]));
         let mut example = Self { running, address: String::new(), greeting: Vec::new() };
         while !example.greeting.last().is_some_and(|line| line.ends_with("/v1/charges")) {
             let line = example.next_line();

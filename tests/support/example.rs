@@ -19,6 +19,14 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Starts a process whose log is shown only if the test fails.
+    pub(crate) fn start_quietly(command: &mut Command) -> Self {
+        let mut running = Self::start(command.stderr(Stdio::piped()));
+        let stderr = BufReader::new(running.process.stderr.take().unwrap());
+        thread::spawn(move || stderr.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
+        running
+    }
+
     pub(crate) fn start(command: &mut Command) -> Self {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(process.stdout.take().unwrap());
@@ -34,6 +42,12 @@ impl Running {
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => panic!("the process says nothing"),
         }
+    }
+
+    /// Waits until the process listens, and returns where.
+    pub(crate) fn url(&self) -> String {
+        let url = |line: String| line.strip_prefix("listening on ").map(str::to_owned);
+        std::iter::from_fn(|| self.next_line()).find_map(url).expect("the process starts")
     }
 
     /// Waits for the end of the process, and returns its exit code.
