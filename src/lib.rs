@@ -2,24 +2,28 @@
 //!
 //! The client sends a unique `Idempotency-Key` with each unsafe request. The first request with a key runs. Every retry
 //! gets the same response, byte for byte except for `Set-Cookie` and `Date`, and does not run again. If a retry has
-//! different content, it is refused. If the first request is still running, a retry gets 409 or waits.
+//! different content, it is refused. If the first request is still running, a retry waits or gets 409.
 //!
 //! ```
-//! # #[cfg(feature = "memory")] {
-//! use std::time::Duration;
-//!
-//! use axum::{Router, http::StatusCode, routing::post};
+//! # #[cfg(all(feature = "axum", feature = "memory"))] {
+//! use axum::{Extension, Router, http::StatusCode, routing::post};
 //! use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore};
 //!
-//! /// Takes its `Attempt`, so a route without the layer responds with 500 instead of charging twice.
-//! async fn create_charge(attempt: Attempt, body: String) -> (StatusCode, String) {
-//!     (StatusCode::CREATED, format!("{}: {body}", attempt.key().as_str()))
+//! /// Your authentication adds this to the request. An extractor of your own works too.
+//! #[derive(Clone)]
+//! struct User {
+//!     id: u64,
 //! }
 //!
+//! /// Takes its `Attempt`, so a route without the layer responds with 500 instead of charging twice.
+//! async fn create_charge(Extension(user): Extension<User>, _: Attempt, amount: String) -> (StatusCode, String) {
+//!     (StatusCode::CREATED, format!("charged {amount} to user {}", user.id))
+//! }
+//!
+//! // In production, use a store that survives a restart.
 //! let idempotency = IdempotencyLayer::new(MemoryStore::new())
-//!     // Few clients retry a 409. So a retry waits for the first response, for longer than a crash can block
-//!     // its key (30 s).
-//!     .wait(Duration::from_secs(35));
+//!     .recommended()
+//!     .scope_from((), |Extension(user): Extension<User>| user.id);
 //!
 //! // The layer guards only the routes that were added before it.
 //! let app: Router = Router::new().route("/v1/charges", post(create_charge)).route_layer(idempotency);
@@ -29,7 +33,8 @@
 //! # Where to look
 //!
 //! * [`guide`]: guides to choosing a store, transactions, payment gateways, tenants and production.
-//! * [`IdempotencyLayer`]: the layer and all its options, each with its default.
+//! * [`IdempotencyLayer`]: the layer and all its options, each with its default. Start with
+//!   [`recommended`](IdempotencyLayer::recommended), and end with the [checklist for going live](guide::production).
 //! * [`Attempt`]: the key, scope and attempt number of the current run, and its [steps](Attempt::step), which never run
 //!   again once they have finished.
 //! * [`Once`]: the same promises for messages, jobs, webhooks and other async work.
@@ -69,7 +74,7 @@
 //! * `sqlite`: `SqliteStore`, for the processes of one machine, and `SqliteTransaction`. Needs Rust 1.94, and a C
 //!   compiler for the bundled SQLite.
 //! * `redis`: `RedisStore`, for any number of instances on Redis or Valkey, on one server or in a cluster.
-//! * `tracing`: a span for each guarded request, and events. They contain no keys and no bodies.
+//! * `tracing`: a span for each guarded request, without keys or bodies. Warnings reach your subscriber without it.
 //! * `metrics`: counters, histograms and gauges for your application's exporter; see [`guide::observability`].
 //! * `metrics-0_24`: the same, also for exporters that use version 0.24 of the crate `metrics`.
 //! * `utoipa`: adds the key header and the layer's responses to an OpenAPI document.
