@@ -30,6 +30,7 @@ use axum::{
 use tokio::{net::TcpListener, time::sleep};
 use tower::ServiceExt;
 use tower_idempotency::{IdempotencyLayer, Store};
+use tracing_subscriber::filter::LevelFilter;
 
 use crate::{accounts::Account, charges::Shop, ledger::Ledger, options::Options};
 
@@ -38,7 +39,8 @@ const GRACE: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().with_writer(io::stderr).init(); // Prints the layer's warnings.
+    // Prints the layer's warnings.
+    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_writer(io::stderr).init();
     match store::open_and_serve(&Options::from_args()).await {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
