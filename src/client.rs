@@ -1,5 +1,7 @@
 //! Layers for HTTP clients that add a key to each unsafe request, and retry what is safe to retry.
 //!
+//! With reqwest, use `ReqwestMiddleware` (feature `reqwest-middleware`), which does all of this in one middleware.
+//!
 //! There are three layers, for any Tower client over HTTP, such as hyper-util's:
 //!
 //! * [`KeyLayer`] adds a new key to each unsafe request that has none. Put it outside of the retries, so that all
@@ -29,9 +31,9 @@
 //!     // Create it once, and clone it for each request.
 //!     let client = ServiceBuilder::new()
 //!         .layer(KeyLayer::new())
-//!         .layer(RetryLayer::new(RetryPolicy::new().max_attempts(13)))
-//!         // Applies to each attempt. Choose less than the client itself is willing to wait.
-//!         .layer(TimeoutLayer::new(Duration::from_secs(10)))
+//!         .layer(RetryLayer::new(RetryPolicy::new()))
+//!         // Applies to each attempt. A server may let a retry wait for the first response, usually for 35 s.
+//!         .layer(TimeoutLayer::new(Duration::from_secs(45)))
 //!         .layer(BufferLayer::new())
 //!         .service(http);
 //!
@@ -44,14 +46,14 @@
 //!
 //! # When it gives up
 //!
-//! If the last attempt ends with an error, a 409, a 429 or a 5xx, it is not known whether the request was executed. The
+//! If the last attempt ends with an error, a 408, a 409, a 429 or a 5xx, it is not known whether the request was executed. The
 //! same is true for any other refusal if an earlier attempt got no response. For example, the charge may have been made
 //! before the access token expired. If you then send the request again without its key, it gets a new key, and the
 //! customer may pay twice.
 //!
-//! After a crash, a server responds with 409 for the rest of a lease. With this crate's layer, that is at most 30 s by
-//! default. With 13 attempts, the policy lasts longer than that. With the default of 5, the caller gets the 409. If the
-//! server lets retries [wait](crate::IdempotencyLayer::wait) for longer than its lease, they get the response instead.
+//! After a crash, a server blocks the key for the rest of a lease. With this crate's layer, that is at most 30 s by
+//! default. The policy retries for [2 minutes](RetryPolicy::deadline), so it outlasts that. If it does give up,
+//! [`SentKey`] tells you the key, and you can send the request again later.
 //!
 //! If a second payment would be serious, choose the key before the first attempt, save it with the order, and add it to
 //! the request yourself. Then you can send the same request until you get a response, even from another process or on
@@ -77,11 +79,13 @@
 //! # assert_eq!(request(&order)?.headers(), request(&order)?.headers());
 //! # Ok::<(), http::Error>(())
 //! ```
-//!
-//! reqwest's client takes the same layers with a conversion: see the [recipes](crate::guide::recipes).
 
 mod buffer;
 mod policy;
+mod reason;
+#[cfg(feature = "reqwest-middleware")]
+mod reqwest;
+mod sent_key;
 
 use std::{
     iter,
@@ -92,9 +96,12 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
 use tower::Service;
 use tower_layer::Layer;
 
+#[cfg(feature = "reqwest-middleware")]
+pub use self::reqwest::ReqwestMiddleware;
 pub use self::{
     buffer::{Buffer, BufferError, BufferLayer},
     policy::RetryPolicy,
+    sent_key::SentKey,
 };
 use crate::{key::HEADERS, random::random_uuid};
 
@@ -102,7 +109,7 @@ use crate::{key::HEADERS, random::random_uuid};
 /// UUID of version 4. All methods count as unsafe except GET, HEAD, OPTIONS, TRACE and QUERY (RFC 10008).
 ///
 /// If you may send a request again later, for example in a job that is restarted, its key has to outlive the process.
-/// Add such a key to the request yourself. This layer does not change it.
+/// Add such a key to the request yourself. This layer does not change it. [`SentKey`] tells you the key in both cases.
 ///
 /// ```
 /// use http::Request;
@@ -218,15 +225,23 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> S::Future {
-        let header = &self.layer.header;
-        if !is_safe(request.method()) && find_key(request.headers(), header).is_none() {
-            let key = random_uuid();
-            let text = if self.layer.is_quoted { format!("\"{key}\"") } else { key.to_string() };
-            let value = HeaderValue::try_from(text).expect("a UUID is visible ASCII");
-            request.headers_mut().insert(header.clone(), value);
+        let layer = &self.layer;
+        if needs_key(request.method(), request.headers(), &layer.header) {
+            request.headers_mut().insert(layer.header.clone(), new_key(layer.is_quoted));
         }
+        SentKey::report(request.extensions(), request.headers(), &layer.header);
         self.inner.call(request)
     }
+}
+
+fn needs_key(method: &Method, headers: &HeaderMap, header: &HeaderName) -> bool {
+    !is_safe(method) && find_key(headers, header).is_none()
+}
+
+fn new_key(is_quoted: bool) -> HeaderValue {
+    let key = random_uuid();
+    let text = if is_quoted { format!("\"{key}\"") } else { key.to_string() };
+    HeaderValue::try_from(text).expect("a UUID is visible ASCII")
 }
 
 /// Returns the key of a request. If `header` is one of the default headers, this looks at all of them.

@@ -66,6 +66,7 @@
 //! * `cache`: `CachedStore`, which answers retries of requests that this process completed without asking the store
 //!   again.
 //! * `client`: layers for clients, which add a key to each unsafe request and retry what is safe to retry.
+//! * `reqwest-middleware`: the same for reqwest 0.13, as one middleware; see [`guide::clients`].
 //! * `encryption`: `EncryptedStore`, which encrypts responses before another store saves them.
 //! * `mysql`: `MySqlStore`, for any number of instances on MySQL or MariaDB, and `MySqlTransaction`, which commits a
 //!   handler's writes together with its response. Needs Rust 1.94.

@@ -17,6 +17,9 @@ use http_body_util::{BodyExt, Collected, LengthLimitError, Limited};
 use tower::{BoxError, Service};
 use tower_layer::Layer;
 
+/// The default limit, in bytes.
+pub(super) const LIMIT: usize = 1 << 20;
+
 /// Reads each response to its end before it returns it. Put this layer inside of the retries, next to the client.
 ///
 /// The resulting body is a [`Full`](http_body_util::Full), and trailers are dropped. If a response is longer than the
@@ -38,7 +41,7 @@ impl BufferLayer {
     /// Reads responses of up to 1 MiB.
     #[must_use]
     pub fn new() -> Self {
-        Self { limit: 1 << 20 }
+        Self { limit: LIMIT }
     }
 
     /// Sets the maximum length of a body in bytes. Default: 1 MiB (1,048,576).

@@ -1,27 +1,29 @@
 //! Decides which requests are retried, after which results, and when.
 
-use std::{
-    fmt,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{fmt, sync::Arc, time::Duration};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
-use tokio::time::{Sleep, sleep};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
+use tokio::time::{Instant, Sleep, sleep};
 use tower::retry::{
     Policy,
     budget::{Budget, TpsBudget},
 };
 
-use super::{BufferError, find_key, is_safe};
+use super::{BufferError, find_key, is_safe, reason::Reason};
 use crate::key::HEADERS;
+
+/// Four times the server's default lease, which leaves time for a restart and a slow handler.
+const DEADLINE: Duration = Duration::from_secs(120);
+
+/// A request without a key has no lease to outlast, so it fails early.
+const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 
 /// Retries requests that are safe to retry, for [`tower::retry::RetryLayer`].
 ///
 /// A request is safe to retry if it has a non-empty key or an idempotent method (RFC 9110, section 9.2.2). It is
 /// retried after an error of the service, such as a failed or broken connection or a timeout. It is also retried after
-/// the statuses 425, 429, 500, 502, 503 and 504, and after a 409 with `Retry-After`, which means that the first request
-/// is still running. If the server says `true` or `false` in `Stripe-Should-Retry` or `X-Should-Retry`, that decides.
+/// 408, 425, 429, any 5xx except 501 and 505, and a 409 with `Retry-After`, which means that the first request is still
+/// running. If the server says `true` or `false` in `Stripe-Should-Retry` or `X-Should-Retry`, that decides.
 ///
 /// A replayed response (`Idempotent-Replayed: true`) is final and not retried. Neither is a mismatch (400 or 422) or
 /// any other status. A response that is too long for a [`BufferLayer`](super::BufferLayer) is not retried either,
@@ -29,9 +31,12 @@ use crate::key::HEADERS;
 /// error, as in Tower's layers.
 ///
 /// Between two attempts, the policy waits as long as the server asks for in `Retry-After`, in seconds or as a date. It
-/// waits at least 100 ms, 200 ms, 400 ms and so on, up to 10 s, each reduced by a random part of up to a half. A budget
-/// limits the retries of all requests that use one policy and its clones: a fifth of the requests, plus ten per second.
-/// If a request is not retried any more, the caller gets the last response or error unchanged.
+/// waits at least 100 ms, 200 ms, 400 ms and so on, up to 10 s, each reduced by a random part of up to a half.
+///
+/// A request with a key is retried for 2 minutes, which outlasts a crash of the server and a slow handler. A request
+/// without a key has 5 attempts. [`deadline`](Self::deadline), [`max_attempts`](Self::max_attempts) and
+/// [`budget`](Self::budget) set other bounds. If a request is not retried any more, the caller gets the last response or
+/// error unchanged.
 ///
 /// # Cancel safety
 ///
@@ -46,28 +51,38 @@ use crate::key::HEADERS;
 /// ```
 #[derive(Clone)]
 pub struct RetryPolicy {
-    header: HeaderName,
-    max_attempts: u32,
+    pub(super) header: HeaderName,
+    max_attempts: Option<u32>,
+    deadline: Option<Duration>,
     shortest_pause: Duration,
     longest_pause: Duration,
     longest_retry_after: Duration,
     budget: Arc<dyn Budget + Send + Sync>,
+    has_own_budget: bool,
+    // Each request has its own clone of the policy, and these fields describe that request.
     /// The number of times that the request was sent.
     attempts: u32,
+    /// When the first attempt began.
+    start: Option<Instant>,
+    has_key: bool,
 }
 
 impl RetryPolicy {
-    /// Retries as described above, with at most 5 attempts per request.
+    /// Retries as described above.
     #[must_use]
     pub fn new() -> Self {
         Self {
             header: HEADERS[0].clone(),
-            max_attempts: 5,
+            max_attempts: None,
+            deadline: None,
             shortest_pause: Duration::from_millis(100),
             longest_pause: Duration::from_secs(10),
             longest_retry_after: Duration::from_secs(60),
             budget: Arc::new(TpsBudget::new(Duration::from_secs(10), 10, 0.2)),
+            has_own_budget: false,
             attempts: 1,
+            start: None,
+            has_key: false,
         }
     }
 
@@ -86,7 +101,30 @@ impl RetryPolicy {
         self
     }
 
-    /// Sets the maximum number of attempts, including the first one. Default: 5.
+    /// Sets how long after the first attempt the last one may begin. Default: 2 minutes, or no limit if you set
+    /// [`max_attempts`](Self::max_attempts).
+    ///
+    /// The policy does not interrupt an attempt, so a call takes at most this time plus your timeout for one attempt.
+    /// To outlast a crash, choose more than the server's [lease](crate::IdempotencyLayer::lease).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tower_idempotency::client::RetryPolicy;
+    ///
+    /// // A job in the background can wait for a longer outage.
+    /// let policy = RetryPolicy::new().deadline(Duration::from_secs(15 * 60));
+    /// # let _ = policy;
+    /// ```
+    #[must_use]
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.deadline = Some(deadline);
+        self
+    }
+
+    /// Sets the maximum number of attempts, including the first one and those that get a 409. Default: 5 for a request
+    /// without a key, and as many as the [deadline](Self::deadline) allows for one with a key.
+    ///
+    /// This replaces the default deadline. If you set both, the first bound that is reached ends the retries.
     ///
     /// # Panics
     ///
@@ -95,7 +133,7 @@ impl RetryPolicy {
     #[track_caller]
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         assert!(attempts > 0, "a request is sent at least once");
-        self.max_attempts = attempts;
+        self.max_attempts = Some(attempts);
         self
     }
 
@@ -132,6 +170,10 @@ impl RetryPolicy {
     /// Sets the budget that limits the retries of all requests together. Default: a fifth of the requests of the last
     /// 10 s, plus 10 per second.
     ///
+    /// When your budget is spent, requests fail. When the default budget is spent, only requests without a key fail.
+    /// Those with a key take the [longest pause](Self::pauses) instead, because they may have been executed. A retry
+    /// after a 409 spends no budget, because the server is working.
+    ///
     /// ```
     /// use std::time::Duration;
     ///
@@ -147,23 +189,54 @@ impl RetryPolicy {
     #[must_use]
     pub fn budget(mut self, budget: impl Budget + Send + Sync + 'static) -> Self {
         self.budget = Arc::new(budget);
+        self.has_own_budget = true;
         self
     }
 
-    /// Returns how long to wait before the next attempt, or `None` if there is none.
-    fn pause(&mut self, asked_for: Option<Duration>) -> Option<Duration> {
-        if self.attempts >= self.max_attempts || asked_for.is_some_and(|asked| asked > self.longest_retry_after) {
+    /// Notes that an attempt begins, and returns whether its request is safe to retry.
+    pub(super) fn begin(&mut self, method: &Method, headers: &HeaderMap) -> bool {
+        // Tower calls this for a new request before it clones the policy, so an earlier start is that of another one.
+        if self.attempts == 1 {
+            self.start = Some(Instant::now());
+        }
+        // Some servers treat an empty key like no key.
+        let is_key = |key: &HeaderValue| key.as_bytes().iter().any(|byte| !b" \t\"".contains(byte));
+        self.has_key = find_key(headers, &self.header).is_some_and(is_key);
+        self.has_key || is_idempotent(method)
+    }
+
+    /// Notes that an attempt has ended. Returns how long to wait before the next one, or `None` if there is none.
+    pub(super) fn pause(&mut self, reason: Option<Reason>) -> Option<Duration> {
+        let Some(reason @ (Reason::Running(asked_for) | Reason::Failed(asked_for))) = reason else {
+            self.budget.deposit();
+            return None;
+        };
+        let left = self.time_left()?;
+        if asked_for > self.longest_retry_after.min(left) {
             return None;
         }
         let doubled = 2_u32.saturating_pow(self.attempts - 1);
-        let pause = self.shortest_pause.saturating_mul(doubled).min(self.longest_pause);
-        let pause = pause.mul_f64(0.5 + fastrand::f64() / 2.0);
+        let mut pause = self.shortest_pause.saturating_mul(doubled).min(self.longest_pause);
         // Checked last, because this uses up the shared budget.
-        if !self.budget.withdraw() {
+        if matches!(reason, Reason::Failed(_)) && !self.budget.withdraw() {
+            if self.has_own_budget || !self.has_key {
+                return None;
+            }
+            pause = self.longest_pause;
+        }
+        self.attempts = self.attempts.saturating_add(1);
+        Some(pause.mul_f64(0.5 + fastrand::f64() / 2.0).clamp(asked_for, left))
+    }
+
+    /// Returns the time within which another attempt may begin, or `None` if a bound is reached.
+    fn time_left(&mut self) -> Option<Duration> {
+        let max_attempts = self.max_attempts.or((!self.has_key).then_some(ATTEMPTS_WITHOUT_KEY));
+        if max_attempts.is_some_and(|most| self.attempts >= most) {
             return None;
         }
-        self.attempts += 1;
-        Some(pause.max(asked_for.unwrap_or_default()))
+        let deadline = self.deadline.unwrap_or(if self.max_attempts.is_some() { Duration::MAX } else { DEADLINE });
+        let elapsed = self.start.get_or_insert_with(Instant::now).elapsed();
+        deadline.checked_sub(elapsed).filter(|left| !left.is_zero())
     }
 }
 
@@ -178,6 +251,7 @@ impl fmt::Debug for RetryPolicy {
         f.debug_struct("RetryPolicy")
             .field("header", &self.header)
             .field("max_attempts", &self.max_attempts)
+            .field("deadline", &self.deadline)
             .field("pauses", &(self.shortest_pause..=self.longest_pause))
             .field("longest_retry_after", &self.longest_retry_after)
             .finish_non_exhaustive()
@@ -193,99 +267,23 @@ where
 
     fn retry(&mut self, _: &mut Request<B>, result: &mut Result<Response<R>, E>) -> Option<Sleep> {
         let error = result.as_ref().err().and_then(|error| BufferError::find(error));
-        let head = match &*result {
-            Ok(response) => Some((response.status(), response.headers())),
-            // The head may ask for a retry even if the body was too long or broke off.
-            Err(_) => error.and_then(BufferError::head).map(|head| (head.status, &head.headers)),
-        };
-        let asked_for = match head {
-            Some((status, headers)) if is_later(status, headers) => retry_after(headers, SystemTime::now()),
-            _ if result.is_ok() || error.is_some_and(BufferError::is_too_long) => {
-                self.budget.deposit();
-                return None;
+        let reason = match &*result {
+            Ok(response) => Reason::of(response.status(), response.headers()),
+            Err(_) => {
+                // The head may ask for a retry even if the body was too long or broke off.
+                let asked = error.and_then(BufferError::head).and_then(|head| Reason::of(head.status, &head.headers));
+                if error.is_some_and(BufferError::is_too_long) { asked } else { asked.or(Some(Reason::BROKEN)) }
             }
-            _ => None,
         };
-        self.pause(asked_for).map(sleep)
+        self.pause(reason).map(sleep)
     }
 
     fn clone_request(&mut self, request: &Request<B>) -> Option<Request<B>> {
-        // Some servers treat an empty key like no key.
-        let is_key = |key: &HeaderValue| key.as_bytes().iter().any(|byte| !b" \t\"".contains(byte));
-        let is_safe = is_idempotent(request.method()) || find_key(request.headers(), &self.header).is_some_and(is_key);
-        is_safe.then(|| request.clone())
+        self.begin(request.method(), request.headers()).then(|| request.clone())
     }
-}
-
-/// Returns whether a response asks for a retry.
-fn is_later(status: StatusCode, headers: &HeaderMap) -> bool {
-    let says = |name: &str, text: &str| {
-        headers.get(name).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(text.as_bytes()))
-    };
-    let advises = |text| says("stripe-should-retry", text) || says("x-should-retry", text);
-    if says("idempotent-replayed", "true") || advises("false") {
-        return false;
-    }
-    advises("true")
-        || match status {
-            // Without `Retry-After`, waiting does not resolve the conflict.
-            StatusCode::CONFLICT => headers.contains_key(header::RETRY_AFTER),
-            StatusCode::TOO_EARLY
-            | StatusCode::TOO_MANY_REQUESTS
-            | StatusCode::INTERNAL_SERVER_ERROR
-            | StatusCode::BAD_GATEWAY
-            | StatusCode::SERVICE_UNAVAILABLE
-            | StatusCode::GATEWAY_TIMEOUT => true,
-            _ => false,
-        }
 }
 
 /// RFC 9110, section 9.2.2.
 fn is_idempotent(method: &Method) -> bool {
     is_safe(method) || matches!(*method, Method::PUT | Method::DELETE)
-}
-
-/// Returns how long the server asks to wait, or `None` if it does not say so in a valid form.
-///
-/// A date is compared with the `Date` header of the same response if there is one, so the result is correct even if the
-/// client's clock is wrong.
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        // A number that does not fit means a very long time.
-        return Some(Duration::from_secs(text.parse().unwrap_or(u64::MAX)));
-    }
-    let at = httpdate::parse_http_date(text).ok()?;
-    let date = headers.get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-    // A date in the past means now.
-    Some(at.duration_since(date.unwrap_or(now)).unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn seconds_and_dates_are_read_and_nonsense_is_not() {
-        let at = ("retry-after", "Sun, 06 Nov 1994 08:49:37 GMT");
-        for (fields, expected) in [
-            (&[][..], None),
-            (&[("retry-after", "7")], Some(7)),
-            (&[("retry-after", " 0 ")], Some(0)),
-            (&[("retry-after", "99999999999999999999999")], Some(u64::MAX)),
-            (&[("retry-after", "-1")], None),
-            (&[("retry-after", "1.5")], None),
-            (&[("retry-after", "soon")], None),
-            (&[("retry-after", "")], None),
-            (&[at], Some(37)),
-            (&[at, ("date", "Sun, 06 Nov 1994 08:49:30 GMT")], Some(7)),
-            (&[at, ("date", "Sun, 06 Nov 1994 08:50:00 GMT")], Some(0)),
-            (&[at, ("date", "nonsense")], Some(37)),
-        ] {
-            let headers = fields.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-            // 08:49:00 of that day.
-            let now = SystemTime::UNIX_EPOCH + Duration::from_secs(784_111_740);
-            assert_eq!(retry_after(&headers.collect(), now), expected.map(Duration::from_secs), "{fields:?}");
-        }
-    }
 }

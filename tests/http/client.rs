@@ -1,5 +1,9 @@
 //! The client's half: which requests get a key, which are repeated, and that through a bad network each charge is made once.
 
+mod deadline;
+mod middleware;
+mod sent_key;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -21,7 +25,7 @@ use tower::{
     retry::{RetryLayer, budget::TpsBudget},
     timeout::TimeoutLayer,
 };
-use tower_idempotency::client::{BufferError, BufferLayer, KeyLayer, RetryPolicy};
+use tower_idempotency::client::{BufferError, BufferLayer, KeyLayer, RetryPolicy, SentKey};
 
 use crate::http::support::*;
 
@@ -71,6 +75,7 @@ fn keyed() -> Request<Full<Bytes>> {
 async fn what_says_later_is_repeated_and_nothing_else() {
     let later: &[Does] = &[
         Break,
+        Answer(408, &[]),
         Answer(409, &[("retry-after", "1")]),
         Answer(425, &[]),
         Answer(429, &[]),
@@ -78,6 +83,7 @@ async fn what_says_later_is_repeated_and_nothing_else() {
         Answer(502, &[]),
         Answer(503, &[("retry-after", "1")]),
         Answer(504, &[]),
+        Answer(507, &[]),
         Answer(400, &[("stripe-should-retry", "true")]),
         Answer(400, &[("x-should-retry", "true")]),
     ];
@@ -91,11 +97,13 @@ async fn what_says_later_is_repeated_and_nothing_else() {
         Answer(400, &[]),
         Answer(401, &[]),
         Answer(404, &[]),
-        Answer(408, &[]),
         // Without `Retry-After` it is done and cannot be replayed, or its outcome is unknown.
         Answer(409, &[]),
         Answer(413, &[]),
         Answer(422, &[]),
+        Answer(501, &[]),
+        Answer(505, &[]),
+        Answer(408, &[("idempotent-replayed", "true")]),
         Answer(500, &[("idempotent-replayed", "true")]),
         Answer(503, &[("stripe-should-retry", "false")]),
         Answer(503, &[("x-should-retry", "false")]),

@@ -7,12 +7,8 @@ use std::{
     env,
     error::Error,
     fs, io,
-    net::SocketAddr,
     process,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Mutex,
     time::Duration,
 };
 
@@ -20,7 +16,7 @@ use axum::{
     Router,
     body::Body,
     extract::Request,
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
     middleware::{Next, from_fn},
     response::IntoResponse,
     routing::{MethodRouter, post},
@@ -28,7 +24,6 @@ use axum::{
 use redis::{AsyncTypedCommands, RedisResult, aio::MultiplexedConnection};
 use sea_orm::sqlx::{self, SqlitePool};
 use tokio::{
-    net::TcpListener,
     process::Command,
     time::{sleep, timeout},
 };
@@ -84,20 +79,6 @@ pub async fn check_transaction(handler: MethodRouter) -> Result<(), Box<dyn Erro
 
     pool.close().await;
     Ok(fs::remove_file(file)?)
-}
-
-/// Starts a server that responds with 503 to the first request and with 201 to the next one, if they carry a key.
-pub async fn busy_at_first() -> io::Result<SocketAddr> {
-    static BUSY: AtomicBool = AtomicBool::new(true);
-    let charge = async |headers: HeaderMap| match headers.get("idempotency-key") {
-        None => StatusCode::BAD_REQUEST,
-        Some(_) if BUSY.swap(false, Ordering::SeqCst) => StatusCode::SERVICE_UNAVAILABLE,
-        Some(_) => StatusCode::CREATED,
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let address = listener.local_addr()?;
-    tokio::spawn(axum::serve(listener, Router::new().route("/v1/charges", post(charge))).into_future());
-    Ok(address)
 }
 
 static BOOKINGS: Mutex<Option<HashMap<String, u64>>> = Mutex::new(None);

@@ -1,0 +1,165 @@
+//! The key, the retries, a timeout and a buffer as one middleware for reqwest.
+
+mod attempt;
+
+use std::{collections::HashMap, time::Duration};
+
+use http::{Extensions, HeaderValue, Method};
+use reqwest::{Request, Response, Url};
+use reqwest_middleware::{Middleware, Next, Result};
+use tokio::time::sleep;
+
+use self::attempt::Limits;
+use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
+
+/// Adds a key to each unsafe request and retries by a [`RetryPolicy`], for `reqwest-middleware`.
+///
+/// It chooses keys as [`KeyLayer`](super::KeyLayer) does, and keeps a key that you set. The server has to support
+/// idempotency keys. Otherwise it executes a retried request again.
+///
+/// ```no_run
+/// use reqwest::redirect::Policy;
+/// use reqwest_middleware::ClientBuilder;
+/// use tower_idempotency::client::ReqwestMiddleware;
+///
+/// # async fn pay() -> Result<(), tower::BoxError> {
+/// // After a redirect, reqwest may send a GET, whose status says nothing about the charge.
+/// let http = reqwest::Client::builder().redirect(Policy::none()).build()?;
+/// let client = ClientBuilder::new(http).with(ReqwestMiddleware::new()).build();
+/// let response = client.post("http://localhost:3000/v1/charges").body("100 EUR").send().await?;
+/// # let _ = response;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The response to an unsafe request is [read](Self::buffer_limit) within the retries, so one that breaks off is
+/// requested again. Responses to safe requests, such as downloads, and event streams are returned when their headers
+/// arrive. A request whose body is a stream or a multipart form cannot be cloned, so it gets a key and is sent once.
+///
+/// If the middleware gives up, you get the last response or error. To learn the key, pass a [`SentKey`] to
+/// `RequestBuilder::with_extension`. An invalid URL, a refused redirect and an error of another middleware are not
+/// retried, unless a failed connection caused that error.
+///
+/// # With other middleware
+///
+/// Use it instead of `reqwest-retry`. If you have both, in either order, all attempts still have the same key, but
+/// their numbers multiply. For this, the key of a request that may be repeated stays in the extensions. So if you call
+/// `execute_with_extensions`, pass new extensions for each new request.
+///
+/// # Cancel safety
+///
+/// If you drop the call, the retries end. The server may have executed the request.
+#[derive(Debug, Clone)]
+pub struct ReqwestMiddleware {
+    policy: RetryPolicy,
+    is_quoted: bool,
+    limits: Limits,
+}
+
+/// The keys of requests that outer middleware may send again. It clones them before they have their key, but gives all
+/// attempts the same extensions. It may send other requests too, for example to get an access token.
+#[derive(Clone, Default)]
+struct OpenKeys(HashMap<(Method, Url), HeaderValue>);
+
+impl ReqwestMiddleware {
+    /// Uses the default policy, so a call with a key takes at most 2 minutes plus 45 s for its last attempt.
+    #[must_use]
+    pub fn new() -> Self {
+        let limits = Limits { timeout: Duration::from_secs(45), buffer: LIMIT };
+        Self { policy: RetryPolicy::new(), is_quoted: false, limits }
+    }
+
+    /// Sets the policy for retries. New keys are sent in its [header](RetryPolicy::header). Default:
+    /// [`RetryPolicy::new`].
+    #[must_use]
+    pub fn policy(mut self, policy: RetryPolicy) -> Self {
+        self.policy = policy;
+        self
+    }
+
+    /// Puts new keys in double quotes, as in the IETF draft. Default: no quotes, which other servers expect.
+    #[must_use]
+    pub fn quoted(mut self) -> Self {
+        self.is_quoted = true;
+        self
+    }
+
+    /// Sets how long one attempt may take. Default: 45 s, because a server with the
+    /// [recommended](crate::IdempotencyLayer::recommended) set-up lets a retry wait for up to 35 s.
+    ///
+    /// A timeout on the request replaces this one. A timeout on reqwest's client applies as well. When this one ends the
+    /// last attempt, you get `Error::Middleware` with an [`io::Error`](std::io::Error) of the kind `TimedOut`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the timeout is zero.
+    #[must_use]
+    #[track_caller]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        assert!(!timeout.is_zero(), "an attempt needs some time");
+        self.limits.timeout = timeout;
+        self
+    }
+
+    /// Sets how many bytes of a response are read within the retries. Default: 1 MiB (1,048,576).
+    ///
+    /// You still get all of a longer response, but you read the rest from the connection. If that breaks, or is silent
+    /// for as long as the [timeout](Self::timeout), the body ends with an error and is not requested again.
+    #[must_use]
+    pub fn buffer_limit(mut self, bytes: usize) -> Self {
+        self.limits.buffer = bytes;
+        self
+    }
+
+    async fn send(&self, request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
+        SentKey::report(extensions, request.headers(), &self.policy.header);
+        let mut policy = self.policy.clone();
+        while policy.begin(request.method(), request.headers())
+            && let Some(copy) = request.try_clone()
+        {
+            let (result, reason) = attempt::run(copy, extensions, next.clone(), self.limits).await;
+            let Some(pause) = policy.pause(reason) else { return result };
+            // An unread response holds its connection.
+            drop(result);
+            sleep(pause).await;
+        }
+        attempt::run(request, extensions, next, self.limits).await.0
+    }
+}
+
+impl Default for ReqwestMiddleware {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+#[async_trait::async_trait]
+impl Middleware for ReqwestMiddleware {
+    async fn handle(&self, mut request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
+        let header = &self.policy.header;
+        if !needs_key(request.method(), request.headers(), header) {
+            return self.send(request, extensions, next).await;
+        }
+        // Outer middleware may sign each attempt anew, so neither the query nor the body identifies the request. If
+        // they differ, a server that refuses the key is better than one that charges twice.
+        let mut target = (request.method().clone(), request.url().clone());
+        target.1.set_query(None);
+        let OpenKeys(keys) = extensions.get_or_insert_default();
+        let key = keys.entry(target.clone()).or_insert_with(|| new_key(self.is_quoted));
+        request.headers_mut().insert(header.clone(), key.clone());
+
+        let result = self.send(request, extensions, next).await;
+        if result.as_ref().is_ok_and(is_settled)
+            && let Some(OpenKeys(keys)) = extensions.get_mut()
+        {
+            keys.remove(&target);
+        }
+        result
+    }
+}
+
+/// Returns whether the next request with the same extensions is a new one. After 401 and 403, middleware may repeat
+/// this one with new credentials.
+fn is_settled(response: &Response) -> bool {
+    !matches!(response.status().as_u16(), 401 | 403 | 408 | 409 | 425 | 429 | 500..)
+}
