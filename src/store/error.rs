@@ -103,7 +103,6 @@ impl StoreError {
     }
 
     /// Returns the name of the kind.
-    #[cfg(any(feature = "metrics", feature = "tracing"))]
     pub(crate) fn name(&self) -> &'static str {
         match self.kind {
             Kind::Unavailable => "unavailable",
