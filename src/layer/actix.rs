@@ -2,8 +2,10 @@
 
 mod body;
 mod convert;
+mod errors;
 mod exchange;
 mod extract;
+mod run_to_end;
 mod scope;
 
 use std::{
@@ -11,24 +13,23 @@ use std::{
     future::{Ready, ready},
     rc::Rc,
     sync::{Arc, atomic::Ordering},
-    task::{Context, Poll},
     time::Duration,
 };
 
 use actix_web::{
-    Error,
+    Error, HttpMessage,
     body::{EitherBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
 };
-use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt, poll_fn};
+use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt};
 
-use self::exchange::exchange;
 pub(super) use self::scope::ActixScope;
+use self::{exchange::exchange, run_to_end::LocalRun};
 use crate::{
     layer::{IdempotencyLayer, config::Shared},
     observe,
     store::Store,
-    task::{MustFinish, poll_in_slot},
+    task::MustFinish,
 };
 
 /// The service that actix-web creates when you pass an [`IdempotencyLayer`] to `wrap`. See the
@@ -91,35 +92,16 @@ where
         if !self.shared.config.guards(request.method().as_str(), |name| request.headers().contains_key(name.as_str())) {
             return Either::Left(self.inner.call(request).map_ok(ServiceResponse::map_into_left_body));
         }
-        let must_finish = MustFinish::default();
+        // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
+        let must_finish = request.extensions_mut().remove::<MustFinish>().unwrap_or_default();
         let guarded = exchange(Arc::clone(&self.shared), Rc::clone(&self.inner), request, must_finish.clone());
-        let mut run = LocalRun { future: Some(observe::request(guarded).boxed_local()), must_finish };
-        Either::Right(poll_fn(move |cx| run.poll(cx)).map_ok(ServiceResponse::map_into_right_body).boxed_local())
+        let run = LocalRun::new(observe::request(guarded), must_finish);
+        Either::Right(run.map_ok(ServiceResponse::map_into_right_body).boxed_local())
     }
 }
 
 impl<Inner> fmt::Debug for ActixMiddleware<Inner> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ActixMiddleware").finish_non_exhaustive()
-    }
-}
-
-/// Like `RunToEndFuture`, for a future that is not `Send`. If it is dropped after its claim, it continues on its worker.
-struct LocalRun<T: 'static> {
-    future: Option<LocalBoxFuture<'static, T>>,
-    must_finish: MustFinish,
-}
-
-impl<T> LocalRun<T> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<T> {
-        poll_in_slot(&mut self.future, cx)
-    }
-}
-
-impl<T> Drop for LocalRun<T> {
-    fn drop(&mut self) {
-        if let Some(rest) = self.must_finish.rest_of(self.future.take()) {
-            tokio::task::spawn_local(rest);
-        }
     }
 }

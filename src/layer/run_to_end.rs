@@ -40,6 +40,8 @@ use crate::task::{MustFinish, RunToEndFuture};
 /// # }
 /// ```
 ///
+/// In actix-web, pass it to the last call of `wrap`.
+///
 /// Requests that are not guarded still end when their client disconnects.
 ///
 /// [`IdempotencyLayer`]: crate::IdempotencyLayer
@@ -70,7 +72,7 @@ impl<Inner> Layer<Inner> for RunToEndLayer {
 /// ```
 #[derive(Debug, Clone)]
 pub struct RunToEnd<Inner> {
-    inner: Inner,
+    pub(super) inner: Inner,
 }
 
 impl<Inner, B> Service<Request<B>> for RunToEnd<Inner>

@@ -7,7 +7,7 @@ use actix_web::{
     http::StatusCode,
 };
 use futures_util::{TryFutureExt, future::join_all};
-use tower_idempotency::{Outcome, Scope, SqliteStore, SqliteTransaction, TransactionError};
+use tower_idempotency::{Outcome, Scope, SqliteTransaction, TransactionError};
 
 use crate::support::*;
 
@@ -154,15 +154,4 @@ async fn a_receipt_commits_with_and_without_a_key() {
         assert_eq!(server.post("/", headers, "").await.body, id);
     }
     std::fs::remove_dir_all(folder).unwrap();
-}
-
-/// Creates a database with a table of charges, in a new folder.
-async fn database(name: &str) -> (std::path::PathBuf, sqlx::SqlitePool, SqliteStore) {
-    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
-    let pool = sqlx::SqlitePool::connect_lazy_with(SqliteStore::options(folder.join("shop.db")));
-    let store = SqliteStore::new(pool.clone());
-    store.migrate().await.unwrap();
-    sqlx::query("create table charges (name text)").execute(&pool).await.unwrap();
-    (folder, pool, store)
 }

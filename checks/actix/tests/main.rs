@@ -4,6 +4,10 @@ mod bodies;
 mod disconnects;
 mod handlers;
 #[rustfmt::skip]
+#[allow(opaque_hidden_inferred_bound, reason = "it names the types of the extractors")]
 #[path = "../../../tests/api/release_6393538_actix.rs"]
 mod release_6393538;
+mod outer;
+mod recommended;
+mod scopes;
 mod support;

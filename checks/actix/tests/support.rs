@@ -1,17 +1,23 @@
 //! A server, a client that writes HTTP/1.1 by hand, and a gate at which handlers wait.
 
-pub use std::{io, rc::Rc, time::Duration};
 use std::{
+    future::{Ready, ready},
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
 };
+pub use std::{io, rc::Rc, time::Duration};
 
-use actix_web::{App, HttpServer, dev::ServerHandle, web::ServiceConfig};
+use actix_web::{
+    App, FromRequest, HttpRequest, HttpServer,
+    dev::{Payload, ServerHandle},
+    error::ErrorUnauthorized,
+    web::ServiceConfig,
+};
 pub use actix_web::{
-    HttpResponse,
+    Error, HttpResponse,
     web::{self, Bytes, Data},
 };
 pub use futures_util::{StreamExt, stream};
@@ -21,13 +27,40 @@ use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
 };
+use tower_idempotency::SqliteStore;
 pub use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Store};
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
 pub const KEY: &str = "idempotency-key: k\r\n";
+pub const ANNA: &str = "authorization: anna.1\r\n";
 
 pub fn layer() -> IdempotencyLayer<MemoryStore> {
     IdempotencyLayer::new(MemoryStore::new())
+}
+
+pub fn recommended<S: Store>(store: S) -> IdempotencyLayer<S> {
+    IdempotencyLayer::new(store).store_timeout(PATIENCE).recommended().actix_scope_from(|user: User| user.0)
+}
+
+/// Authenticates a token of the form `NAME.ANYTHING`, unless it has expired or was revoked.
+pub struct User(pub String);
+
+static REVOKED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+
+pub fn revoke(token: &'static str) {
+    REVOKED.lock().unwrap().push(token);
+}
+
+impl FromRequest for User {
+    type Error = Error;
+    type Future = Ready<Result<Self, Error>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let token = request.headers().get("authorization").and_then(|token| token.to_str().ok());
+        let valid = token.filter(|token| !token.ends_with("expired") && !REVOKED.lock().unwrap().contains(token));
+        let user = valid.and_then(|token| token.split_once('.')).map(|(name, _)| Self(name.to_owned()));
+        ready(user.ok_or_else(|| ErrorUnauthorized("log in again")))
+    }
 }
 
 /// Counts the handlers that reach it, and holds them until it is opened.
@@ -43,8 +76,16 @@ impl Gate {
 
     pub async fn pass(&self) -> usize {
         let number = self.count();
-        let _ = self.barrier.acquire().await;
+        self.opened().await;
         number
+    }
+
+    pub async fn opened(&self) {
+        let _ = self.barrier.acquire().await;
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.barrier.is_closed()
     }
 
     pub fn open(&self) {
@@ -114,9 +155,7 @@ pub fn serve_with(allow_half_closed: bool, routes: impl Fn(&mut ServiceConfig) +
 impl Server {
     /// Sends the head of a POST, and `body` as it is.
     pub async fn begin(&self, path: &str, headers: &str, body: &str) -> Client {
-        let mut client = Client { socket: TcpStream::connect(self.address).await.unwrap(), read: Vec::new() };
-        client.send(&format!("POST {path} HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n{headers}\r\n{body}")).await;
-        client
+        Client::begin(self.address, path, headers, body).await
     }
 
     pub async fn post(&self, path: &str, headers: &str, body: &str) -> Response {
@@ -134,6 +173,12 @@ pub struct Client {
 }
 
 impl Client {
+    pub async fn begin(address: SocketAddr, path: &str, headers: &str, body: &str) -> Self {
+        let mut client = Self { socket: TcpStream::connect(address).await.unwrap(), read: Vec::new() };
+        client.send(&format!("POST {path} HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n{headers}\r\n{body}")).await;
+        client
+    }
+
     pub async fn send(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
     }
@@ -179,4 +224,15 @@ impl Response {
     pub fn replayed(&self) -> Option<&str> {
         (self.values("idempotent-replayed") == ["true"]).then_some(&self.body)
     }
+}
+
+/// Creates a database with a table of charges, in a new folder.
+pub async fn database(name: &str) -> (std::path::PathBuf, sqlx::SqlitePool, SqliteStore) {
+    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
+    std::fs::create_dir_all(&folder).unwrap();
+    let pool = sqlx::SqlitePool::connect_lazy_with(SqliteStore::options(folder.join("shop.db")));
+    let store = SqliteStore::new(pool.clone());
+    store.migrate().await.unwrap();
+    sqlx::query("create table charges (name text)").execute(&pool).await.unwrap();
+    (folder, pool, store)
 }

@@ -1,7 +1,13 @@
 //! Converts the heads of requests and responses, because actix-web uses version 0.2 of the crate `http`.
 
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, body::MessageBody, http as actix};
-use http::{HeaderMap, Request, Response, Version, request};
+use actix_web::{
+    HttpMessage, HttpRequest, HttpResponse,
+    body::MessageBody,
+    dev::{RequestHead, ServiceRequest},
+    http as actix,
+    test::TestRequest,
+};
+use http::{HeaderMap, Request, Response, StatusCode, Version, request};
 
 use crate::{layer::outcome::Outcome, run::Attempt, store::StoreError};
 
@@ -33,8 +39,27 @@ pub(super) fn from_actix<B>(head: &HttpResponse<()>, body: B) -> Response<B> {
 }
 
 pub(super) fn to_actix(response: Response<impl MessageBody + 'static>) -> HttpResponse {
-    let status = response.status().as_u16().try_into().expect(SAME_STATUSES);
-    overwrite(HttpResponse::with_body(status, ()), response)
+    overwrite(HttpResponse::with_body(status_to_actix(response.status()), ()), response)
+}
+
+pub(super) fn status_to_actix(status: StatusCode) -> actix::StatusCode {
+    status.as_u16().try_into().expect(SAME_STATUSES)
+}
+
+/// Sets these headers in a response of actix-web.
+pub(super) fn insert_headers(target: &mut HttpResponse, headers: &HeaderMap) {
+    for (name, value) in headers.iter().filter_map(header) {
+        target.headers_mut().insert(name, value);
+    }
+}
+
+/// Returns a request in place of one that was dropped. It has no extensions and no application data.
+pub(super) fn stand_in(head: RequestHead) -> ServiceRequest {
+    // This is the only constructor that actix-web offers.
+    let mut request = TestRequest::default().to_srv_request();
+    request.match_info_mut().get_mut().update(&head.uri);
+    *request.head_mut() = head;
+    request
 }
 
 /// Gives `target` the headers and the body of `response`, and the extensions that the layer sets.

@@ -12,15 +12,17 @@ use actix_web::{
     Error, HttpMessage, HttpResponse,
     body::MessageBody,
     dev::{Service, ServiceRequest, ServiceResponse},
-    error::{ErrorBadRequest, InternalError},
+    error::{ErrorBadRequest, ErrorInternalServerError, InternalError},
 };
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use http::{Request, Response};
+use http_body_util::BodyExt;
 
 use super::{
     body::{Download, Produced, Upload, payload},
     convert,
+    errors::{self, Origin},
 };
 use crate::{
     layer::{body::Body, config::Shared, guard::guard, outcome::Outcome, scope::Caller, upload::discard},
@@ -36,8 +38,8 @@ struct Handler<'a, Inner> {
     inner: &'a Inner,
     /// The request until the handler takes it. It is never cloned, because the router panics if a clone exists.
     request: Cell<Option<ServiceRequest>>,
-    /// The handler's response without its body. Outer middleware needs its extensions and its error.
-    response: Cell<Option<ServiceResponse<()>>>,
+    /// The handler's response without its body, or the error of inner middleware. Outer middleware needs the original.
+    result: Cell<Option<Result<ServiceResponse<()>, Error>>>,
 }
 
 /// Marks the handler's response, as opposed to a replay or refusal that has replaced it.
@@ -58,7 +60,10 @@ where
     if let Some(refusal) = refusal_at_shutdown(&shared) {
         return Ok(request.into_response(convert::to_actix(refusal)));
     }
-    let mut head = convert::request_head(request.request()).map_err(ErrorBadRequest)?;
+    let mut head = match convert::request_head(request.request()) {
+        Ok(head) => head,
+        Err(error) => return Ok(request.error_response(ErrorBadRequest(error))),
+    };
     let mut echo = shared.config.preset.echo(&head.headers);
     let upload = Upload::take(&mut request);
     match shared.actix_caller(request.request()).await {
@@ -68,25 +73,41 @@ where
             observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
             discard(&head, pin!(upload), shared.config.request_limit).await;
             let mut refusal = request.error_response(error);
+            convert::insert_headers(refusal.response_mut(), echo.add_to(Response::new(())).headers());
             // Another idempotency layer around this one must not store it.
             refusal.response_mut().extensions_mut().insert(Outcome::NothingDone);
             return Ok(refusal);
         }
     }
-    let handler = Handler { shared: &shared, inner: &*inner, request: Some(request).into(), response: None.into() };
-    let response = guard(Arc::clone(&shared), &handler, Box::new(head), upload, must_finish).await?;
-    let response = echo.add_to(response).map(Download);
-    match (handler.request.take(), handler.response.take()) {
-        (Some(request), _) => Ok(request.into_response(convert::to_actix(response))),
-        (_, Some(original)) if response.extensions().get::<FromHandler>().is_some() => {
+    // The time limit drops the request with its handler, and outer middleware only looks at a response that has one.
+    let spare = shared.engine.policy.run_timeout.map(|_| request.head().clone());
+    let handler = Handler { shared: &shared, inner: &*inner, request: Some(request).into(), result: None.into() };
+    let mut response = echo.add_to(guard(Arc::clone(&shared), &handler, Box::new(head), upload, must_finish).await?);
+    let origin = Origin::take(response.headers_mut());
+    let is_from_handler = response.extensions().get::<FromHandler>().is_some();
+    let request = match handler.result.take() {
+        Some(Ok(original)) if is_from_handler => {
             let (request, original) = original.into_parts();
-            Ok(ServiceResponse::new(request, convert::overwrite(original, response)))
+            return Ok(ServiceResponse::new(request, convert::overwrite(original, response.map(Download))));
         }
-        (_, Some(replaced)) => Ok(replaced.into_response(convert::to_actix(response))),
-        // The request was dropped with its handler, and only an error can do without one.
-        (None, None) => {
-            Err(InternalError::from_response(Rejection::TimedOut.title(), convert::to_actix(response)).into())
+        Some(Err(error)) if is_from_handler => return Err(error),
+        Some(Ok(replaced)) => Some(replaced.into_parts().0),
+        Some(Err(_)) | None => {
+            handler.request.take().or_else(|| spare.map(convert::stand_in)).map(|request| request.into_parts().0)
         }
+    };
+    let response = match origin {
+        Some(origin) => {
+            let (head, body) = response.into_parts();
+            let data = body.collect().await.map_err(ErrorInternalServerError)?.to_bytes();
+            origin.replay(Response::from_parts(head, data))?
+        }
+        None => convert::to_actix(response.map(Download)),
+    };
+    match request {
+        Some(request) => Ok(ServiceResponse::new(request, response)),
+        // This replaces an `Err` of the inner service, which has dropped the request.
+        None => Err(InternalError::from_response(response.status(), response).into()),
     }
 }
 
@@ -124,11 +145,24 @@ where
                 request.extensions_mut().insert(attempt);
             }
             request.set_payload(payload(guarded.into_body()));
-            let (request, response) = handler.inner.call(request).await?.into_parts();
-            let (head, body) = HttpResponse::into_parts(response);
-            let mut response = convert::from_actix(&head, Produced::new(body));
+            let (mut response, result) = match handler.inner.call(request).await {
+                Ok(response) => {
+                    let (request, response) = response.into_parts();
+                    let (head, body) = HttpResponse::into_parts(response);
+                    let mut response = convert::from_actix(&head, Produced::new(body));
+                    if head.error().is_some() {
+                        Origin::Response.mark(response.headers_mut());
+                    }
+                    (response, Ok(ServiceResponse::new(request, head)))
+                }
+                Err(error) if handler.shared.engine.policy.is_recommended => {
+                    let (response, error) = errors::as_response(error)?;
+                    (response.map(Produced::Whole), Err(error))
+                }
+                Err(error) => return Err(error),
+            };
             response.extensions_mut().insert(FromHandler);
-            handler.response.set(Some(ServiceResponse::new(request, head)));
+            handler.result.set(Some(result));
             Ok(response)
         })
     }
