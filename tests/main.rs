@@ -127,6 +127,7 @@ mod stores {
 /// Transactional mode on real databases.
 mod transactions {
     mod app;
+    mod endings;
     mod mysql;
     mod postgres;
     mod postgres_commits;

@@ -141,9 +141,11 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// # Transactions of handlers
 ///
 /// A handler must not end its transaction itself. So do not send `commit` or a statement that commits implicitly, such
-/// as `create table`. After a deadlock, the server has rolled the transaction back, so do not send any further
-/// statement. Otherwise these writes are committed even though the client gets 503, and its retry runs as the next
-/// attempt.
+/// as `create table`. Otherwise the writes before it are committed even though the client gets 503, and its retry runs
+/// as the next attempt.
+///
+/// After a deadlock, the server has rolled the transaction back. Later writes of the handler never commit, because its
+/// session is read-only and without `autocommit` until the run ends, and the run is interrupted.
 ///
 /// # Settings
 ///

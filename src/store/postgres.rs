@@ -151,6 +151,7 @@ impl PostgresStore {
             connections: Connections::shared(&pool, DEFAULT_LIMIT),
             begin: "start transaction".to_owned(),
             takes_roles: Arc::default(),
+            restore_writes: Arc::default(),
             transaction_pool: Connections::shared(&pool, 0),
         };
         Self { writes: Arc::new(Batcher::new(table.clone())), table, purge_time: Duration::from_secs(1) }
@@ -295,6 +296,7 @@ impl PostgresStore {
     pub(crate) fn with_transaction_pool(mut self, pool: &PgPool) -> Self {
         self.table.transaction_pool = Connections::shared(pool, 0);
         self.table.takes_roles = Arc::default();
+        self.table.restore_writes = Arc::default();
         self
     }
 

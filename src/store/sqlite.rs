@@ -29,6 +29,7 @@ mod file;
 mod receipts;
 mod schema;
 mod statements;
+mod transaction;
 
 use file::{Settings, Table};
 
@@ -110,8 +111,8 @@ pub type SqliteTransaction = SqlTransaction<Sqlite>;
 ///
 /// The handler must not send `commit` or `rollback`. A `commit` is refused and undoes the transaction. SQLite rolls a
 /// transaction back by itself after some errors, such as a full disk or a failed read or write. If a handler ignores
-/// such an error, it cannot write anything more, and its response is not stored: the client gets 503, and the key is
-/// free. To ensure this, the store sets a commit hook on the connection that writes.
+/// such an error, it cannot write anything more, and its response is not stored: its retry runs as the next
+/// attempt. To ensure this, the store sets a commit hook on the connection that writes.
 ///
 /// # Time
 ///

@@ -102,7 +102,7 @@ async fn a_locked_record_or_another_transaction_commits_nothing() {
         let error = told(&transaction.commit(&answer("x"), DAY).await.unwrap_err());
         assert!(error.contains("lock timeout"), "{error}");
         assert_eq!(
-            shop.commit("ended", "rollback; begin; insert into charges values ('half')").await,
+            shop.commit("ended", "rollback; begin read write; insert into charges values ('half')").await,
             Ok(Committed::Ended)
         );
         assert!(shop.charges().await.is_empty());

@@ -1,15 +1,15 @@
 //! Begins and ends the transactions of handlers.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::Extensions;
-use sqlx::{Error, MySql, MySqlConnection, Transaction};
+use sqlx::{AssertSqlSafe, Error, MySql, MySqlConnection, Transaction};
 use tokio::time::sleep;
 
 use super::{
     MySqlStore,
-    protocol::{execute, execute_hiding_values},
+    protocol::execute_hiding_values,
     session::Table,
     statements::{COMMIT, RESTORE, ROLLBACK, SETTINGS},
 };
@@ -22,8 +22,8 @@ use crate::{
             connections::close_idle,
             logging::{can_mute, muted},
             mysql_number,
-            server::{MAX_TRIES, RETRY_DELAY, begin, is_read_only},
-            transaction::{Completion, Transact, prepare},
+            server::{MAX_TRIES, RETRY_DELAY, is_read_only, send_ending},
+            transaction::{Completion, Transact, ended_early, prepare},
         },
     },
 };
@@ -33,6 +33,15 @@ const SAVEPOINT: &str = "savepoint tower_idempotency";
 
 /// Fails if this is not the transaction that was begun.
 const RELEASE: &str = "release savepoint tower_idempotency";
+
+/// Keeps later writes from committing after the server has rolled the handler's transaction back. Later transactions are
+/// read-only, except for the first one after a deadlock on MariaDB. That one does not commit by itself.
+const REFUSE_LATER_WRITES: &str = "set session transaction read only; \
+    set @tower_idempotency_autocommit = @@session.autocommit, session autocommit = 0";
+
+/// Restores the session. It could write before, because the claim of the run was written with the same settings. This
+/// commits an open transaction, so it follows the commit or the rollback.
+const ALLOW_WRITES: &str = "set session transaction read write; set session autocommit = @tower_idempotency_autocommit";
 
 /// The size of the longest statement without its response, in bytes.
 const STATEMENT_OVERHEAD: usize = 8192;
@@ -58,10 +67,11 @@ impl TransactionalStore for MySqlStore {
 
 #[async_trait]
 impl Transact<MySql> for Table {
-    async fn begin(&self, _: &Arc<AtomicBool>) -> Result<Transaction<'static, MySql>, Error> {
-        let statements = format!("{}; {SAVEPOINT}", self.begin);
+    async fn begin(&self) -> Result<Transaction<'static, MySql>, Error> {
+        let statements = format!("{}; {SAVEPOINT}; {REFUSE_LATER_WRITES}", self.begin);
+        let begin = || self.transaction_pool.application.begin_with(AssertSqlSafe(statements.clone()));
         for tries in 1..MAX_TRIES {
-            match begin(&self.transaction_pool.application, statements.clone()).await {
+            match begin().await {
                 Err(error) if is_read_only(&error) => {
                     // The failed connection is returning to the pool, and is closed together with the others.
                     sleep(RETRY_DELAY * tries).await;
@@ -70,7 +80,7 @@ impl Transact<MySql> for Table {
                 begun => return begun,
             }
         }
-        begin(&self.transaction_pool.application, statements).await
+        begin().await
     }
 
     fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
@@ -95,10 +105,10 @@ impl Transact<MySql> for Table {
         let time_limit = self.time_limit(completion.len());
         let text = if let Some(limits) = resolved.limits {
             let limits = self.with_limits(limits, time_limit);
-            format!("{RELEASE}; {limits}{completion}; {UNLESS_LOST}; {limits}{COMMIT}")
+            format!("{RELEASE}; {limits}{completion}; {UNLESS_LOST}; {limits}{COMMIT}; {ALLOW_WRITES}")
         } else {
             let settings = self.with_limits(SETTINGS, time_limit);
-            format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {RESTORE}")
+            format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {ALLOW_WRITES}; {RESTORE}")
         };
         let is_logged = self.transaction_pool.is_application_logged() && !can_mute();
         let Err(error) = muted(execute_hiding_values(connection, text, is_logged)).await else {
@@ -116,8 +126,18 @@ impl Transact<MySql> for Table {
     async fn roll_back(&self, mut transaction: Transaction<'static, MySql>) {
         // If this fails, the connection is broken, and the pool closes it.
         let is_mariadb = self.last_resolved().is_some_and(|resolved| resolved.limits.is_some());
-        let undo = if is_mariadb { ROLLBACK.to_owned() } else { format!("{ROLLBACK}; {RESTORE}") };
-        let _ = execute(&mut transaction, undo).await;
+        let undo = format!("{ROLLBACK}; {ALLOW_WRITES}");
+        let undo = if is_mariadb { undo } else { format!("{undo}; {RESTORE}") };
+        let _ = send_ending::<MySql>(&mut transaction, &undo).await;
+    }
+
+    async fn undo(&self, mut transaction: Transaction<'static, MySql>) -> Result<(), Error> {
+        let undo = format!("{ROLLBACK}; {ALLOW_WRITES}");
+        let Err(error) = send_ending::<MySql>(&mut transaction, &format!("{RELEASE}; {undo}")).await else {
+            return Ok(());
+        };
+        let _ = send_ending::<MySql>(&mut transaction, &undo).await;
+        Err(if mysql_number(&error) == Some(NO_SUCH_SAVEPOINT) { ended_early() } else { error })
     }
 
     fn failed(&self, error: Error) -> StoreError {

@@ -25,12 +25,17 @@ pub(super) const UNEXPECTED_ROLE: &str = "TI003";
 /// Scope, key, token, response, status, retention, and the handler's role if the store has switched to its own.
 const PARAMETERS: &str = "text, text, uuid, bytea, int8, int8, text";
 
-/// Completes and commits. An empty transaction stays open, and the driver ends it.
-pub(super) async fn commit(connection: &mut PgConnection, table: &str, values: &[Value<'_>]) -> Result<(), Error> {
+/// Completes and commits. An empty transaction stays open, and the driver ends it. `restore` precedes the commit.
+pub(super) async fn commit(
+    connection: &mut PgConnection,
+    table: &str,
+    values: &[Value<'_>],
+    restore: &str,
+) -> Result<(), Error> {
     // With exact types, no other function of this name can be chosen.
     let typed = values.iter().zip(PARAMETERS.split(", "));
     let values: Vec<_> = typed.map(|(value, kind)| format!("{}::{kind}", literal(value, false))).collect();
-    let text = format!("{TAG} select {}({}); COMMIT and chain", name(table), values.join(", "));
+    let text = format!("{TAG} select {}({}); {restore} COMMIT and chain", name(table), values.join(", "));
     sqlx::raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
 }
 

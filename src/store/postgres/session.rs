@@ -3,7 +3,7 @@
 use std::{
     mem,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicI64},
     },
     time::Duration,
@@ -58,6 +58,9 @@ pub(super) struct Table {
     pub(super) begin: String,
     /// Whether the sessions of handlers could take another role. Unknown before the first transaction.
     pub(super) takes_roles: Arc<Mutex<Option<bool>>>,
+    /// The statement that lets the session of a handler write again, or `None` if a pooler shares sessions, which must
+    /// then stay as they are. Unknown before the first transaction.
+    pub(super) restore_writes: Arc<OnceLock<Option<&'static str>>>,
 }
 
 /// The table as the store first saw it. Later changes to a session cannot redirect the statements to another table.

@@ -284,10 +284,26 @@ const IN_TRANSACTION: &str = r"(
 const RESTORE_SETTINGS: &str = "({has_role})::int4, set_config('lock_timeout', m.lock_timeout, true), \
     case when $7::text <> '' then set_config('role', $7::text, true) end";
 
-/// Returns whether the session could take another role. Most applications connect as a role that cannot. For them, the
-/// next two statements are left out, each of which costs as much as a plain insert.
-pub(super) const TAKES_ROLES: &str = "select r.rolsuper or exists (select from pg_auth_members m where m.member = r.oid) \
-    from pg_roles r where r.rolname = session_user";
+/// Describes the sessions of handlers with three values.
+///
+/// 1. Whether they could take another role. Most applications connect as a role that cannot. For them, the next two
+///    statements are left out, each of which costs as much as a plain insert.
+/// 2. Whether they belong to the application alone. sqlx sends `extra_float_digits` when it logs in, and a pooler that
+///    shares sessions logs in without it.
+/// 3. Whether the application has set their default for writes, so that `reset` would not restore it.
+pub(super) const DESCRIBE_SESSION: &str = r"
+select r.rolsuper or exists (select from pg_auth_members m where m.member = r.oid),
+    (select source = 'client' from pg_settings where name = 'extra_float_digits'),
+    (select source = 'session' from pg_settings where name = 'default_transaction_read_only')
+from pg_roles r where r.rolname = session_user";
+
+/// Follows the start of a handler's transaction, and makes all later transactions of the session read-only. The setting
+/// is committed, so it outlasts a rollback. The chained transaction is like the first one, so it can write.
+pub(super) const REFUSE_LATER_WRITES: &str = "set default_transaction_read_only = on; commit and chain";
+
+/// These undo `REFUSE_LATER_WRITES` once they are committed.
+pub(super) const RESET_WRITES: &str = "reset default_transaction_read_only;";
+pub(super) const ALLOW_WRITES: &str = "set default_transaction_read_only = off;";
 
 /// Remembers the role of a session. This runs before a handler's transaction instead of in it, because after a query
 /// the handler could no longer choose the isolation level.
@@ -305,12 +321,12 @@ select was.role, (coalesce(was.kept, '') = '' and was.role not in ('none', sessi
     case when was.kept <> '' then set_config('role', was.kept, false) end, set_config('role', {role}, true)
 from (select current_setting('role') as role, current_setting('tower_idempotency.role', true) as kept offset 0) was";
 
-/// Rolls back a handler's transaction. If the session is read-only because its server was replaced, this also ends the
-/// session.
-///
-/// It takes one round trip. An empty transaction stays open, and the driver ends it.
-pub(super) const ROLL_BACK: &str = "rollback and chain; select pg_terminate_backend(pg_backend_pid()) \
-    where pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool";
+/// Ends the session.
+pub(super) const TERMINATE: &str = "select pg_terminate_backend(pg_backend_pid())";
+
+/// Follows `TERMINATE` after a rollback, for a session that is read-only because its server was replaced.
+pub(super) const IF_READ_ONLY: &str =
+    "where pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool";
 
 /// The text of a statement, and how it takes its parameters.
 #[derive(Debug, Clone)]

@@ -2,15 +2,13 @@
 
 use std::{
     slice,
-    sync::{
-        Arc, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
 };
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use http::Extensions;
-use sqlx::{Error, PgConnection, Postgres, Row, Transaction};
+use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Postgres, Row, Transaction};
 
 use super::{
     PostgresStore,
@@ -18,7 +16,9 @@ use super::{
     function,
     protocol::{Value, execute},
     session::{Resolved, Table, is_forbidden},
-    statements::{KEEP_ROLE, MARK_RUN, ROLL_BACK, TAKES_ROLES},
+    statements::{
+        ALLOW_WRITES, DESCRIBE_SESSION, IF_READ_ONLY, KEEP_ROLE, MARK_RUN, REFUSE_LATER_WRITES, RESET_WRITES, TERMINATE,
+    },
 };
 use crate::store::{
     Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
@@ -27,8 +27,8 @@ use crate::store::{
         code,
         logging::{can_mute, muted},
         rows::Columns,
-        server::begin,
-        transaction::{Completion, Transact, prepare},
+        server::send_ending,
+        transaction::{Completion, Transact, ended_early, prepare},
     },
 };
 
@@ -36,6 +36,8 @@ use crate::store::{
 const MAX_TEXT_BYTES: usize = 32 << 10;
 
 const NO_SUCH_FUNCTION: &str = "42883";
+const NO_TRANSACTION: &str = "25P01";
+const READ_ONLY: &str = "25006";
 
 impl Table {
     async fn complete_and_commit(
@@ -44,7 +46,8 @@ impl Table {
         resolved: &Resolved,
         values: &[Value<'_>],
     ) -> Result<Completion, StoreError> {
-        let Err(error) = muted(function::commit(connection, &resolved.name, values)).await else {
+        let restore = self.restore_writes().unwrap_or_default();
+        let Err(error) = muted(function::commit(connection, &resolved.name, values, restore)).await else {
             return Ok(Completion::Committed);
         };
         match code(&error).as_deref() {
@@ -75,8 +78,12 @@ impl Table {
         let statements = self.statements();
         let protocol = self.protocol.hiding_values(self.transaction_pool.is_application_logged());
         let completed = execute(connection, protocol, &statements.complete_in_transaction, values).await;
-        if completed.as_ref().is_err_and(is_forbidden) {
-            self.remember_that_roles_are_taken();
+        match &completed {
+            Err(error) if is_forbidden(error) => self.remember_that_roles_are_taken(),
+            Err(error) if code(error).as_deref() == Some(READ_ONLY) && self.restore_writes().is_some() => {
+                return Ok(Committed::Ended);
+            }
+            _ => {}
         }
         let mut rows = completed.map_err(|error| self.failed(error))?;
         let is_applied = !rows.is_empty();
@@ -91,6 +98,19 @@ impl Table {
             return Err(new_role());
         }
         Ok(if is_applied { Committed::Applied } else { Committed::Lost })
+    }
+
+    async fn describe_session(&self) -> Result<(), Error> {
+        let row = sqlx::raw_sql(DESCRIBE_SESSION).fetch_one(&self.transaction_pool.application).await?;
+        self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?);
+        let (is_own, is_set) = (row.try_get::<Option<bool>, _>(1)?, row.try_get::<Option<bool>, _>(2)?);
+        let restore = if is_set == Some(true) { ALLOW_WRITES } else { RESET_WRITES };
+        self.restore_writes.get_or_init(|| (is_own == Some(true)).then_some(restore));
+        Ok(())
+    }
+
+    fn restore_writes(&self) -> Option<&'static str> {
+        self.restore_writes.get().copied().flatten()
     }
 
     fn takes_roles(&self) -> Option<bool> {
@@ -111,16 +131,26 @@ impl TransactionalStore for PostgresStore {
 
 #[async_trait]
 impl Transact<Postgres> for Table {
-    async fn begin(&self, _: &Arc<AtomicBool>) -> Result<Transaction<'static, Postgres>, Error> {
-        let takes_roles = match self.takes_roles() {
-            Some(known) => known,
-            None => {
-                let row = sqlx::raw_sql(TAKES_ROLES).fetch_one(&self.transaction_pool.application).await?;
-                *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?)
-            }
-        };
-        let keep_role = if takes_roles { format!("{KEEP_ROLE}; ") } else { String::new() };
-        begin(&self.transaction_pool.application, format!("{keep_role}{}; {MARK_RUN}", self.begin)).await
+    async fn begin(&self) -> Result<Transaction<'static, Postgres>, Error> {
+        if self.restore_writes.get().is_none() {
+            self.describe_session().await?;
+        }
+        let statements = [
+            (self.takes_roles() != Some(false)).then_some(KEEP_ROLE),
+            Some(&*self.begin),
+            self.restore_writes().map(|_| REFUSE_LATER_WRITES),
+            Some(MARK_RUN),
+        ];
+        let statements = statements.into_iter().flatten().collect::<Vec<_>>().join("; ");
+        self.transaction_pool.application.begin_with(AssertSqlSafe(statements)).await
+    }
+
+    /// Behind a pooler, the next statement may reach any session. So this ends the connection. `begin_with` queues its
+    /// statement in the first poll, and nothing else does that without waiting.
+    fn refuse_statements(&self, connection: &mut PgConnection) {
+        if self.restore_writes().is_none() {
+            drop(connection.begin_with(TERMINATE).now_or_never());
+        }
     }
 
     async fn write(&self, connection: &mut PgConnection, completion: &Call) -> Result<Completion, StoreError> {
@@ -149,10 +179,34 @@ impl Transact<Postgres> for Table {
         self.complete(connection, &values, has_switched).await.map(Completion::Uncommitted)
     }
 
-    /// If the session has become read-only, this ends it, because the pool would otherwise hand it to the next handler.
-    /// The session is dropped with an open transaction, which the pool ends.
+    /// Keeps the connection until the outcome is known, because a commit that fails also undoes the restoring.
+    async fn commit(&self, mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
+        let Some(restore) = self.restore_writes() else { return transaction.commit().await };
+        let commit = sqlx::raw_sql(AssertSqlSafe(format!("{restore} COMMIT and chain")));
+        let committed = commit.execute(&mut *transaction).await;
+        if committed.is_err() {
+            self.roll_back(transaction).await;
+        }
+        committed.map(drop)
+    }
+
+    /// Takes one round trip. An empty transaction stays open, and the driver ends it. If the session has become
+    /// read-only, this ends it, because the pool would otherwise hand it to the next handler.
     async fn undo(&self, mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
-        sqlx::raw_sql(ROLL_BACK).execute(&mut *transaction).await.map(drop)
+        let restore = self.restore_writes().unwrap_or_default();
+        let mut error = ended_early();
+        if transaction.is_in_transaction() {
+            let undo = format!("rollback and chain; {restore} commit and chain; {TERMINATE} {IF_READ_ONLY}");
+            match send_ending::<Postgres>(&mut transaction, &undo).await {
+                Ok(()) => return Ok(()),
+                Err(failed) if code(&failed).as_deref() == Some(NO_TRANSACTION) => {}
+                Err(failed) => error = failed,
+            }
+        }
+        // If this fails, the connection is broken, and the pool closes it.
+        let undo = format!("rollback; {restore} {TERMINATE} {IF_READ_ONLY}");
+        let _ = send_ending::<Postgres>(&mut transaction, &undo).await;
+        Err(error)
     }
 
     fn failed(&self, error: Error) -> StoreError {

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use http::StatusCode;
-use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Database, Error, Pool, Transaction};
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Database, Error, Executor, Pool};
 use tokio::{
     task::spawn,
     time::{Instant, sleep, timeout},
@@ -21,7 +21,6 @@ use crate::{
         batch::{Call, Write},
         error::Retry,
     },
-    task::to_end,
 };
 
 /// An isolation level that PostgreSQL, MySQL and MariaDB all support.
@@ -106,17 +105,23 @@ pub(crate) fn failed_trial(table: &str, verb: &str, cause: impl fmt::Display) ->
     StoreError::unavailable(format!("the store cannot {verb} records in the table {table}: {cause}"))
 }
 
-/// Begins a transaction with the given statements. One of them marks it, to tell it apart from other transactions of
-/// the handler.
+/// Sends statements that end a handler's transaction and are safe to repeat.
 ///
-/// This is never dropped half way. Otherwise sqlx 0.9 could return a MySQL connection to the pool with the transaction
-/// still open, and the application's next writes on it would never be committed.
-pub(crate) async fn begin<DB: Database>(
-    pool: &Pool<DB>,
-    statements: String,
-) -> Result<Transaction<'static, DB>, Error> {
-    let pool = pool.clone();
-    to_end(async move { pool.begin_with(AssertSqlSafe(statements)).await }).await
+/// sqlx reports the failure of a statement that nobody has awaited, such as the rollback of a dropped savepoint, in place
+/// of sending the next one. So after an error, this reads all such failures and tries once more.
+pub(crate) async fn send_ending<DB: Database>(connection: &mut DB::Connection, statements: &str) -> Result<(), Error>
+where
+    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
+{
+    let statements = || sqlx::raw_sql(AssertSqlSafe(statements.to_owned()));
+    let Err(error) = connection.execute(statements()).await else { return Ok(()) };
+    loop {
+        match connection.ping().await {
+            Ok(()) => return connection.execute(statements()).await.map(drop),
+            Err(unread) if unread.as_database_error().is_some() => {}
+            Err(_) => return Err(error),
+        }
+    }
 }
 
 /// Creates a pool for a URL. Tries one connection first, because the pool would hide why it cannot connect.

@@ -12,7 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use http::Extensions;
-use sqlx::{Database, Transaction};
+use sqlx::{Connection, Database};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
     time::timeout,
@@ -23,61 +23,27 @@ use crate::{
     response::StoredResponse,
     store::{
         Committed, RecordId, StoreError, StoreTransaction, Token, TransactionMonitor,
-        batch::{Call, Write, check_length},
+        batch::{Call, Write},
     },
     task::sync::{to_end, to_end_with},
 };
 
-/// How long to wait for a rollback. After that the connection is left to the pool, which closes it if it is broken.
+mod database;
+
+use database::Open;
+pub(crate) use database::{Completion, Transact, ended_early};
+
+/// How long to wait for a rollback. After that the connection counts as lost, and the rollback goes on in the background.
 const ROLLBACK: Duration = Duration::from_secs(2);
-
-/// What [`Transact::write`] has done.
-pub(crate) enum Completion {
-    /// It has completed the record, and committed in the same message.
-    #[cfg(any(feature = "mysql", feature = "postgres"))]
-    Committed,
-    /// It has left the end of the transaction to the caller.
-    Uncommitted(Committed),
-}
-
-/// What each database implements for the transactions of handlers.
-#[async_trait]
-pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
-    /// Takes a connection and begins. The layer sets `ended` before it commits, when the handler can no longer use the
-    /// transaction.
-    async fn begin(&self, ended: &Arc<AtomicBool>) -> Result<Transaction<'static, DB>, sqlx::Error>;
-
-    /// Refuses a response that the store can never accept.
-    fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
-        check_length(response)
-    }
-
-    /// Writes a completion, fenced, if the transaction is still the one that was begun. This is not retried, because an
-    /// error makes the transaction unusable. It may commit too, unless the lease was ended: the layer does that when it
-    /// stops waiting for the result.
-    async fn write(&self, connection: &mut DB::Connection, completion: &Call) -> Result<Completion, StoreError>;
-
-    /// Rolls back after [`write`](Self::write), and restores the session to the state in which the handler left it.
-    /// This is never dropped half way.
-    async fn roll_back(&self, transaction: Transaction<'static, DB>) {
-        // If this fails, the connection is broken, and the pool closes it.
-        let _ = self.undo(transaction).await;
-    }
-
-    /// Rolls back the handler's writes, because the handler asked for it or because its response does not commit them.
-    async fn undo(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error> {
-        transaction.rollback().await
-    }
-
-    /// Converts the error of a failed commit.
-    fn failed(&self, error: sqlx::Error) -> StoreError;
-}
 
 /// The transaction of a guarded run. It commits together with the response for the key, or not at all.
 ///
 /// **The response decides, not the code path of the handler.** A successful response commits everything written so far,
 /// even after an early `return Ok(..)`. An error response rolls it back. This differs from sqlx alone, which rolls back
 /// a transaction that is not committed.
+///
+/// If the server or the driver ends the transaction, as MySQL does after a deadlock, nothing more commits and the run
+/// is interrupted, whether or not the handler notices.
 ///
 /// With [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional), the handler gets it from its
 /// [`Attempt`](crate::Attempt::transaction). With the feature `axum` it is also an extractor. Clones are the same
@@ -112,9 +78,11 @@ struct Shared<DB: Database> {
     id: RecordId,
     token: Token,
     /// Set before the layer ends the transaction. Anything that begins or is returned later is rolled back.
-    ended: Arc<AtomicBool>,
+    ended: AtomicBool,
+    /// Set if the server or the driver has ended the transaction. The run then begins no other, and commits nothing.
+    lost: AtomicBool,
     monitor: TransactionMonitor,
-    slot: Arc<Mutex<Option<Transaction<'static, DB>>>>,
+    slot: Arc<Mutex<Option<Open<DB>>>>,
 }
 
 impl<DB: Database> Shared<DB> {
@@ -122,14 +90,31 @@ impl<DB: Database> Shared<DB> {
         self.ended.load(Ordering::SeqCst)
     }
 
-    /// Rolls back. This fails if the connection has ended, whatever the handler has made of that error.
-    async fn roll_back(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error> {
+    fn is_lost(&self) -> bool {
+        self.lost.load(Ordering::SeqCst)
+    }
+
+    fn set_lost(&self) {
+        self.lost.store(true, Ordering::SeqCst);
+        self.monitor.set_failed(true);
+    }
+
+    /// Notices if the driver has ended the transaction. It does that if a nested `begin` fails or is dropped.
+    fn watch(&self, connection: &mut DB::Connection) {
+        if !connection.is_in_transaction() && !self.is_lost() {
+            self.set_lost();
+            self.database.refuse_statements(connection);
+        }
+    }
+
+    /// Rolls back. This fails if the transaction had ended, whatever the handler has made of that.
+    async fn roll_back(self: Arc<Self>, transaction: Open<DB>) -> Result<(), sqlx::Error> {
         self.monitor.set_write_lock(false);
-        self.database.undo(transaction).await.inspect_err(|error| self.monitor.set_failed(super::is_transient(error)))
+        transaction.undo().await.inspect_err(|_| self.set_lost())
     }
 
     /// Takes the transaction out of its slot, unless it is in use.
-    fn take(&self) -> Option<Transaction<'static, DB>> {
+    fn take(&self) -> Option<Open<DB>> {
         self.slot.try_lock().ok()?.take()
     }
 }
@@ -144,7 +129,8 @@ impl<DB: Database> SqlTransaction<DB> {
     ///
     /// # Errors
     ///
-    /// Fails if no connection is available, or if the run has ended.
+    /// Fails if no connection is available, if the run has ended, or if the server or the driver is known to have ended
+    /// its transaction.
     ///
     /// # Cancel safety
     ///
@@ -154,8 +140,12 @@ impl<DB: Database> SqlTransaction<DB> {
         if self.run.has_ended() {
             return Err(sqlx::Error::Io(io::Error::other("the run of this transaction has ended")).into());
         }
+        if self.run.is_lost() {
+            return Err(ended_early().into());
+        }
         if slot.is_none() {
-            let begun = self.run.database.begin(&self.run.ended).await;
+            // Otherwise a connection could return to its pool with an open transaction, or with the settings for one.
+            let begun = to_end(Open::begin(Arc::clone(&self.run.database))).await;
             self.run.monitor.set_failed(begun.is_err());
             *slot = Some(begun?);
             self.run.monitor.set_write_lock(DB::NAME == "SQLite");
@@ -192,7 +182,7 @@ impl<DB: Database> fmt::Debug for SqlTransaction<DB> {
 /// ```
 pub struct TransactionGuard<DB: Database> {
     /// Always `Some` until the guard is dropped.
-    slot: Option<OwnedMutexGuard<Option<Transaction<'static, DB>>>>,
+    slot: Option<OwnedMutexGuard<Option<Open<DB>>>>,
     run: Arc<Shared<DB>>,
 }
 
@@ -223,16 +213,15 @@ impl<DB: Database> TransactionGuard<DB> {
     ///
     /// # Errors
     ///
-    /// Fails if the connection breaks. The writes are rolled back in this case too.
+    /// Fails if the connection breaks, or if the server or the driver has ended the transaction before. The writes are
+    /// rolled back in these cases too, but the run is interrupted and cannot begin again.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the rollback continues.
     pub async fn rollback(mut self) -> Result<(), TransactionError> {
         let Some(transaction) = self.slot.as_deref_mut().and_then(Option::take) else { return Ok(()) };
-        let run = Arc::clone(&self.run);
-        // The connection must not return to its pool during the rollback.
-        Ok(to_end(async move { run.roll_back(transaction).await }).await?)
+        Ok(to_end(Arc::clone(&self.run).roll_back(transaction)).await?)
     }
 
     /// Does nothing: the layer commits the transaction together with the response.
@@ -267,19 +256,24 @@ impl<DB: Database> Deref for TransactionGuard<DB> {
     type Target = DB::Connection;
 
     fn deref(&self) -> &DB::Connection {
-        self.slot.as_deref().and_then(Option::as_deref).expect(TAKEN)
+        self.slot.as_deref().and_then(Option::as_ref).expect(TAKEN).connection()
     }
 }
 
 impl<DB: Database> DerefMut for TransactionGuard<DB> {
     fn deref_mut(&mut self) -> &mut DB::Connection {
         self.run.monitor.record_use();
-        self.slot.as_deref_mut().and_then(Option::as_deref_mut).expect(TAKEN)
+        let connection = self.slot.as_deref_mut().and_then(Option::as_mut).expect(TAKEN).connection_mut();
+        self.run.watch(connection);
+        connection
     }
 }
 
 impl<DB: Database> Drop for TransactionGuard<DB> {
     fn drop(&mut self) {
+        if let Some(transaction) = self.slot.as_deref_mut().and_then(Option::as_mut) {
+            self.run.watch(transaction.connection_mut());
+        }
         drop(self.slot.take());
         // After the end of the run, only this guard can end the transaction. The flag is read after the slot is free,
         // and the layer looks at the slot after it has set the flag, so one of the two always sees the other.
@@ -306,7 +300,8 @@ pub(crate) fn prepare<DB: Database>(
         database,
         id: id.clone(),
         token,
-        ended: Arc::default(),
+        ended: AtomicBool::new(false),
+        lost: AtomicBool::new(false),
         monitor: TransactionMonitor::of(extensions),
         slot: Arc::default(),
     });
@@ -328,26 +323,35 @@ impl<DB: Database> StoreTransaction for Run<DB> {
         let Ok(mut slot) = self.shared.slot.try_lock() else {
             return Err(StoreError::unavailable("the handler has returned, but something still holds its transaction"));
         };
-        let Some(transaction) = slot.take() else { return Ok(Committed::Untouched) };
+        let transaction = slot.take();
         drop(slot);
-        let shared = Arc::clone(&self.shared);
+        let shared = &self.shared;
+        if shared.is_lost() {
+            return Ok(Committed::Ended);
+        }
+        let Some(transaction) = transaction else { return Ok(Committed::Untouched) };
         let completion = Call::new(&shared.id, Write::Complete(shared.token, response.clone(), retention));
         // The layer drops a call that takes too long, and the connection must be restored before it is used again.
-        to_end_with(async move |caller| end(&*shared.database, transaction, &completion, || !caller.is_gone()).await)
-            .await
+        let committed =
+            to_end_with(async move |caller| transaction.commit(&completion, || !caller.is_gone()).await).await;
+        if matches!(committed, Ok(Committed::Ended)) {
+            shared.set_lost();
+        }
+        committed
     }
 
     async fn rollback(&mut self) {
         self.shared.ended.store(true, Ordering::SeqCst);
         // If the transaction is in use, it is rolled back when its guard is dropped.
-        if let Some(transaction) = self.shared.take() {
-            // If this takes too long or fails, the transaction is dropped, and the pool takes care of its connection.
-            let _ = timeout(ROLLBACK, self.shared.roll_back(transaction)).await;
+        if let Some(transaction) = self.shared.take()
+            && timeout(ROLLBACK, to_end(Arc::clone(&self.shared).roll_back(transaction))).await.is_err()
+        {
+            self.shared.set_lost();
         }
     }
 
     fn is_untouched(&self) -> bool {
-        self.shared.slot.try_lock().is_ok_and(|slot| slot.is_none())
+        !self.shared.is_lost() && self.shared.slot.try_lock().is_ok_and(|slot| slot.is_none())
     }
 }
 
@@ -362,30 +366,4 @@ impl<DB: Database> fmt::Debug for Run<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Run").field("ended", &self.shared.ended).finish_non_exhaustive()
     }
-}
-
-/// Completes the record and commits, or rolls back.
-///
-/// If the layer no longer waits for the result, this does not commit. The layer may have seen that the record is in
-/// flight, and relies on that.
-async fn end<DB: Database>(
-    database: &dyn Transact<DB>,
-    mut transaction: Transaction<'static, DB>,
-    completion: &Call,
-    is_awaited: impl Fn() -> bool + Send,
-) -> Result<Committed, StoreError> {
-    let refused = match database.write(&mut transaction, completion).await {
-        #[cfg(any(feature = "mysql", feature = "postgres"))]
-        Ok(Completion::Committed) => return Ok(Committed::Applied),
-        Ok(Completion::Uncommitted(Committed::Applied)) if is_awaited() => {
-            let committed = transaction.commit().await;
-            return committed.map(|()| Committed::Applied).map_err(|error| database.failed(error).into_unavailable());
-        }
-        Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit took too long")),
-        Ok(Completion::Uncommitted(refused)) => Ok(refused),
-        // The rejection is temporary, because another transaction may accept the response.
-        Err(error) => Err(error.into_unavailable()),
-    };
-    database.roll_back(transaction).await;
-    refused
 }

@@ -1,20 +1,11 @@
 //! Translates the store's methods into statements, and their rows into results.
 
-use std::{
-    collections::HashMap,
-    iter, slice,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, iter, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use http::Extensions;
 use serde_json::{Value, json};
 use sqlx::{
-    Arguments, AssertSqlSafe, Error, Row, Sqlite, SqliteConnection, Transaction,
+    Arguments, AssertSqlSafe, Error, Row, Sqlite,
     pool::PoolConnection,
     sqlite::{SqliteArguments, SqliteRow},
 };
@@ -24,13 +15,10 @@ use crate::{
     fingerprint::hex,
     response::StoredResponse,
     store::{
-        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
-        Store, StoreError, StoreTransaction, Token, TransactionalStore,
+        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
+        StoreError, Token,
         batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
-        sql::{
-            rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
-            transaction::{Completion, Transact, prepare},
-        },
+        sql::rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
     },
 };
 
@@ -250,7 +238,7 @@ fn outcome_of(write: &Write, existing: Option<&SqliteRow>, written: Option<&Sqli
 
 /// Returns the parameters: lists in JSON, and one blob for all responses, because they would take twice the size in
 /// JSON.
-fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
+pub(super) fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
     let (mut all, mut responses) = (Vec::with_capacity(calls.len()), Vec::new());
     let mut lists: [Vec<Value>; Kind::ALL.len()] = Default::default();
     let mut place = |response: &StoredResponse| {
@@ -306,54 +294,4 @@ fn millis(duration: Duration) -> Option<i64> {
 
 /// The number of columns of an existing row: number of the call, id, token, hash, attempt, status, response, and the
 /// time left for the lease.
-const COLUMNS: usize = 8;
-
-impl TransactionalStore for SqliteStore {
-    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        prepare(Arc::clone(&self.table) as _, id, token, extensions)
-    }
-}
-
-#[async_trait]
-impl Transact<Sqlite> for Table {
-    /// The savepoint exists for as long as the transaction does. Until the layer ends the run, the commit hook prevents
-    /// every commit on this connection. This covers a `commit` of the handler. It also covers a statement that would
-    /// commit by itself because the handler ignored an error after which SQLite had rolled the transaction back.
-    async fn begin(&self, ended: &Arc<AtomicBool>) -> Result<Transaction<'static, Sqlite>, Error> {
-        let mut transaction = self.begin_for_handler().await?;
-        sqlx::raw_sql("savepoint tower_idempotency").execute(&mut *transaction).await?;
-        let ended = Arc::clone(ended);
-        // This is the last step, and nothing is awaited after it. So the hook is set only for a run that has its
-        // transaction.
-        transaction.lock_handle().await?.set_commit_hook(move || ended.load(Ordering::SeqCst));
-        Ok(transaction)
-    }
-
-    async fn write(&self, connection: &mut SqliteConnection, completion: &Call) -> Result<Completion, StoreError> {
-        let statements = Arc::clone(&self.statements.complete_in_transaction);
-        let arguments = arguments(slice::from_ref(completion)).map_err(|error| self.failed(error))?;
-        match sqlx::query_with(AssertSqlSafe(statements), arguments).fetch_all(connection).await {
-            // The other rows are those of existing records.
-            Ok(rows) if rows.iter().any(|row| row.len() != COLUMNS) => Ok(Completion::Uncommitted(Committed::Applied)),
-            Ok(_) => Ok(Completion::Uncommitted(Committed::Lost)),
-            Err(error) if is_savepoint_missing(&error) => Err(StoreError::unavailable(
-                "the handler's transaction is gone; SQLite rolled it back after an error, or the handler ended it",
-            )),
-            Err(error) => Err(self.failed(error)),
-        }
-    }
-
-    /// Removes the hook first, because it would refuse the commits of others until the run ends.
-    async fn undo(&self, mut transaction: Transaction<'static, Sqlite>) -> Result<(), Error> {
-        transaction.lock_handle().await?.remove_commit_hook();
-        transaction.rollback().await
-    }
-
-    fn failed(&self, error: Error) -> StoreError {
-        Self::failed(self, error)
-    }
-}
-
-fn is_savepoint_missing(error: &Error) -> bool {
-    error.as_database_error().is_some_and(|error| error.message().starts_with("no such savepoint"))
-}
+pub(super) const COLUMNS: usize = 8;

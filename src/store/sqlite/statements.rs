@@ -120,7 +120,7 @@ commit;";
 
 /// Precedes the completion in a handler's transaction, and checks that this is still the transaction that was begun.
 /// The savepoint is gone if SQLite rolled the transaction back after an error, or if the handler ended it.
-const RELEASE_SAVEPOINT: &str = "release tower_idempotency;";
+pub(super) const RELEASE_SAVEPOINT: &str = "release tower_idempotency;";
 
 const LOOKUP: &str = "
 select 0, id, token, request_hash, attempt, status, response_body,

@@ -1,0 +1,140 @@
+//! What each database does for the transaction of a run, and the sequences that end it.
+//!
+//! The server or the driver can end that transaction while the handler goes on. So each database puts the session in a
+//! state in which nothing else commits, and each way to end the transaction restores the session.
+
+use std::{io, sync::Arc};
+
+use async_trait::async_trait;
+use sqlx::{Database, Transaction};
+use tokio::runtime::Handle;
+
+use crate::{
+    response::StoredResponse,
+    store::{
+        Committed, StoreError,
+        batch::{Call, check_length},
+    },
+};
+
+/// What [`Transact::write`] has done.
+pub(crate) enum Completion {
+    /// It has completed the record, and committed in the same message.
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    Committed,
+    /// It has left the end of the transaction to the caller.
+    Uncommitted(Committed),
+}
+
+/// What each database implements for the transactions of handlers.
+#[async_trait]
+pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
+    /// Takes a connection and begins. This is never dropped half way.
+    async fn begin(&self) -> Result<Transaction<'static, DB>, sqlx::Error>;
+
+    /// Keeps the handler from writing after the driver has ended the transaction, unless the session does that.
+    fn refuse_statements(&self, _: &mut DB::Connection) {}
+
+    /// Refuses a response that the store can never accept.
+    fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
+        check_length(response)
+    }
+
+    /// Writes a completion, fenced, if the transaction is still the one that was begun. This is not retried, because an
+    /// error makes the transaction unusable. It may commit too, unless the lease was ended: the layer does that when it
+    /// stops waiting for the result.
+    async fn write(&self, connection: &mut DB::Connection, completion: &Call) -> Result<Completion, StoreError>;
+
+    /// Commits what [`write`](Self::write) has left uncommitted, and restores the session.
+    async fn commit(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error> {
+        transaction.commit().await
+    }
+
+    /// Rolls back after [`write`](Self::write), and restores the session.
+    async fn roll_back(&self, transaction: Transaction<'static, DB>) {
+        // If this fails, the connection is broken, and the pool closes it.
+        let _ = self.undo(transaction).await;
+    }
+
+    /// Rolls back the handler's writes, and restores the session. Fails if the transaction had ended before, or its
+    /// connection is lost. A transaction that a failed statement has only aborted has not ended.
+    async fn undo(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error>;
+
+    /// Converts the error of a failed commit.
+    fn failed(&self, error: sqlx::Error) -> StoreError;
+}
+
+/// A transaction that has begun. If it is dropped, it is undone in the background, because sqlx would only roll it back
+/// and not restore the session.
+pub(super) struct Open<DB: Database> {
+    /// Always `Some` until the transaction is being ended.
+    transaction: Option<Transaction<'static, DB>>,
+    database: Arc<dyn Transact<DB>>,
+}
+
+const OPEN: &str = "the transaction is there until it is being ended";
+
+impl<DB: Database> Open<DB> {
+    pub(super) async fn begin(database: Arc<dyn Transact<DB>>) -> Result<Self, sqlx::Error> {
+        Ok(Self { transaction: Some(database.begin().await?), database })
+    }
+
+    pub(super) fn connection(&self) -> &DB::Connection {
+        self.transaction.as_ref().expect(OPEN)
+    }
+
+    pub(super) fn connection_mut(&mut self) -> &mut DB::Connection {
+        self.transaction.as_mut().expect(OPEN)
+    }
+
+    /// See [`Transact::undo`]. This must not be dropped half way.
+    pub(super) async fn undo(mut self) -> Result<(), sqlx::Error> {
+        self.database.undo(self.transaction.take().expect(OPEN)).await
+    }
+
+    /// Completes the record and commits, or rolls back. This must not be dropped half way.
+    ///
+    /// If the layer no longer waits for the result, this does not commit. The layer may have seen that the record is in
+    /// flight, and relies on that.
+    pub(super) async fn commit(
+        mut self,
+        completion: &Call,
+        is_awaited: impl Fn() -> bool + Send,
+    ) -> Result<Committed, StoreError> {
+        let written = self.database.write(self.transaction.as_mut().expect(OPEN), completion).await;
+        let (database, transaction) = (&self.database, self.transaction.take().expect(OPEN));
+        let refused = match written {
+            #[cfg(any(feature = "mysql", feature = "postgres"))]
+            Ok(Completion::Committed) => return Ok(Committed::Applied),
+            Ok(Completion::Uncommitted(Committed::Applied)) if is_awaited() => {
+                let committed = database.commit(transaction).await;
+                return committed
+                    .map(|()| Committed::Applied)
+                    .map_err(|error| database.failed(error).into_unavailable());
+            }
+            Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit took too long")),
+            Ok(Completion::Uncommitted(refused)) => Ok(refused),
+            // The rejection is temporary, because another transaction may accept the response.
+            Err(error) => Err(error.into_unavailable()),
+        };
+        database.roll_back(transaction).await;
+        refused
+    }
+}
+
+impl<DB: Database> Drop for Open<DB> {
+    fn drop(&mut self) {
+        // If the runtime is shutting down, sqlx closes the connection.
+        if let Some(transaction) = self.transaction.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let database = Arc::clone(&self.database);
+            runtime.spawn(async move { drop(database.undo(transaction).await) });
+        }
+    }
+}
+
+/// Returns the error for a transaction that has ended too early. A retry may succeed.
+pub(crate) fn ended_early() -> sqlx::Error {
+    sqlx::Error::Io(io::Error::other("the server, the driver or the handler has ended the transaction of this run"))
+}

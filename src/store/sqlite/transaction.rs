@@ -1,0 +1,76 @@
+//! Begins and ends the transactions of handlers.
+
+use std::{slice, sync::Arc};
+
+use async_trait::async_trait;
+use http::Extensions;
+use sqlx::{AssertSqlSafe, Error, Row, Sqlite, SqliteConnection, Transaction};
+
+use super::{
+    SqliteStore,
+    adapter::{COLUMNS, arguments},
+    file::Table,
+    statements::RELEASE_SAVEPOINT,
+};
+use crate::store::{
+    Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
+    batch::Call,
+    sql::transaction::{Completion, Transact, ended_early, prepare},
+};
+
+impl TransactionalStore for SqliteStore {
+    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
+        prepare(Arc::clone(&self.table) as _, id, token, extensions)
+    }
+}
+
+#[async_trait]
+impl Transact<Sqlite> for Table {
+    /// The savepoint exists for as long as the transaction does. Until the layer ends the run, the commit hook prevents
+    /// every commit on this connection. This covers a `commit` of the handler. It also covers a statement that would
+    /// commit by itself because the handler ignored an error after which SQLite had rolled the transaction back.
+    async fn begin(&self) -> Result<Transaction<'static, Sqlite>, Error> {
+        let mut transaction = self.begin_for_handler().await?;
+        sqlx::raw_sql("savepoint tower_idempotency").execute(&mut *transaction).await?;
+        transaction.lock_handle().await?.set_commit_hook(|| false);
+        Ok(transaction)
+    }
+
+    async fn write(&self, connection: &mut SqliteConnection, completion: &Call) -> Result<Completion, StoreError> {
+        let statements = Arc::clone(&self.statements.complete_in_transaction);
+        let arguments = arguments(slice::from_ref(completion)).map_err(|error| self.failed(error))?;
+        match sqlx::query_with(AssertSqlSafe(statements), arguments).fetch_all(connection).await {
+            // The other rows are those of existing records.
+            Ok(rows) if rows.iter().any(|row| row.len() != COLUMNS) => Ok(Completion::Uncommitted(Committed::Applied)),
+            Ok(_) => Ok(Completion::Uncommitted(Committed::Lost)),
+            Err(error) if is_savepoint_missing(&error) => Err(StoreError::unavailable(
+                "the handler's transaction is gone; SQLite rolled it back after an error, or the handler ended it",
+            )),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
+    async fn commit(&self, mut transaction: Transaction<'static, Sqlite>) -> Result<(), Error> {
+        transaction.lock_handle().await?.remove_commit_hook();
+        transaction.commit().await
+    }
+
+    async fn undo(&self, mut transaction: Transaction<'static, Sqlite>) -> Result<(), Error> {
+        let released = sqlx::raw_sql(RELEASE_SAVEPOINT).execute(&mut *transaction).await;
+        if released.is_err() {
+            // The handler may have begun another transaction, which the driver does not know of.
+            let _ = sqlx::raw_sql("rollback").execute(&mut *transaction).await;
+        }
+        transaction.lock_handle().await?.remove_commit_hook();
+        transaction.rollback().await?;
+        released.map(drop).map_err(|_| ended_early())
+    }
+
+    fn failed(&self, error: Error) -> StoreError {
+        Self::failed(self, error)
+    }
+}
+
+fn is_savepoint_missing(error: &Error) -> bool {
+    error.as_database_error().is_some_and(|error| error.message().starts_with("no such savepoint"))
+}
