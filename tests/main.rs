@@ -117,6 +117,7 @@ mod stores {
         mod connections;
         mod crowds;
         mod dropped_calls;
+        mod rejections;
         mod rows;
         mod tables;
     }
@@ -147,6 +148,7 @@ mod receipts {
     mod crashes;
     mod fencing;
     mod operators;
+    mod sessions;
     mod setup;
     mod tokens;
 }

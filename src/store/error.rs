@@ -69,7 +69,8 @@ impl StoreError {
     }
 
     /// The store can never accept this write, for example because the response is too long. The layer then stores only
-    /// that the request was completed.
+    /// that the request was completed. A rejected claim refuses its request for good, so never use this for a fault that
+    /// can be repaired.
     #[must_use]
     pub fn rejected(cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self::new(Kind::Rejected, cause.into())
@@ -100,6 +101,11 @@ impl StoreError {
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn into_unavailable(self) -> Self {
         Self { kind: Kind::Unavailable, ..self }
+    }
+
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn into_rejected(self) -> Self {
+        Self { kind: Kind::Rejected, ..self }
     }
 
     /// Returns the name of the kind.

@@ -18,6 +18,7 @@ use crate::store::{
         InvalidIdentifier, SqlTransaction, TABLE,
         connections::{Connections, DEFAULT_LIMIT},
         identifier,
+        receipts::try_reading,
         server::{Isolation, open_pool},
     },
 };
@@ -29,6 +30,7 @@ mod receipts;
 mod schema;
 mod session;
 mod statements;
+mod tokens;
 mod transaction;
 
 use session::Table;
@@ -287,9 +289,10 @@ impl MySqlStore {
     ///
     /// Fails if the server does or is too old, or if the table is missing, belongs to another application or has a newer format.
     /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
-    /// its table, and the error names the missing one.
+    /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
     pub async fn check(&self) -> Result<(), StoreError> {
-        self.table.check().await
+        self.table.check().await?;
+        try_reading(self).await
     }
 
     pub(crate) fn with_transaction_pool(mut self, pool: &MySqlPool) -> Self {

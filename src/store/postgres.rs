@@ -17,6 +17,7 @@ use crate::store::{
         InvalidIdentifier, SqlTransaction, TABLE,
         connections::{Connections, DEFAULT_LIMIT},
         identifier,
+        receipts::try_reading,
         server::{Isolation, open_pool},
     },
 };
@@ -288,9 +289,11 @@ impl PostgresStore {
     ///
     /// Fails if the server does, or if the table is missing, belongs to another application or has a newer format.
     /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
-    /// its table, and the error names the missing one.
+    /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
     pub async fn check(&self) -> Result<(), StoreError> {
-        self.table.check().await
+        self.table.check().await?;
+        self.table.check_foreign_keys().await?;
+        try_reading(self).await
     }
 
     pub(crate) fn with_transaction_pool(mut self, pool: &PgPool) -> Self {

@@ -1,8 +1,10 @@
 //! What the stores on SQL databases share.
 
-use std::{error::Error as StdError, fmt};
+use std::{error::Error as StdError, fmt, iter};
 
 use sqlx::Error;
+
+use super::StoreError;
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod connections;
@@ -111,6 +113,21 @@ pub(crate) fn is_transient(error: &Error) -> bool {
                 | Error::PoolClosed
                 | Error::WorkerCrashed
         ),
+    }
+}
+
+/// Returns the error of the database that has caused a store error.
+pub(crate) fn cause(error: &StoreError) -> Option<&Error> {
+    iter::successors(error.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
+}
+
+/// Corrects the error of a claim. A rejected claim is refused for good, so only errors about its own scope and key count
+/// as that. Anything else may be repaired, such as a missing partition or a trigger that fails.
+pub(crate) fn failed_claim(error: StoreError, is_about_values: fn(&Error) -> bool) -> StoreError {
+    match cause(&error).map(is_about_values) {
+        Some(true) => error.into_rejected(),
+        Some(false) if error.is_rejected() => error.into_unavailable(),
+        _ => error,
     }
 }
 

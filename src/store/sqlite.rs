@@ -21,7 +21,7 @@ use sqlx::{
 use crate::store::{
     StoreError,
     batch::Batcher,
-    sql::{InvalidIdentifier, SqlTransaction, TABLE, identifier},
+    sql::{InvalidIdentifier, SqlTransaction, TABLE, identifier, receipts::try_reading},
 };
 
 mod adapter;
@@ -259,10 +259,11 @@ impl SqliteStore {
     ///
     /// # Errors
     ///
-    /// Same as [`open`](Self::open). It also fails if the table is missing, if the database is not in WAL mode, or if
-    /// the pool's `after_connect` lowers `synchronous`.
+    /// Same as [`open`](Self::open). It also fails if the table is missing, if the database is not in WAL mode, if
+    /// the pool's `after_connect` lowers `synchronous`, or if there is a table of receipts that cannot be read.
     pub async fn check(&self) -> Result<(), StoreError> {
-        self.table.check().await
+        self.table.check().await?;
+        try_reading(self).await
     }
 
     fn with(settings: Settings, table: String) -> Self {

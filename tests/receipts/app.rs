@@ -162,6 +162,8 @@ pub(super) async fn charge_and_fail(shop: Shop, attempt: Attempt) -> http::Statu
 pub(super) trait Driver: SqlPool {
     async fn start(&self, statements: String) -> sqlx::Result<Box<dyn Transaction>>;
     async fn migrate_receipts(&self) -> Result<(), StoreError>;
+    /// Returns a pool like this one with one connection.
+    fn single(&self) -> Arc<dyn Driver>;
 }
 
 #[async_trait]
@@ -180,6 +182,10 @@ macro_rules! driver {
 
             async fn migrate_receipts(&self) -> Result<(), StoreError> {
                 $store(self.clone()).migrate_receipts().await
+            }
+
+            fn single(&self) -> Arc<dyn Driver> {
+                Arc::new(self.options().clone().max_connections(1).connect_lazy_with((*self.connect_options()).clone()))
             }
         }
 

@@ -44,6 +44,17 @@ async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_program_releases_no_key_with_a_receipt_that_it_may_not_read() {
+    for shop in Shop::servers().await {
+        shop.post("k", charge_and_fail).await;
+        let printed =
+            idempotency(&super::sessions::clerk(&shop).await.0, "release k --scope tenant --erase-steps --yes");
+        assert!(printed.contains("idempotency_keys_receipts"), "{printed}");
+        assert_eq!((shop.post("k", charge).await, shop.charges().await.len()), (200, 1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stored_receipts_keep_their_names_and_can_be_read() {
     let folder = crate::support::sqlite::Folder::new();
     let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;

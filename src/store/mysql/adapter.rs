@@ -10,7 +10,7 @@ use super::{
     MySqlStore,
     completions::complete_all,
     protocol::{Value, fill, where_ids},
-    session::{Session, Table},
+    session::{Session, Table, is_about_values},
     statements::{BEGIN_READ_COMMITTED, COMMIT, RESTORE, SETTINGS},
 };
 use crate::{
@@ -22,8 +22,9 @@ use crate::{
         error::Retry,
         sql::{
             connections::Purpose,
+            failed_claim,
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, page, token},
-            server::{MAX_TRIES, RETRY_DELAY, read, resend_after, when_unlocked},
+            server::{MAX_TRIES, RETRY_DELAY, read, resend_after},
         },
     },
 };
@@ -38,7 +39,7 @@ const FOREVER: i64 = 7500 * 365 * 24 * 60 * 60 * 1_000_000;
 impl Store for MySqlStore {
     /// Takes one round trip, or more if the record exists.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.writes.claim(id, claim).await
+        self.writes.claim(id, claim).await.map_err(|error| failed_claim(error, is_about_values))
     }
 
     async fn renew(
@@ -62,7 +63,11 @@ impl Store for MySqlStore {
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.writes.fenced(id, Write::Release(token)).await
+        if self.table.sees_receipts().await? {
+            self.writes.fenced(id, Write::Release(token)).await
+        } else {
+            self.table.release_unless_receipt(id, token).await
+        }
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
@@ -265,13 +270,20 @@ impl Table {
     /// Claims one record with its own statements, which replace an expired or abandoned record.
     async fn take_over(&self, session: &mut Session, call: &Call, claim: &Claim) -> Result<Claimed, StoreError> {
         let update = fill_takeover(&self.statements().take_over, &call.id, claim);
-        let (insert, row) = (&self.statements().insert, self.statement(call));
-        let statements = [update, format!("{insert}{row}"), self.select(session, iter::once(&call.id))];
+        // Reusing the row of an expired record would keep its receipts.
+        let remove =
+            where_ids(&self.statements().delete, [identity(&call.id)].iter().map(as_bytes), session.is_logged());
+        let insert = format!("{}{}", self.statements().insert, self.statement(call));
+        let mut statements = [remove, update, insert, self.select(session, iter::once(&call.id))];
         for _ in 0..MAX_TRIES {
             let replies = self.transact(session, &statements).await?;
             let affected = |at: usize| replies.get(at).map_or(0, |reply| reply.affected);
-            let Some(row) = replies.get(2).and_then(|reply| reply.rows.first()) else { continue };
-            if affected(0) + affected(1) > 0 && token(row, 3)? == claim.token {
+            let Some(row) = replies.get(3).and_then(|reply| reply.rows.first()) else {
+                // `ignore` may have hidden why the server refuses the row.
+                statements[2] = statements[2].replacen("insert ignore", "insert", 1);
+                continue;
+            };
+            if affected(1) + affected(2) > 0 && token(row, 3)? == claim.token {
                 return Ok(Claimed::Acquired { attempt: rows::attempt(row.number(5)?)? });
             }
             if let Some(record) = live_record(row, 2)? {
@@ -281,25 +293,9 @@ impl Table {
         Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
     }
 
-    pub(super) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        when_unlocked(|| self.clone().try_to_replace_token(id.clone(), claim.clone())).await
-    }
-
-    async fn try_to_replace_token(self, id: RecordId, claim: Claim) -> Result<Fenced, StoreError> {
-        let mut session = self.acquire_untested(Purpose::General).await?;
-        let update = fill_takeover(&self.statements().replace_token, &id, &claim);
-        let statements = [self.lock(&session, &id), update, self.select(&session, iter::once(&id))];
-        let replies = self.transact(&mut session, &statements).await?;
-        let is_applied = match replies.get(2).and_then(|reply| reply.rows.first()) {
-            Some(row) => token(row, 3)? == claim.token && (replies[1].affected > 0 || row.number(2)? == Some(0)),
-            None => false,
-        };
-        Ok(if is_applied { Fenced::Applied } else { Fenced::Lost })
-    }
-
     /// Returns a statement that fails at once if the record is locked. Otherwise the server would wait for at least a
     /// second.
-    fn lock(&self, session: &Session, id: &RecordId) -> String {
+    pub(super) fn lock(&self, session: &Session, id: &RecordId) -> String {
         let held = where_ids(&self.statements().lock, [identity(id)].iter().map(as_bytes), session.is_logged());
         format!("{held} for update nowait")
     }
@@ -377,14 +373,14 @@ impl Table {
     }
 
     /// Returns the statement that reads some records.
-    fn select<'a>(&self, session: &Session, ids: impl Iterator<Item = &'a RecordId>) -> String {
+    pub(super) fn select<'a>(&self, session: &Session, ids: impl Iterator<Item = &'a RecordId>) -> String {
         let ids: Vec<_> = ids.map(identity).collect();
         where_ids(&self.statements().select, ids.iter().map(as_bytes), session.is_logged())
     }
 }
 
 /// Fills in a statement that gives a record to a claim.
-fn fill_takeover(statement: &str, id: &RecordId, claim: &Claim) -> String {
+pub(super) fn fill_takeover(statement: &str, id: &RecordId, claim: &Claim) -> String {
     let (scope, key) = identity(id);
     // No token is nil, so nil replaces nothing.
     let replaces = claim.replaces.map_or([0; 16], |token| *token.as_uuid().as_bytes());

@@ -2,12 +2,14 @@
 //!
 //! A locking read is the fence. It sees the latest token at any isolation level, and a takeover waits for its commit.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use sqlx::mysql::MySqlRow;
 
 use super::{
     MySqlStore,
     protocol::{Value, fill},
-    session::Table,
+    session::{NO_SUCH_TABLE, Table, number_of},
     statements::{BEGIN_READ_COMMITTED, COMMIT, LIMITS_WITHOUT_SNAPSHOT, RESTORE, SETTINGS, TAG},
 };
 use crate::{
@@ -17,12 +19,32 @@ use crate::{
         ReceiptStatement, RecordId, StoreError, Token,
         sql::{
             connections::Purpose,
-            receipts::{Found, ReceiptTable, Wanted, check_migrated},
+            receipts::{Found, ReceiptTable, Wanted, check_migrated, unreadable},
             rows::identity,
             server::{MAINTENANCE_TIMEOUT, read},
         },
     },
 };
+
+/// The time in UTC, even if the session has set `timestamp`.
+const NOW: &str = "utc_timestamp(6) + interval timestampdiff(microsecond, now(6), sysdate(6)) microsecond";
+
+/// Overrides `sql_select_limit`, which would hide receipts.
+const NO_LIMIT: &str = "limit 18446744073709551615";
+
+const NO_SUCH_COLUMN: u16 = 1054;
+const TABLE_DENIED: u16 = 1142;
+const COLUMN_DENIED: u16 = 1143;
+
+/// What happens when the store reads its table of receipts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Readable,
+    /// There is no such table, or it belongs to another application.
+    Missing,
+    /// The server says this whether or not the table exists.
+    Denied,
+}
 
 impl MySqlStore {
     /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
@@ -55,8 +77,8 @@ impl Table {
         self.resolve().await?.receipts.has_table(find).await
     }
 
-    /// Without a record, the row has nulls. Strict mode refuses them, and otherwise the foreign key does. The fields of
-    /// the parameter are hexadecimal, so the character set of the session does not matter.
+    /// Without a record, `exp` overflows, which is an error in every mode and without foreign keys. The fields of the
+    /// parameter are hexadecimal, so the character set of the session does not matter.
     ///
     /// MySQL silently cuts the parameter at 64 KiB without the cast, which MariaDB skips. The token is the last field, so
     /// a parameter that is cut all the same finds no record.
@@ -75,8 +97,8 @@ impl Table {
             hex(receipt.as_encoded()),
             hex(token.as_uuid().as_bytes()),
         ];
-        let [scope, key, name_hash, receipt, token] =
-            [1, 2, 3, 4, 5].map(|field| format!("unhex(substring_index(substring_index(m.p, ',', {field}), ',', -1))"));
+        let [scope, key, name_hash, receipt, token] = [1, 2, 3, 4, 5]
+            .map(|field| format!("coalesce(unhex(substring_index(substring_index(m.p, ',', {field}), ',', -1)), x'')"));
         // Snapshot isolation would refuse a record that was renewed after the transaction's first read.
         let has_snapshots =
             self.last_resolved().is_some_and(|resolved| resolved.limits == Some(LIMITS_WITHOUT_SNAPSHOT));
@@ -84,9 +106,10 @@ impl Table {
         let sql = format!(
             "{TAG}{settings}insert into {receipts} (scope, idempotency_key, created_at, name_hash, receipt) \
              select t.scope, t.idempotency_key, t.created_at, {name_hash}, {receipt} \
-             from (select /*!80000 cast( */ ? /*!80000 as char(16777215)) */ as p) m \
+             from (select convert(/*!80000 cast( */ ? /*!80000 as char(16777215)) */ using ascii) as p) m \
              left join {records} t force index (primary) on t.scope = {scope} and t.idempotency_key = {key} \
-             and t.token = {token} and t.status = 'STARTED' and t.expires_at > utc_timestamp(6) lock in share mode"
+             and t.token = {token} and t.status = 'STARTED' and t.expires_at > {NOW} \
+             where exp(1000 * (t.token is null)) > 0 lock in share mode"
         );
         ReceiptStatement::new(sql, parameter.join(","))
     }
@@ -95,7 +118,7 @@ impl Table {
         self.resolve().await?.receipts.read(self, id, token, name_hash).await
     }
 
-    fn receipts_name(&self) -> String {
+    pub(super) fn receipts_name(&self) -> String {
         format!("{}_receipts`", self.name().trim_end_matches('`'))
     }
 
@@ -123,16 +146,50 @@ impl Table {
         Ok(())
     }
 
-    /// The server does not tell a user without rights whether the table exists.
+    /// Returns whether the store would see a receipt if there was one. Asks until it does, because rights can be granted.
+    pub(super) async fn sees_receipts(&self) -> Result<bool, StoreError> {
+        if self.resolve().await?.sees_receipts.load(Relaxed) {
+            return Ok(true);
+        }
+        let table = self.clone();
+        Ok(read(async move { table.access().await }).await? != Access::Denied)
+    }
+
+    async fn access(&self) -> Result<Access, StoreError> {
+        let mut session = self.acquire().await?;
+        let select = format!("{TAG}select name_hash, receipt from {} limit 0", self.receipts_name());
+        let access = match self.transact(&mut session, &[select]).await {
+            Ok(_) => Access::Readable,
+            Err(error) => match number_of(&error) {
+                Some(NO_SUCH_TABLE | NO_SUCH_COLUMN) => Access::Missing,
+                Some(TABLE_DENIED | COLUMN_DENIED) => Access::Denied,
+                _ => return Err(error),
+            },
+        };
+        drop(session);
+        self.resolve().await?.sees_receipts.store(access != Access::Denied, Relaxed);
+        Ok(access)
+    }
+
+    /// A user without any right on the table cannot find out whether it exists. It counts as missing then, so rights on
+    /// the records are enough for applications without receipts, and each release asks the foreign key.
     async fn find_receipts(&self) -> Result<bool, StoreError> {
+        let access = self.access().await?;
+        if access != Access::Denied {
+            return Ok(access == Access::Readable);
+        }
         let schema = hex(self.resolve().await?.schema.as_bytes());
         let find = format!(
-            "{TAG}select 1 from information_schema.columns where table_schema = _utf8mb4 0x{schema} \
-             and table_name = '{}_receipts' and column_name = 'name_hash' and privileges like '%select%'",
+            "{TAG}select 1 from information_schema.tables where table_schema = _utf8mb4 0x{schema} \
+             and table_name = '{}_receipts'",
             self.table
         );
         let replies = self.transact(&mut self.acquire().await?, &[find]).await?;
-        Ok(replies.iter().any(|reply| !reply.rows.is_empty()))
+        if replies.iter().all(|reply| reply.rows.is_empty()) {
+            Ok(false)
+        } else {
+            Err(unreadable(&self.receipts_name()))
+        }
     }
 }
 
@@ -156,7 +213,7 @@ impl ReceiptTable for Table {
                  and t.status = 'STARTED' and t.expires_at > utc_timestamp(6)"
             )
         });
-        let select = format!("{TAG}{}", selects.collect::<Vec<_>>().join(" union all "));
+        let select = format!("{TAG}{} {NO_LIMIT}", selects.collect::<Vec<_>>().join(" union all "));
         let settings = self.with_limits(SETTINGS, self.statement_time);
         let text = format!("{settings}; {BEGIN_READ_COMMITTED}; {select}; {COMMIT}; {RESTORE}");
         let replies = self.send(&mut session, self.statement_time, text).await?;

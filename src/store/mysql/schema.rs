@@ -141,6 +141,7 @@ impl Table {
             limits,
             max_packet,
             receipts: Receipts::default(),
+            sees_receipts: false.into(),
         }))))
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{
     borrow::Borrow,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicI64},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicI64},
+    },
     time::Duration,
 };
 
@@ -17,6 +20,7 @@ use crate::store::{
     StoreError,
     error::Retry,
     sql::{
+        cause,
         connections::{self, Connections, Purpose},
         missing, mysql_number,
         receipts::Receipts,
@@ -58,6 +62,8 @@ pub(super) struct Resolved {
     /// The maximum size of one message in bytes.
     pub(super) max_packet: usize,
     pub(super) receipts: Receipts,
+    /// Whether the store is known to have the right to read receipts, if there are any.
+    pub(super) sees_receipts: AtomicBool,
 }
 
 impl Table {
@@ -208,7 +214,7 @@ impl Table {
             }
             // Errors about a value.
             Some(PACKET_TOO_LARGE | DATA_TOO_LONG) => return StoreError::rejected(error).with(Retry::SplitBatch),
-            Some(SIGNAL | ROW_REFERENCED | CONSTRAINT_FAILED) => Retry::SplitBatch,
+            Some(SIGNAL | ROW_REFERENCED | CONSTRAINT_FAILED | CHECK_VIOLATED | WRONG_VALUE) => Retry::SplitBatch,
             Some(LOCK_WAIT_TIMEOUT | LOCK_NOWAIT) => Retry::RowLocked,
             Some(DEADLOCK | CHECKREAD) => Retry::Conflict,
             _ if is_broken(&error) => Retry::Resend,
@@ -218,16 +224,32 @@ impl Table {
     }
 }
 
+/// Returns whether a value is too long, has no form in the character set of its column, or violates a check.
+pub(super) fn is_about_values(error: &Error) -> bool {
+    matches!(
+        mysql_number(error),
+        Some(PACKET_TOO_LARGE | DATA_TOO_LONG | WRONG_VALUE | CONSTRAINT_FAILED | CHECK_VIOLATED)
+    )
+}
+
+/// Returns the number of the server's error.
+pub(super) fn number_of(error: &StoreError) -> Option<u16> {
+    cause(error).and_then(mysql_number)
+}
+
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
 /// MySQL's error for `nowait`.
 const LOCK_NOWAIT: u16 = 3572;
 const DEADLOCK: u16 = 1213;
 const CHECKREAD: u16 = 1020;
-const NO_SUCH_TABLE: u16 = 1146;
+pub(super) const NO_SUCH_TABLE: u16 = 1146;
 const PACKET_TOO_LARGE: u16 = 1153;
 const DATA_TOO_LONG: u16 = 1406;
 const SIGNAL: u16 = 1644;
-const ROW_REFERENCED: u16 = 1451;
+pub(super) const ROW_REFERENCED: u16 = 1451;
 const CONSTRAINT_FAILED: u16 = 4025;
+/// MySQL's error for a check.
+const CHECK_VIOLATED: u16 = 3819;
+const WRONG_VALUE: u16 = 1366;
 
 pub(super) type Session = connections::Session<MySql>;

@@ -37,12 +37,11 @@ pub(super) const ROLLBACK: &str = "rollback and no chain no release";
 
 /// On MariaDB, precedes a statement that travels without others, and its commit. The settings apply only to the statement
 /// that follows. With fewer statements, the server also sends fewer replies, each of which the client has to wake up for.
-pub(super) const LIMITS: &str =
-    "set statement innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
+pub(super) const LIMITS: &str = "set statement foreign_key_checks = 1, innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
 
 /// The same for a server with snapshot isolation. It would refuse the completion in a handler's transaction, because the
 /// renewal of the lease changed the record after the transaction's first read.
-pub(super) const LIMITS_WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_isolation = off, \
+pub(super) const LIMITS_WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_isolation = off, foreign_key_checks = 1, \
     innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
 
 /// Begins a transaction that locks no gaps, and reads only what is committed.
@@ -53,9 +52,11 @@ pub(super) const BEGIN_READ_COMMITTED: &str = "set transaction isolation level r
 ///
 /// A locked row must not delay the other calls of its batch. The last two limits end statements that the store has
 /// given up on. Otherwise, while a backup locks all tables, for example, each call would leave a thread on the server,
-/// up to `max_connections`. MySQL has no `max_statement_time`, and skips these comments.
+/// up to `max_connections`. MySQL has no `max_statement_time`, and skips these comments. Foreign keys remove
+/// the receipts of a record.
 pub(super) const SETTINGS: &str = "/* tower-idempotency */ set @tower_idempotency_pause = @@session.wait_timeout, \
     @tower_idempotency_row = @@session.innodb_lock_wait_timeout, @tower_idempotency_lock = @@session.lock_wait_timeout, \
+    @tower_idempotency_keys = @@session.foreign_key_checks, session foreign_key_checks = 1, \
     session wait_timeout = 10, session innodb_lock_wait_timeout = 1, session lock_wait_timeout = ? \
     /*M!100600 , @tower_idempotency_statement = @@session.max_statement_time, session max_statement_time = ? */";
 
@@ -64,6 +65,7 @@ pub(super) const SAVED: &str = "/* tower-idempotency */ set @";
 
 /// Restores the settings that the session had before `SETTINGS`.
 pub(super) const RESTORE: &str = "set session wait_timeout = @tower_idempotency_pause, \
+    session foreign_key_checks = @tower_idempotency_keys, \
     session innodb_lock_wait_timeout = @tower_idempotency_row, session lock_wait_timeout = @tower_idempotency_lock \
     /*M!100600 , session max_statement_time = @tower_idempotency_statement */";
 
@@ -100,9 +102,8 @@ pub(super) struct Statements {
     /// Values: scope, key, limit. This is a separate statement, because with a last scope as another condition of
     /// `list`, MariaDB would read the whole index.
     pub(super) list_in_scope: Arc<str>,
-    /// Claims one existing record. An abandoned record with the token that the claim names gets the next attempt, and
-    /// an expired record counts as new. Of concurrent takeovers, only one still finds the old token. Assignments run
-    /// from left to right, so a column is read before it is written.
+    /// Takes over an abandoned record with the token that the claim names. Of concurrent takeovers, only one still finds
+    /// the old token.
     ///
     /// Values: token, hash, term, lifetime, unsettled time, scope, key, replaced token.
     pub(super) take_over: Arc<str>,
@@ -125,6 +126,12 @@ pub(super) struct Statements {
     ///
     /// Values: scope, key, token.
     pub(super) release: Arc<str>,
+    /// Changes the key of a record that is about to be released. The foreign key refuses that if the record has a receipt.
+    ///
+    /// Values: new key, scope, key, token.
+    pub(super) rename: Arc<str>,
+    /// Removes a renamed record, even if it has expired since. Values: scope, key, token.
+    pub(super) remove: Arc<str>,
     /// Finds expired records by the index on `purge_at`, and skips those that others are removing. Each batch begins
     /// where the last one ended. While another session has an old snapshot open, the index keeps the entries of removed
     /// records, and each batch would otherwise read all of them again.
@@ -162,13 +169,10 @@ impl Statements {
             ),
             take_over: named(
                 "update {table} set \
-                 attempt = case when expires_at <= utc_timestamp(6) then 1 else attempt + 1 end, \
-                 created_at = case when expires_at <= utc_timestamp(6) then utc_timestamp(6) else created_at end, \
-                 status = 'STARTED', token = ?, request_hash = ?, response_status = null, \
-                 response_body = case when expires_at > utc_timestamp(6) then response_body end, \
+                 attempt = attempt + 1, token = ?, request_hash = ?, \
                  lease_until = {at}, expires_at = {at}, purge_at = {at}, updated_at = utc_timestamp(6) \
-                 where scope = ? and idempotency_key = ? and (expires_at <= utc_timestamp(6) \
-                 or status = 'STARTED' and token = ? and lease_until <= utc_timestamp(6))",
+                 where scope = ? and idempotency_key = ? and token = ? \
+                 and status = 'STARTED' and lease_until <= utc_timestamp(6) and expires_at > utc_timestamp(6)",
             ),
             replace_token: named(
                 "update {table} set token = ?, request_hash = ?, lease_until = {at}, expires_at = {at}, \
@@ -188,6 +192,11 @@ impl Statements {
                 "delete from {table} where scope = ? and idempotency_key = ? and token = ? \
                  and status = 'STARTED' and expires_at > utc_timestamp(6)",
             ),
+            rename: named(
+                "update {table} set idempotency_key = ? where scope = ? and idempotency_key = ? and token = ? \
+                 and status = 'STARTED' and expires_at > utc_timestamp(6)",
+            ),
+            remove: named(&format!("delete from {{table}} where {OWNED}")),
             due: named(
                 "select scope, idempotency_key, timestampdiff(microsecond, '1970-01-01', purge_at) from {table} \
                  where purge_at between timestamp'1970-01-01 00:00:00' + interval ? microsecond and utc_timestamp(6) \

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{
     PostgresStore,
     protocol::Value,
-    session::{LOCK_TIMEOUT_MS, SPLIT_LOCK_TIMEOUT_MS, Session, Table},
+    session::{LOCK_TIMEOUT_MS, SPLIT_LOCK_TIMEOUT_MS, Session, Table, is_about_values},
     statements::{BEGIN_LIST, BEGIN_PURGE},
 };
 use crate::{
@@ -22,6 +22,7 @@ use crate::{
         error::Retry,
         sql::{
             connections::Purpose,
+            failed_claim,
             rows::{self, Columns, MAX_ROWS, Position, identity, is_completed_by, live_record, micros, page},
             server::{MAINTENANCE_TIMEOUT, MAX_TRIES, read, resend_after},
         },
@@ -37,7 +38,7 @@ const USUAL_RETENTION: Option<i64> = Some(24 * 60 * 60 * 1_000_000);
 impl Store for PostgresStore {
     /// Takes one round trip, or more if the record exists.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.writes.claim(id, claim).await
+        self.writes.claim(id, claim).await.map_err(|error| failed_claim(error, is_about_values))
     }
 
     async fn renew(
@@ -129,12 +130,13 @@ impl Store for PostgresStore {
 impl Inspect for PostgresStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
         let (table, limit) = (&self.table, limit.clamp(1, MAX_ROWS));
-        let place = Position::after(filter, after)?;
+        let (place, is_unbounded) = (Position::after(filter, after)?, filter.wanted_scope().is_none());
         let values = [
             Value::Texts(vec![place.scope.into()]),
             Value::Texts(vec![place.key.into()]),
-            Value::Texts(vec![place.last.into()]),
+            Value::Texts(vec![if is_unbounded { "".into() } else { place.last.into() }]),
             Value::Integers(vec![i64::try_from(limit).ok()]),
+            Value::Integers(vec![Some(is_unbounded.into())]),
         ];
         let time_limit = table.statement_time.max(MAINTENANCE_TIMEOUT);
         let rows = table.fetch_in_transaction(BEGIN_LIST.to_owned(), time_limit, |all| &all.list, &values).await?;
@@ -246,6 +248,9 @@ impl Table {
             if let Some(claimed) = rows.first().map_or(Ok(None), claimed)? {
                 return self.confirm_claim(session, call, claimed).await;
             }
+            let [scope, key] = identities(iter::once(&call.id));
+            let expired = [scope, key, Value::Integers(vec![Some(lock_timeout)])];
+            self.fetch(session, &self.statements().remove_expired, &expired).await?;
         }
         Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
     }

@@ -26,12 +26,16 @@ use crate::{
         error::Retry,
         sql::{
             connections::Purpose,
-            receipts::{Found, ReceiptTable, Wanted, check_migrated},
+            receipts::{Found, ReceiptTable, Wanted, check_migrated, unreadable},
             rows::{Columns, identity},
             server::{read, when_unlocked},
         },
     },
 };
+
+const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replica')";
+
+const NO_FOREIGN_KEYS: &str = "receipts need foreign keys, which session_replication_role = replica turns off";
 
 impl PostgresStore {
     /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
@@ -70,6 +74,9 @@ impl Table {
     /// Without a record, the cast fails, which is how plain SQL raises an error. The expiry is compared with the start of
     /// the transaction, because its snapshot may show no later renewal. If the commit never arrives, the server ends the
     /// session, so a takeover can go on.
+    ///
+    /// A session that acts as a replica checks no foreign keys, so it is refused. The parameter is ASCII, so the encoding
+    /// of the client does not matter. Tests of applications often put another `now` on the search path.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -84,13 +91,15 @@ impl Table {
     select t.scope, t.idempotency_key, t.created_at, t.token, decode(m.p ->> 3, 'hex'), decode(m.p ->> 4, 'hex')
     from (select $1::text::jsonb as p, {DURABLE},
         set_config('idle_in_transaction_session_timeout', '10s', true) offset 0) m
-    join {records} t on t.scope = m.p ->> 0 and t.idempotency_key = m.p ->> 1 and t.token = (m.p ->> 2)::uuid
-    where t.status = 'STARTED' and t.expires_at > now()
+    join {records} t on t.scope = convert_from(decode(m.p ->> 0, 'hex'), 'UTF8')
+        and t.idempotency_key = convert_from(decode(m.p ->> 1, 'hex'), 'UTF8') and t.token = (m.p ->> 2)::uuid
+    where t.status = 'STARTED' and t.expires_at > pg_catalog.now() and not {IS_REPLICA}
     returning 1
 )
-select (case when count(*) = 1 then '1'
+select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotency: {NO_FOREIGN_KEYS}'
     else 'tower-idempotency: the run has lost its key, or its store is in another database' end)::int4 from added"
         );
+        let [scope, key] = [&*scope, key].map(|text| hex(text.as_bytes()));
         let parameter = json!([scope, key, token.as_uuid().to_string(), name_hash, hex(receipt.as_encoded())]);
         ReceiptStatement::new(sql, parameter.to_string())
     }
@@ -146,17 +155,24 @@ create table if not exists {receipts} (
         Ok(())
     }
 
-    async fn find_receipts(&self) -> Result<bool, StoreError> {
+    /// Fails if there is a table of receipts, and the sessions of the store would not remove them with their record.
+    pub(super) async fn check_foreign_keys(&self) -> Result<(), StoreError> {
+        match self.describe_receipts().await? {
+            Some(row) if row.number(2)? == Some(1) => Err(StoreError::unavailable(NO_FOREIGN_KEYS)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn describe_receipts(&self) -> Result<Option<PgRow>, StoreError> {
         let mut session = self.acquire().await?;
         let names = [self.receipts_name(), self.name()].map(|name| Value::Texts(vec![name.into()]));
-        let Some(row) = self.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop() else {
-            return Ok(false);
-        };
+        Ok(self.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop())
+    }
+
+    async fn find_receipts(&self) -> Result<bool, StoreError> {
+        let Some(row) = self.describe_receipts().await? else { return Ok(false) };
         if row.number(0)? != Some(1) {
-            return Err(StoreError::rejected(format!(
-                "the role of the store lacks SELECT on {}",
-                self.receipts_name()
-            )));
+            return Err(unreadable(&self.receipts_name()));
         }
         self.resolve().await?.is_serializable.store(row.number(1)? == Some(1), Ordering::Relaxed);
         Ok(true)

@@ -207,7 +207,8 @@ impl Table {
             // affect every call.
             ("53" | "57" | "58" | "XX" | "42" | "3F" | "3D" | "28", _) => StoreError::unavailable(error),
             // Errors about a value.
-            ("22" | "23" | "54", _) => StoreError::rejected(error).with(Retry::SplitBatch),
+            ("54", _) if is_about_values(&error) => StoreError::rejected(error).with(Retry::SplitBatch),
+            ("22" | "23", _) => StoreError::rejected(error).with(Retry::SplitBatch),
             _ => StoreError::unavailable(error).with(Retry::SplitBatch),
         }
     }
@@ -216,6 +217,18 @@ impl Table {
 /// Returns whether the statement did nothing and may succeed next time, as after a serialization failure or a deadlock.
 fn is_conflict(error: &Error) -> bool {
     code(error).is_some_and(|code| ["40001", "40P01"].contains(&&*code))
+}
+
+/// Returns whether a value has no form in the encoding of the database, is too long, or violates a check or an index.
+pub(super) fn is_about_values(error: &Error) -> bool {
+    match code(error).as_deref() {
+        Some("22P05" | "22021" | "22001") => true,
+        // Without a constraint, a partition is missing or the server has run out of transaction numbers.
+        Some("23514" | "23505" | "54000") => {
+            error.as_database_error().is_some_and(|error| error.constraint().is_some())
+        }
+        _ => false,
+    }
 }
 
 /// Returns whether the role of the session lacks a right.

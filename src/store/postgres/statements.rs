@@ -61,25 +61,25 @@ from {settings $8::int8}
 on conflict (scope, idempotency_key) do nothing
 returning 1::int8, attempt";
 
-/// Claims one existing record, and returns the same columns as a batch of claims. An abandoned record with the token
-/// that the claim names gets the next attempt, and an expired record counts as new. Of concurrent claims, only one still
-/// finds the old token.
+/// Takes over an abandoned record with the token that the claim names, and returns the same columns as a batch of claims.
+/// Of concurrent claims, only one still finds the old token.
 const REPLACE: &str = r"
 with taken as (
     update {table} t set
-        attempt = case when t.expires_at <= clock_timestamp() then 1 else t.attempt + 1 end,
-        created_at = case when t.expires_at <= clock_timestamp() then clock_timestamp() else t.created_at end,
-        status = 'STARTED', token = $3::uuid, request_hash = $4::bytea, response_status = null,
-        response_body = case when t.expires_at > clock_timestamp() then t.response_body end,
+        attempt = t.attempt + 1, token = $3::uuid, request_hash = $4::bytea,
         lease_until = {$5::int8}, expires_at = {$6::int8}, purge_at = {$7::int8}, updated_at = clock_timestamp()
     from {settings $8::int8}
-    where t.scope = $1::text and t.idempotency_key = $2::text
-        and (t.expires_at <= clock_timestamp()
-            or t.status = 'STARTED' and t.token = $9::uuid and t.lease_until <= clock_timestamp())
+    where t.scope = $1::text and t.idempotency_key = $2::text and t.expires_at > clock_timestamp()
+        and t.status = 'STARTED' and t.token = $9::uuid and t.lease_until <= clock_timestamp()
     returning t.attempt
 )
 select 1::int8, (select attempt from taken), {record}
 from {table} t where t.scope = $1::text and t.idempotency_key = $2::text";
+
+/// Makes room for a claim. Reusing the row would keep the receipts of the expired record.
+const REMOVE_EXPIRED: &str = r"
+delete from {table} t using {settings $3::int8}
+where t.scope = $1::text and t.idempotency_key = $2::text and t.expires_at <= clock_timestamp()";
 
 /// Gives a record a new token, unless it is locked. A record that has the new token is written unchanged, as in `CONFIRM`.
 /// Returns 1 if it has written the record, 0 if the record is locked, and no row if the run has lost it.
@@ -199,20 +199,27 @@ left join lateral (
     offset 0
 ) r on true";
 
-/// Finds the table of receipts by its foreign key, because without that nothing is fenced.
+/// Finds the table of receipts by its foreign key, because without that nothing is fenced. Row security without a policy
+/// for the role would hide all receipts, so it counts as a missing right.
 const FIND_RECEIPTS: &str = r"
-select has_table_privilege(conrelid, 'select')::int4,
-    (current_setting('default_transaction_isolation') = 'serializable')::int4
+select (has_table_privilege(conrelid, 'select') and (not row_security_active(conrelid) or exists (
+        select from pg_policy, unnest(polroles) as grantee
+        where polrelid = conrelid and polpermissive and polcmd in ('r', '*')
+            and case when grantee = 0 then true else pg_has_role(grantee, 'usage') end
+    )))::int4,
+    (current_setting('default_transaction_isolation') = 'serializable')::int4,
+    (current_setting('session_replication_role') = 'replica')::int4
 from pg_constraint
 where conrelid = to_regclass($1::text) and confrelid = to_regclass($2::text) and cardinality(conkey) = 3";
 
 /// Reads the records after a position by the primary key, so a page costs the same wherever it begins. The length of a
-/// response is known without reading it.
+/// response is known without reading it. The last parameter is 1 for all scopes, because no text sorts last in every
+/// encoding.
 const LIST: &str = r"
 select t.scope, t.idempotency_key, t.attempt, t.status, t.response_status, octet_length(t.response_body)::int8,
     {since t.created_at}, -({since t.lease_until}), -({since t.expires_at})
 from {table} t
-where (t.scope, t.idempotency_key) > ($1::text, $2::text) and t.scope <= $3::text
+where (t.scope, t.idempotency_key) > ($1::text, $2::text) and ($5::int8 = 1 or t.scope <= $3::text)
 order by t.scope, t.idempotency_key limit $4::int8";
 
 /// Begins the transaction of a list. The planner would otherwise read and sort a whole scope if it expects few records.
@@ -345,6 +352,7 @@ pub(super) struct Statements {
     pub(super) insert: Statement,
     pub(super) replace: Statement,
     pub(super) replace_token: Statement,
+    pub(super) remove_expired: Statement,
     pub(super) renew: Statement,
     pub(super) complete: Statement,
     pub(super) complete_one: Statement,
@@ -369,9 +377,15 @@ impl Statements {
         let own = format!("{TAG} /* {} */", Token::random().as_uuid().simple());
         let fill = |tags: &str, text: &str, is_for_batches| {
             let mut text = text.replace("{record}", RECORD);
-            for lock_timeout in
-                ["($4::int8[])[2]", "($7::int8[])[2]", "($8::int8[])[2]", "$4::int8", "$7::int8", "$8::int8"]
-            {
+            for lock_timeout in [
+                "($4::int8[])[2]",
+                "($7::int8[])[2]",
+                "($8::int8[])[2]",
+                "$3::int8",
+                "$4::int8",
+                "$7::int8",
+                "$8::int8",
+            ] {
                 let limit = SET_LOCK_TIMEOUT.replace("{milliseconds}", lock_timeout);
                 let settings = format!("(select {DURABLE}, {limit} offset 0) settings");
                 text = text.replace(&format!("{{settings {lock_timeout}}}"), &settings);
@@ -410,6 +424,7 @@ impl Statements {
             insert: one(INSERT),
             replace: one(REPLACE),
             replace_token: one(REPLACE_TOKEN),
+            remove_expired: one(REMOVE_EXPIRED),
             renew: batch(&RENEW.replace(
                 "{is_late}",
                 &is_late("m.body", "t.response_body", |mark| format!("decode('{mark}', 'hex')")),

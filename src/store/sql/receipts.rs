@@ -1,8 +1,8 @@
 //! What the SQL stores share about receipts: whether their table exists, and reads in batches.
 //!
 //! Receipts have a table of their own, which renewals do not touch. The database removes them together with their record,
-//! also for a release of this crate that does not know them. A claim may reuse the row of an expired record, so a receipt
-//! belongs to a record only if both have the same `created_at`.
+//! also for a release of this crate that does not know them. So a claim removes an expired record before it creates the
+//! new one. Earlier releases reuse its row, so a receipt belongs to a record only if both have the same `created_at`.
 //!
 //! A completion hides receipts, but does not remove them. A transaction with an old snapshot cannot see the completion,
 //! so only the receipt keeps it from committing the same name again.
@@ -19,8 +19,9 @@ use tokio::sync::{Mutex as AsyncMutex, oneshot};
 
 use super::rows::{self, Columns};
 use crate::{
+    key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{RecordId, StoreError, Token, error::Retry},
+    store::{RecordId, Store, StoreError, Token, error::Retry},
 };
 
 /// The maximum number of calls in one read.
@@ -148,4 +149,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Checks the outcome of a migration, which leaves another table of the same name as it is.
 pub(crate) fn check_migrated(has_table: bool, name: &str) -> Result<(), StoreError> {
     if has_table { Ok(()) } else { Err(StoreError::unavailable(super::refused(name, None, "it cannot keep receipts"))) }
+}
+
+/// Reads receipts if their table exists. Each rerun does that, also one that has none.
+pub(crate) async fn try_reading(store: &impl Store) -> Result<(), StoreError> {
+    if store.keeps_receipts().await? {
+        let id = RecordId::new(Scope::new(""), IdempotencyKey::new("check").expect("this is a valid key"));
+        store.receipts(&id, Token::random()).await?;
+    }
+    Ok(())
+}
+
+/// Returns the error for a store that may not read its table of receipts.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) fn unreadable(name: &str) -> StoreError {
+    StoreError::unavailable(format!("the store lacks SELECT on {name}; let it read all rows of that table"))
 }

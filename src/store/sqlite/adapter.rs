@@ -10,7 +10,10 @@ use sqlx::{
     sqlite::{SqliteArguments, SqliteRow},
 };
 
-use super::{SqliteStore, file::Table};
+use super::{
+    SqliteStore,
+    file::{Table, is_about_values},
+};
 use crate::{
     fingerprint::hex,
     response::StoredResponse,
@@ -18,7 +21,10 @@ use crate::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
         StoreError, Token,
         batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
-        sql::rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
+        sql::{
+            failed_claim,
+            rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
+        },
     },
 };
 
@@ -38,7 +44,7 @@ const PAGES: &str = "select (select auto_vacuum from pragma_auto_vacuum), (selec
 impl Store for SqliteStore {
     /// Takes one commit, which is shared by all writes that arrive together.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.writes.claim(id, claim).await
+        self.writes.claim(id, claim).await.map_err(|error| failed_claim(error, is_about_values))
     }
 
     async fn renew(

@@ -271,6 +271,8 @@ const TOOBIG: u32 = 18;
 const CONSTRAINT: u32 = 19;
 const MISMATCH: u32 = 20;
 const NOTADB: u32 = 26;
+const CONSTRAINT_CHECK: u32 = 275;
+const CONSTRAINT_UNIQUE: u32 = 2067;
 
 /// Returns the primary result code. The rest of the extended code says where the error happened.
 fn primary(error: &Error) -> Option<u32> {
@@ -280,6 +282,11 @@ fn primary(error: &Error) -> Option<u32> {
 /// Returns whether another connection holds the lock.
 pub(super) fn is_busy(error: &Error) -> bool {
     matches!(primary(error), Some(BUSY | LOCKED))
+}
+
+/// Returns whether a value is too long, or violates a check or a unique index.
+pub(super) fn is_about_values(error: &Error) -> bool {
+    matches!(sqlite_code(error), Some(TOOBIG | CONSTRAINT_CHECK | CONSTRAINT_UNIQUE))
 }
 
 /// Closes a connection after an error of the file, the disk or the connection itself.
