@@ -70,7 +70,7 @@ async fn the_statement_fences_or_refuses_under_any_setting_of_its_session() {
                 let mut tx = application.start(begin.to_owned()).await.unwrap();
                 let executed =
                     tx.execute(store.receipt_statement(id, token, &name.repeat(32), &answer("é")).unwrap()).await;
-                executed.and(tx.commit().await).inspect_err(|error| println!("{setting}: {error}")).is_ok()
+                executed.and(tx.commit().await).is_ok()
             };
             for scope in ["", "Łukasz 🦀"] {
                 let (id, old) =

@@ -3,14 +3,19 @@
 use std::time::Duration;
 
 use http::Response;
+use sqlx::{MySqlPool, PgPool};
 use tower_idempotency::{
-    Store, StoredResponse,
+    MySqlStore, PostgresStore, RedisStore, Store, StoredResponse,
     store::{Claimed, Fenced, Lease, State},
 };
 
 use crate::support::{
     calls::{LONG, answer, claim, claimed, id},
     fresh::Fresh,
+    mysql, postgres,
+    proxy::Proxy,
+    redis_server,
+    sockets::PATIENCE,
 };
 
 /// Steps in their stored form, which releases share.
@@ -45,5 +50,46 @@ async fn older_steps_renew_the_lease_but_replace_nothing() {
         let expired = Lease { term: Duration::ZERO, unsettled: Duration::ZERO };
         let _ = store.renew(&id, second.token, expired, None).await.unwrap();
         assert_eq!(write(claimed(&store, "k").await, LONG, steps(1)).await.steps, Some(steps(1)), "{kind}");
+    }
+}
+
+/// Holds a write of steps in the network until a newer one has passed it on another connection.
+async fn overtake(direct: impl Store, delayed: impl Store, proxy: &Proxy) {
+    let (id, token) = (id("k"), claimed(&delayed, "k").await);
+    let _ = delayed.renew(&id, token, LONG, Some(&steps(1))).await.unwrap();
+    proxy.silence(true);
+    let (older, newer) = (steps(2), steps(3));
+    let (late, ()) = tokio::join!(delayed.renew(&id, token, LONG, Some(&older)), async {
+        let _ = direct.renew(&id, token, Lease { term: Duration::ZERO, ..LONG }, Some(&newer)).await.unwrap();
+        proxy.silence(false);
+    });
+    let record = direct.lookup(&id).await.unwrap().unwrap();
+    assert!(matches!(record.state, State::InFlight { .. }), "the older write came last");
+    assert_eq!((late.unwrap(), record.steps), (Fenced::Applied, Some(newer)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_the_network_holds_back_erases_no_newer_step() {
+    if let Some(server) = postgres::Server::shared() {
+        let database = server.database().await;
+        let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
+        let delayed = PgPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
+        let direct = PostgresStore::new(pool);
+        direct.migrate().await.unwrap();
+        overtake(direct, PostgresStore::new(delayed).statement_time(PATIENCE), &proxy).await;
+    }
+    if let Some(server) = mysql::Server::shared() {
+        let database = server.database().await;
+        let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
+        let delayed = MySqlPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
+        let direct = MySqlStore::new(pool);
+        direct.migrate().await.unwrap();
+        overtake(direct, MySqlStore::new(delayed).statement_time(PATIENCE), &proxy).await;
+    }
+    if let Some(server) = redis_server::Server::shared() {
+        let (proxy, prefix) = (Proxy::before(server.address()).await, redis_server::prefix());
+        let delayed = redis_server::connect_patiently(&format!("redis://127.0.0.1:{}", proxy.port())).await;
+        let direct = RedisStore::new(server.connect_patiently().await).prefix(prefix.clone());
+        overtake(direct, RedisStore::new(delayed).prefix(prefix), &proxy).await;
     }
 }

@@ -106,7 +106,8 @@ impl Table {
         let sql = format!(
             "{TAG}{settings}insert into {receipts} (scope, idempotency_key, created_at, name_hash, receipt) \
              select t.scope, t.idempotency_key, t.created_at, {name_hash}, {receipt} \
-             from (select convert(/*!80000 cast( */ ? /*!80000 as char(16777215)) */ using ascii) as p) m \
+             from (select convert(/*!80000 cast( */ ? /*!80000 as char(16777215) character set ascii) */ \
+             using ascii) as p) m \
              left join {records} t force index (primary) on t.scope = {scope} and t.idempotency_key = {key} \
              and t.token = {token} and t.status = 'STARTED' and t.expires_at > {NOW} \
              where exp(1000 * (t.token is null)) > 0 lock in share mode"
