@@ -12,6 +12,7 @@ pub(crate) mod failure;
 pub(crate) mod fingerprinter;
 mod framing;
 mod guard;
+mod handling;
 pub(crate) mod key_source;
 mod keyless;
 #[cfg(feature = "utoipa")]

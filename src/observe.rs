@@ -126,6 +126,10 @@ pub(crate) enum Event<'a> {
     ResultNotStored(&'a RecordId),
     /// The steps of a run do not fit those of an earlier attempt. The text says why.
     StepsChanged(&'a RecordId, &'a str),
+    /// The receipt with this name has committed, although its work returned an error.
+    ReceiptOverError(&'a RecordId, &'a str),
+    /// A transaction was used where its rollback would not undo what depends on it.
+    TransactionMisused(&'a RecordId),
     /// A purge removed this many records.
     Purged(usize),
     /// A request carries credentials, but the layer has no scope.

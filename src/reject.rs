@@ -66,8 +66,8 @@ pub enum Rejection {
     StoreFull,
     /// The maximum number of runs is reached, so the handler did not run. 503.
     TooManyRuns,
-    /// The handler ran, but it is not known whether its transaction was committed. A retry finds out, and runs again
-    /// only if it was not. Only with [`transactional`](crate::IdempotencyLayer::transactional). 503.
+    /// The handler ran, but its response is not final: it is not known whether a transaction was committed, or an error
+    /// followed a step that the engine could not finish. A retry finds out, and continues the work. 503.
     NotCommitted,
     /// The record of this key cannot be read, so the handler did not run. 500.
     RecordDamaged,
@@ -83,12 +83,15 @@ pub enum Rejection {
         /// Tells the client what is wrong.
         detail: &'static str,
     },
+    /// The store can never keep this key, for example because its encoding lacks a character of the scope. The handler
+    /// did not run, also with [`OnOutage::Proceed`](crate::OnOutage::Proceed). 500.
+    StoreRejected,
 }
 
 impl Rejection {
     /// One example of each kind of rejection.
     #[cfg(any(feature = "metrics", feature = "utoipa"))]
-    pub(crate) fn examples(limit: usize) -> [Self; 17] {
+    pub(crate) fn examples(limit: usize) -> [Self; 18] {
         [
             Self::KeyMissing,
             Self::KeyMalformed(KeyError::Repeated),
@@ -107,6 +110,7 @@ impl Rejection {
             Self::TimedOut,
             Self::BadSignature,
             Self::Custom { status: StatusCode::BAD_REQUEST, detail: "The request was not executed." },
+            Self::StoreRejected,
         ]
     }
 
@@ -143,6 +147,7 @@ impl Rejection {
             Self::TimedOut => ("timed-out", "The request took too long and was interrupted"),
             Self::BadSignature => ("bad-signature", "The signature is missing or wrong"),
             Self::Custom { .. } => ("refused", "The request was refused"),
+            Self::StoreRejected => ("store-rejected", "This idempotency key cannot be stored"),
             Self::RecordDamaged => ("record-damaged", "The record of this idempotency key cannot be read"),
         }
     }
@@ -161,7 +166,7 @@ impl Rejection {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Self::Custom { status, .. } if status.is_client_error() || status.is_server_error() => *status,
-            Self::RecordDamaged | Self::Custom { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::RecordDamaged | Self::StoreRejected | Self::Custom { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 
@@ -216,6 +221,7 @@ impl Rejection {
             Self::TimedOut => "The request may have taken effect. Retry with the same key.",
             Self::BadSignature => "The delivery could not be verified, so it was not executed.",
             Self::Custom { detail, .. } => detail,
+            Self::StoreRejected => "The request was not executed, and a retry will be refused too.",
             Self::RecordDamaged => "The request may have been executed before, so it was not executed again.",
         })
     }
@@ -340,7 +346,8 @@ mod tests {
             Rejection::TimedOut => 14,
             Rejection::BadSignature => 15,
             Rejection::Custom { .. } => 16,
+            Rejection::StoreRejected => 17,
         };
-        assert!(Rejection::examples(7).iter().map(number).eq(0..17));
+        assert!(Rejection::examples(7).iter().map(number).eq(0..18));
     }
 }

@@ -1,10 +1,10 @@
-//! The protocol. One [`Run`] carries a piece of guarded work from its claim to its end.
+//! The protocol. [`Claimant::perform`] carries a piece of guarded work from its claim to its end.
 //!
 //! ```text
-//! start ── claim ──► ours ───────► the work ──► complete             retries get the stored response
-//!            │                              ├─► end_without_effect   the key is as before
-//!            │                              └─► abandon              the next run has a higher attempt number
-//!            └─────► another's ──► replay, wait, refuse, or take over an abandoned record
+//! claim ──► ours ───────► the work ──► complete   retries get the stored response
+//!   │                              ├─► release    the key is as before
+//!   │                              └─► abandon    the next run has a higher attempt number
+//!   └─────► another's ──► replay, wait, refuse, or take over an abandoned record
 //! ```
 //!
 //! Nothing in this file or its folder knows a request, a front end or a database. Responses are only values that it stores.
@@ -12,9 +12,11 @@
 mod abandoned;
 mod attempt;
 mod claim;
+mod ending;
 mod engine;
 mod executions;
 mod leases;
+mod ownership;
 mod policy;
 mod result;
 mod status;
@@ -24,7 +26,10 @@ mod transaction;
 mod waiters;
 mod writes;
 
-use std::sync::Arc;
+use std::{panic::resume_unwind, sync::Arc};
+
+use bytes::Bytes;
+use http::Response;
 
 pub use self::{
     abandoned::Settled,
@@ -33,187 +38,195 @@ pub use self::{
     status::KeyStatus,
     steps::{Receipt, StepError},
 };
-use self::{claim::decide, policy::Policy, supervision::Supervision};
-pub(crate) use self::{
-    engine::{Engine, with_timeout},
+use self::{
+    claim::Start,
+    ending::ClientGets,
     executions::{Execution, Executions},
+    ownership::Ownership,
+    policy::Policy,
+};
+pub(crate) use self::{
+    claim::{Claimant, Recognize},
+    ending::{Ending, Meaning, Report},
+    engine::{Engine, with_timeout},
+    ownership::Progress,
     policy::Function,
     result::Encoded,
-    supervision::Progress,
-    writes::Ending,
 };
 use crate::{
-    fingerprint::Fingerprint,
-    observe::{self, Event, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Record, RecordId, StoreError, StoreTransaction, Token},
-    task::MustFinish,
+    store::{Committed, Fenced, StoreError, StoreTransaction, Token},
+    task::Catch,
 };
 
-/// One piece of guarded work.
-///
-/// The run owns the record from a successful claim until one of the methods that end it.
-pub(crate) struct Run {
-    pub(crate) engine: Arc<Engine>,
-    pub(crate) id: RecordId,
-    /// Contains the random token of this run, which every later write carries.
-    pub(crate) claim: Claim,
-    /// 1 for the first run of a key, and one more after each interrupted run.
-    pub(crate) attempt: u32,
-    /// The whole seconds that were left of the lease of another run, when a claim last met one.
-    pub(crate) owner_lease_secs: u32,
-    /// Exists from just before a claim is sent until the last write. A drain waits for it.
-    execution: Option<Execution>,
-    /// The writes of the work in the database, until they are committed or rolled back.
-    // Boxed twice, so it takes only one word in the future of a layer without transactions. See `guard`.
-    transaction: Option<Box<Box<dyn StoreTransaction>>>,
-    /// Whether this run has to continue after its client has disconnected. See [`RunToEndFuture`](crate::RunToEndFuture).
-    must_finish: MustFinish,
-    supervision: Option<Box<Supervision>>,
-    /// Whether to wait for the lease of another process, which may have died, if the policy sets no wait.
-    pub(crate) waits_for_lease: bool,
+/// A piece of work, as a front end gives it to the engine. It keeps its own result.
+pub(crate) trait Work {
+    /// Returns the claim of a layer around this one for the same request, and how to recognize the work after a mismatch.
+    fn identity(&self) -> (Option<Token>, impl Recognize);
+
+    /// Returns the record for the response of an [`OnAbandoned::ask`] callback.
+    fn encode(&self, response: &mut Response<Bytes>) -> StoredResponse;
+
+    /// Does the work without a record. There is no attempt if a layer around this one has the record.
+    fn run_unguarded(&mut self, attempt: Option<Attempt>) -> impl Future<Output = ()>;
+
+    /// Does the work, and reports how it wants its run to end.
+    fn run(&mut self, attempt: Attempt, run: &Run) -> impl Future<Output = Report>;
+
+    /// Drops whatever may still use the transaction, such as a body that is being produced, because the store is needed.
+    fn let_go(&mut self) {}
 }
 
-/// How a run starts.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Start {
-    /// The record is ours. Do the work, then end the run.
-    Run { attempt: u32 },
-    /// The store is unavailable. Do the work without protection.
-    Unprotected,
-    /// A layer around this one has claimed the record for the same request. Do the work, and leave the record to that
-    /// layer.
-    Nested,
-    /// Do nothing, and send this reply.
+/// A run that owns its record.
+pub(crate) struct Run {
+    ownership: Arc<Ownership>,
+    /// Exists until the last write. A drain waits for it.
+    execution: Option<Execution>,
+    /// The writes of the work in the database, until they are committed or rolled back.
+    transaction: Option<Box<dyn StoreTransaction>>,
+}
+
+/// What a caller gets.
+pub(crate) enum Performed {
+    /// The result of the work, which ran without a record.
+    Unguarded,
+    /// The result of the work. If its report was partial, the run may continue.
+    Worked { run: Run, is_stored: bool },
+    /// The response of an [`OnAbandoned::ask`] callback, which is now stored.
+    Verdict(Box<Response<Bytes>>),
+    /// This, whether or not the work ran.
     Reply(Reply),
 }
 
-/// The reply to a caller without a run of its own.
-#[derive(Debug, PartialEq, Eq)]
+/// What a caller gets in place of the result of its own work.
+#[derive(Debug)]
 pub(crate) enum Reply {
     Stored(StoredResponse),
-    Refused(Rejection),
+    /// A rejection, and the failure of the store that caused it.
+    Refused(Rejection, Option<StoreError>),
+}
+
+impl From<Rejection> for Reply {
+    fn from(rejection: Rejection) -> Self {
+        Self::Refused(rejection, None)
+    }
+}
+
+impl Claimant {
+    /// Claims the record, asks about earlier runs, does the work and ends its run. A panic of the work continues after that.
+    // Each request allocates this future, so rare parts are boxed, here and in what it calls. See `guard`.
+    pub(crate) async fn perform(&mut self, work: &mut impl Work) -> Performed {
+        let (outer, recognize) = work.identity();
+        let start = self.start(outer, &recognize).await;
+        drop(recognize);
+        let mut run = 'ours: {
+            let attempt = match start {
+                Start::Run(run) => break 'ours run,
+                Start::Reply(reply) => return Performed::Reply(reply),
+                Start::Unprotected => Some(Attempt::unprotected(&self.id, self.claim.fingerprint)),
+                Start::Nested => None,
+            };
+            Box::pin(work.run_unguarded(attempt)).await;
+            return Performed::Unguarded;
+        };
+        if self.attempt > 1
+            && let Some(performed) = Box::pin(run.ask(work)).await
+        {
+            return performed;
+        }
+        let Some(attempt) = run.attempt() else {
+            let _ = Box::pin(run.end(Report::nothing_done(), || ())).await;
+            return Performed::Reply(Rejection::StoreUnavailable.into());
+        };
+        let report = match (Catch { future: run.supervise(work.run(attempt, &run)) }).await {
+            Ok(Some(report)) => report,
+            Ok(None) => {
+                Box::pin(run.abandon()).await;
+                return Performed::Reply(Rejection::TimedOut.into());
+            }
+            Err(panic) => {
+                Box::pin(run.abandon()).await;
+                resume_unwind(panic)
+            }
+        };
+        match run.end(report, || work.let_go()).await {
+            Ok(is_stored) => Performed::Worked { run, is_stored },
+            Err(reply) => Performed::Reply(reply),
+        }
+    }
 }
 
 impl Run {
-    /// Prepares a run. The fingerprint distinguishes its work from other work with the same key.
-    pub(crate) fn new(engine: &Arc<Engine>, id: RecordId, fingerprint: Fingerprint, must_finish: MustFinish) -> Self {
-        let claim = Claim::new(Token::random(), fingerprint, engine.policy.lease());
-        let engine = Arc::clone(engine);
-        Self {
-            engine,
-            id,
-            claim,
-            attempt: 0,
-            owner_lease_secs: 0,
-            execution: None,
-            transaction: None,
-            must_finish,
-            supervision: None,
-            waits_for_lease: false,
-        }
-    }
-
-    fn execution(&mut self) -> &mut Execution {
-        self.execution.get_or_insert_with(|| self.engine.executions.enter(self.claim.token))
-    }
-
-    /// Checks that the record is still ours after a pause in which its lease may have ended. If it is not, returns the
-    /// reply to the caller.
-    pub(crate) async fn confirm(&mut self) -> Option<Reply> {
-        match self.engine.confirm(&self.id, self.claim.token).await {
-            Ok(Some(_)) => None,
-            Ok(None) => {
-                // If no other run has the key, the next one has to learn of the earlier runs.
-                self.abandon().await;
-                let superseding = self.superseding().await;
-                Some(superseding.unwrap_or(Reply::Refused(Rejection::InFlight)))
-            }
-            Err(_) => {
-                let _ = self.end_without_effect().await;
-                Some(Reply::Refused(Rejection::StoreUnavailable))
-            }
-        }
-    }
-
-    /// Stores the response of the work. From now on, retries get it.
+    /// Ends this run as [`ending::decide`] says, and returns whether its response is stored. After a partial report, the run
+    /// continues instead, unless its transaction or its interruption has ended it.
+    ///
+    /// `let_go` drops whatever may still use the transaction.
     ///
     /// # Errors
     ///
-    /// If another run has taken over the key, returns the reply that the caller gets instead, because a key has only
-    /// one response.
-    pub(crate) async fn complete(&mut self, response: StoredResponse) -> Result<(), Reply> {
-        match self.end(Ending::Complete(response)).await {
-            // Boxed, because it is rare.
-            Fenced::Lost => Box::pin(self.superseding()).await.map_or(Ok(()), Err),
-            Fenced::Applied => Ok(()),
+    /// Returns the reply that the caller gets in place of the result of the work.
+    pub(crate) async fn end(&mut self, report: Report, let_go: impl FnOnce()) -> Result<bool, Reply> {
+        // A rollback may show only now that the transaction has failed. And a commit in doubt may be waiting for its locks.
+        if !report.commits || self.ownership.has_misused_transaction() {
+            self.roll_back().await;
         }
-    }
-
-    /// Ends a run without an effect: nothing was done, or everything is rolled back.
-    pub(crate) async fn end_without_effect(&mut self) -> Fenced {
+        if report.needs_certainty() && self.ownership.has_commit_in_doubt() {
+            Box::pin(self.ownership.resolve_commits()).await;
+        }
+        let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.ending, Ending::Release));
+        let (mut ending, client_gets) = self.ownership.decide(report);
+        if let Ending::Complete(response) = &mut ending {
+            if self.transaction.is_some() {
+                match Box::pin(self.commit(response)).await {
+                    Ok(Committed::Applied) => return Ok(true),
+                    Ok(Committed::Untouched) => {}
+                    failed => {
+                        let_go();
+                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| true);
+                    }
+                }
+            }
+            if is_partial {
+                return Ok(true);
+            }
+        } else if client_gets == ClientGets::NotCommitted {
+            let_go();
+        }
         self.roll_back().await;
-        // This run did nothing, but an earlier one may have done something, and the next one has to learn of it.
-        self.end(if self.attempt > 1 { Ending::Abandon } else { Ending::Release }).await
+        let is_stored = matches!(ending, Ending::Complete(_));
+        if self.write_last(ending, is_interrupted).await == Fenced::Lost && is_interrupted {
+            self.ownership.report_loss();
+            // A key has only one response.
+            if is_stored && let Some(reply) = Box::pin(self.ownership.superseding()).await {
+                return Err(reply);
+            }
+        }
+        match client_gets {
+            ClientGets::Own => Ok(is_stored),
+            ClientGets::NotCommitted => Err(Reply::Refused(Rejection::NotCommitted, self.ownership.misuse())),
+        }
     }
 
     /// Ends an interrupted run. Its lease ends at once, and the next run has a higher attempt number.
     pub(crate) async fn abandon(&mut self) {
-        self.roll_back().await;
-        observe::set_outcome(Outcome::Abandoned);
-        if let Ok(Fenced::Lost) = self.engine.abandon(&self.id, &self.claim).await {
-            observe::emit(&Event::LeaseLost(&self.id));
-        }
-        self.execution = None;
+        let _ = self.end(Report::interrupted(), || ()).await;
     }
 
-    /// Returns a run that owns the record and continues separately.
-    pub(crate) fn detach(&mut self) -> Self {
-        self.execution();
-        Self {
-            engine: Arc::clone(&self.engine),
-            id: self.id.clone(),
-            claim: self.claim.clone(),
-            attempt: self.attempt,
-            owner_lease_secs: 0,
-            execution: self.execution.take(),
-            transaction: None,
-            must_finish: self.must_finish.clone(),
-            supervision: self.supervision.take(),
-            waits_for_lease: false,
-        }
+    /// Returns whether the last write is done or left to the background.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.execution.is_none()
     }
 
     /// Gives the turn of this run to another one, because this run only waits from now on.
     pub(crate) fn release_permit(&mut self) {
-        self.execution().permit = None;
+        if let Some(execution) = &mut self.execution {
+            execution.permit = None;
+        }
     }
 
-    /// Returns the reply for a key that another run has taken over, if there is such a run.
-    async fn superseding(&self) -> Option<Reply> {
-        let rejection = match self.look_up().await {
-            Ok(record) => return self.reply_of(record?),
-            Err(error) if error.is_damaged() => Rejection::RecordDamaged,
-            // A retry gets the response.
-            Err(_) => Rejection::InFlight,
-        };
-        observe::set_outcome(Outcome::Superseded);
-        Some(Reply::Refused(rejection))
-    }
-
-    /// Returns the reply that this record means for the caller, or `None` if the record belongs to another request.
-    fn reply_of(&self, record: Record) -> Option<Reply> {
-        let reply = match decide(Claimed::Existing(record), &self.claim, &self.engine.policy) {
-            Ok(Start::Reply(reply)) if reply != Reply::Refused(Rejection::Mismatch) => reply,
-            Ok(_) => return None,
-            Err(_) => Reply::Refused(Rejection::InFlight),
-        };
-        observe::set_outcome(Outcome::Superseded);
-        Some(reply)
-    }
-
-    async fn look_up(&self) -> Result<Option<Record>, StoreError> {
-        self.engine.with_timeout("lookup", self.engine.store.lookup(&self.id)).await
+    /// Returns what this key has begun. In a later attempt, this may have to read the record.
+    pub(crate) async fn progress(&self) -> Progress {
+        self.ownership.progress().await
     }
 }

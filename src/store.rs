@@ -17,7 +17,7 @@ mod error;
 mod inspect;
 #[cfg(feature = "memory")]
 pub(crate) mod memory;
-mod monitor;
+pub(crate) mod monitor;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
 #[cfg(feature = "postgres")]

@@ -75,11 +75,6 @@ impl<B: HttpBody<Data = Bytes>> Body<B> {
     }
 
     /// Returns what another task sends, until that task reports the end. `left` is the length in bytes if it is known.
-    /// Returns the trailers of a body in memory.
-    pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
-        if let Kind::Buffered { trailers, .. } = &self.kind { trailers.as_deref() } else { None }
-    }
-
     pub(crate) fn flowing(left: Option<u64>) -> (Self, UnboundedSender<Piece>) {
         let (sender, pieces) = mpsc::unbounded_channel();
         (Self { kind: Kind::Flowing { pieces, left } }, sender)

@@ -24,7 +24,7 @@ use crate::{
     },
     observe::{self, Event, Throttle},
     reject::Rejection,
-    run::{Engine, Function, Run},
+    run::{Engine, Function},
     store::RecordId,
 };
 
@@ -227,15 +227,6 @@ impl Config {
         Ok(found)
     }
 
-    /// Returns whether a response commits the handler's transaction. An error response does so only if the handler
-    /// itself has added `Outcome::Done`. The outcome function of the layer is not enough.
-    pub(crate) fn is_committed(&self, head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
-        if let Some(commits) = &self.deprecated.commit_when {
-            return (commits.0)(head);
-        }
-        head.extensions.get::<Outcome>() == Some(&Outcome::Done) || is_success(head, trailers)
-    }
-
     /// Returns which headers of a response are replayed.
     pub(crate) fn is_replayed(&self, headers: &HeaderMap) -> impl Fn(&HeaderName) -> bool {
         let is_never_replayed = is_never_replayed(headers);
@@ -262,26 +253,4 @@ impl Config {
         (self.rejection_response.0)(rejection, &mut response);
         response
     }
-}
-
-/// Returns whether an error response is no answer of the application: it follows a failure of the engine, or a step
-/// whose outcome is unknown. Only the handler itself can declare the second case done.
-pub(crate) fn is_interruption(run: &Run, head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
-    !is_success(head, trailers)
-        && (run.has_own_failure() || run.has_step_in_doubt() && head.extensions.get() != Some(&Outcome::Done))
-}
-
-/// Returns whether a response reports no error, neither by its status nor in the way of gRPC.
-fn is_success(head: &response::Parts, trailers: Option<&HeaderMap>) -> bool {
-    (head.status.is_success() || head.status.is_redirection())
-        && !is_grpc_error(&head.headers)
-        && !trailers.is_some_and(is_grpc_error)
-}
-
-static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-
-/// Returns whether a gRPC response is an error. Its status is still 200, and the error is in the trailers, or in the
-/// headers if there is no message.
-fn is_grpc_error(fields: &HeaderMap) -> bool {
-    has(fields, &GRPC_STATUS) && fields[&GRPC_STATUS] != "0"
 }

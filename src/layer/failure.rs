@@ -95,7 +95,7 @@ mod sql {
     const NO_TRANSACTION: &str = concat!(
         r#"{"type":"urn:tower-idempotency:problem:no-transaction","title":"This request has no transaction","status":500,"#,
         r#""detail":"This handler needs a transaction. Either the request has no idempotency key, or no "#,
-        r#"IdempotencyLayer in transactional mode guards this route and method. The request was not executed."}"#
+        r#"IdempotencyLayer in transactional mode guards this route and method."}"#
     );
     const TRANSIENT: &str = concat!(
         r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":503,"#,
@@ -103,7 +103,7 @@ mod sql {
     );
     const FAILED: &str = concat!(
         r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":500,"#,
-        r#""detail":"Nothing was changed. A retry of the same request will fail again."}"#
+        r#""detail":"The transaction was rolled back. Steps that had finished before it are not undone."}"#
     );
 
     impl NoTransaction {

@@ -240,9 +240,11 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
         Rejection::StoreFull => engine.policy.outage == OnOutage::Refuse,
         Rejection::TooManyRuns => engine.policy.max_runs.is_some(),
 Rejection::TimedOut => engine.policy.run_timeout.is_some(),
-        Rejection::NotCommitted => engine.transactions.is_some(),
+        // Any handler may use steps or receipts.
+        Rejection::NotCommitted => true,
         Rejection::KeyMalformed(_)
         | Rejection::BodyTooLarge { .. }
+        | Rejection::StoreRejected
         | Rejection::BodyIncomplete
         | Rejection::Mismatch
         | Rejection::InFlight

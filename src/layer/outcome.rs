@@ -1,8 +1,15 @@
 //! What a response says about its request.
 
-use http::{StatusCode, response};
+use http::{HeaderMap, HeaderName, StatusCode, response};
 
-use crate::{deprecated::names::marked_outcome, layer::config::Shared, observe::Event, run::Progress, store::RecordId};
+use crate::{
+    deprecated::names::marked_outcome,
+    layer::{config::Shared, framing::has},
+    observe::Event,
+    response::StoredResponse,
+    run::{Ending, Meaning, Progress, Report},
+    store::RecordId,
+};
 
 /// What a response says about its request. It decides what a retry gets.
 ///
@@ -96,6 +103,13 @@ impl Outcome {
 struct LayerDefault(Outcome);
 
 impl Shared {
+    /// Returns whether the outcome of a response, or a warning about it, depends on what its key has begun.
+    pub(super) fn depends_on_progress(&self, head: &response::Parts) -> bool {
+        head.status.as_u16() >= 400
+            && stated(head).is_none()
+            && (self.engine.policy.is_recommended || Outcome::of_status(head.status) == Outcome::Done)
+    }
+
     /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
     pub(super) fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
         if let Some(outcome) = stated(head) {
@@ -115,15 +129,31 @@ impl Shared {
     fn default_outcome(&self, status: StatusCode, progress: Progress) -> Outcome {
         let is_recommended = self.engine.policy.is_recommended;
         match Outcome::of_status(status) {
-            _ if is_recommended && is_failure(status) && progress.has_begun() => Outcome::Interrupted,
+            _ if is_recommended && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
             // Only the handler can know that it did nothing.
             Outcome::Done if !self.config.preset.is_final(status) => Outcome::Interrupted,
             // A preset says which errors its senders expect again.
             Outcome::Done if is_recommended && self.config.preset.is_none() && is_correctable(status) => {
-                if progress.this_run { Outcome::Done } else { Outcome::NothingDone }
+                if progress.in_this_run { Outcome::Done } else { Outcome::NothingDone }
             }
             outcome => outcome,
         }
+    }
+
+    /// Returns the report for a response that is to be stored. An error commits the handler's transaction only if the
+    /// handler itself has added `Outcome::Done`. The outcome function of the layer is not enough.
+    pub(super) fn report(
+        &self,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        stored: StoredResponse,
+    ) -> Report {
+        let meaning = meaning(head, trailers);
+        let commits = match &self.config.deprecated.commit_when {
+            Some(commits) => self.engine.transactions.is_some() && (commits.0)(head),
+            None => matches!(meaning, Meaning::Success | Meaning::Verdict),
+        };
+        Report { commits, ..Report::new(Ending::Complete(stored), meaning) }
     }
 
     /// Warns of a stored response that its handler probably did not mean to be final.
@@ -140,13 +170,34 @@ impl Shared {
     }
 }
 
+/// Returns what a client concludes from a response.
+pub(super) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> Meaning {
+    let is_grpc_error = is_grpc_error(&head.headers) || trailers.is_some_and(is_grpc_error);
+    if (head.status.is_success() || head.status.is_redirection()) && !is_grpc_error {
+        Meaning::Success
+    } else if head.extensions.get() == Some(&Outcome::Done) {
+        Meaning::Verdict
+    } else if is_failure(head.status) || Outcome::of_status(head.status) != Outcome::Done {
+        Meaning::Failure
+    } else {
+        Meaning::Refusal
+    }
+}
+
+/// Returns whether a gRPC response is an error. Its status is still 200, and the error is in the trailers, or in the
+/// headers if there is no message.
+fn is_grpc_error(fields: &HeaderMap) -> bool {
+    static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+    has(fields, &GRPC_STATUS) && fields[&GRPC_STATUS] != "0"
+}
+
 /// Returns the outcome that the handler has added to its response.
-pub(super) fn stated(head: &response::Parts) -> Option<Outcome> {
+fn stated(head: &response::Parts) -> Option<Outcome> {
     marked_outcome(&head.extensions).or_else(|| head.extensions.get().copied())
 }
 
 /// Returns whether a status says that the server has failed, so clients send the same request again.
-pub(super) fn is_failure(status: StatusCode) -> bool {
+fn is_failure(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
 }
 

@@ -84,7 +84,7 @@ impl<S> IdempotencyLayer<S> {
     /// * Only the [meaning of the body](Fingerprinter::semantic_body) is compared. A mismatch gets 422.
     /// * Refusals are the protocol's flat JSON errors.
     /// * No 5xx is stored, so a retry runs. Except after a 503, it sees that it is attempt 2 and needs the same body,
-    ///   because the first run may have charged. Respond with [`Outcome::NothingDone`] to free the key for any body.
+    ///   because the first run may have charged. Respond with [`Outcome::NothingDone`](crate::Outcome::NothingDone) to free the key for any body.
     /// * The [`retention`](Self::retention) is raised to 24 h.
     ///
     /// Options that you set afterwards take precedence.

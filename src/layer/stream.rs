@@ -26,26 +26,24 @@ use crate::{
     layer::{
         body::{Body, Piece, without_marker},
         capture::{Flow, SHORT},
-        config::{Shared, is_interruption},
+        config::Shared,
+        outcome::meaning,
     },
+    observe,
     response::StoredResponse,
-    run::{Ending, OnAbandoned, Run},
-    store::Fenced,
+    run::{Ending, Meaning, OnAbandoned, Report, Run},
 };
 
 /// Produces a response in a separate task, and returns the body for the client. The run ends when the response is
-/// complete, unless a transaction has already ended it.
-pub(crate) fn start<B>(
-    shared: Arc<Shared>,
-    mut run: Run,
-    is_committed: bool,
-    head: &response::Parts,
-    mut flow: Flow<B>,
-) -> Body<B>
+/// complete, unless it has already ended.
+pub(crate) fn start<B>(shared: Arc<Shared>, mut run: Run, head: &response::Parts, mut flow: Flow<B>) -> Body<B>
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
+    if !run.has_ended() {
+        observe::set_outcome(observe::Outcome::Streaming);
+    }
     let (body, pieces) = Body::flowing(flow.rest.size_hint().exact().map(|rest| rest + flow.start.len() as u64));
     let (status, head) = (head.status, head.clone());
     let mut client = Client { pieces, turn: Arc::new(Semaphore::new(1)), has_stalled: false };
@@ -90,21 +88,22 @@ where
         drop(flow.rest);
         // The last piece is sent after the record is written.
         match end {
-            _ if is_committed => {}
-            Ok(()) if is_interruption(&run, &head, flow.trailers.as_deref()) => run.abandon().await,
+            _ if run.has_ended() => {}
             Ok(()) => {
                 let keep = shared.config.is_replayed(&head.headers);
                 let whole = flow.record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
-                if run.end(Ending::Complete(stored)).await == Fenced::Lost {
-                    // A key has only one response. A retry gets it.
-                    end = Err("another run has the key of this response".into());
+                let report = Report::new(Ending::Complete(stored), meaning(&head, flow.trailers.as_deref()));
+                if run.end(report, || ()).await.is_err() {
+                    // A key has only one response, and a retry gets it.
+                    end = Err("this response is not the one of its key".into());
                 }
             }
             // Only the client's leaving has ended this run, and that must not make the handler run twice. The other
             // policies rerun nothing unasked.
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
-                let _ = run.end(Ending::Complete(StoredResponse::not_replayable(status))).await;
+                let cut_off = Ending::Complete(StoredResponse::not_replayable(status));
+                let _ = run.end(Report::new(cut_off, Meaning::Success), || ()).await;
             }
             Err(_) => run.abandon().await,
         }

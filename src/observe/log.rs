@@ -5,7 +5,7 @@ use std::{error::Error, io, iter};
 use tracing::{Level, debug, enabled, error, field, warn};
 
 use super::{Event, Outcome};
-use crate::store::StoreError;
+use crate::store::{StoreError, TransactionMonitor};
 
 /// The target of all spans and events, whatever file they are in.
 pub(super) const TARGET: &str = "tower_idempotency";
@@ -59,6 +59,20 @@ pub(super) fn emit(event: &Event<'_>) {
         Event::StepsChanged(id, why) => {
             let hash = id.key_hash();
             warn!(target: TARGET, { idempotency.key_hash = hash, reason = why }, "a step has no result");
+        }
+        Event::ReceiptOverError(id, name) => {
+            let hash = id.key_hash();
+            warn!(
+                target: TARGET,
+                { idempotency.key_hash = hash, step = name },
+                "a receipt has committed although its work returned an error, so the call succeeds. That is right if only \
+                 the reply to the commit was lost. If the statement was executed outside of your transaction, for example on \
+                 the pool, your writes are missing"
+            );
+        }
+        Event::TransactionMisused(id) => {
+            let hash = id.key_hash();
+            warn!(target: TARGET, { idempotency.key_hash = hash }, "a run cannot complete: {}", TransactionMonitor::MISUSE);
         }
         Event::ResultNotStored(id) => {
             let hash = id.key_hash();

@@ -82,6 +82,8 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::GivenUp(_)
         | Event::ResultNotStored(_)
         | Event::StepsChanged(..)
+        | Event::ReceiptOverError(..)
+        | Event::TransactionMisused(_)
         | Event::ScopeReplaced
         | Event::ErrorStoredOverSteps(..)
         | Event::DenialStored(..)

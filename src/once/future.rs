@@ -2,7 +2,6 @@
 
 use std::{
     fmt,
-    panic::resume_unwind,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
@@ -23,9 +22,9 @@ use crate::{
     observe::{self, Event},
     reject::Rejection,
     response::StoredResponse,
-    run::{Attempt, Encoded, Engine, Reply, Run, Start},
-    store::RecordId,
-    task::{Catch, MustFinish, RunToEndFuture},
+    run::{Attempt, Claimant, Encoded, Ending, Engine, Meaning, Performed, Recognize, Reply, Report, Run, Work},
+    store::{RecordId, StoreError, Token},
+    task::{MustFinish, RunToEndFuture},
 };
 
 /// The result of [`OnceKey::run`](crate::OnceKey::run), and whether its work ran now.
@@ -128,13 +127,24 @@ impl<T, E> OnceFuture<T, E> {
         let (must_finish, is_nothing) = (MustFinish::default(), Arc::new(OnceLock::new()));
         let (finishing, test) = (must_finish.clone(), Arc::clone(&is_nothing));
         let ran = async move {
-            let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None))?;
+            let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
             observe::identified(&id);
-            let mut run = Run::new(&engine, id, fingerprint, finishing);
+            let mut job = Job { engine, work: Some(work), is_nothing: test, result: None };
+            let mut claimant = Claimant::new(&job.engine, id, fingerprint, finishing);
             // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
-            run.waits_for_lease = true;
-            let ran = once(&mut run, work, |error| test.get().is_some_and(|test: &Test<E>| test(error))).await;
-            ran.map_err(|error| explain(error, Some(&run)))
+            claimant.waits_for_lease = true;
+            let (ran, cause) = match claimant.perform(&mut job).await {
+                Performed::Unguarded | Performed::Worked { .. } => {
+                    (job.result.expect("the work has returned").map(Ran::Now), None)
+                }
+                Performed::Verdict(response) => (read(response.into_body()), None),
+                Performed::Reply(Reply::Stored(stored)) => {
+                    observe::set_outcome(observe::Outcome::Replayed);
+                    (read(stored.body()), None)
+                }
+                Performed::Reply(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
+            };
+            ran.map_err(|error| explain(error, Some(&claimant), cause))
         };
         Self { future: RunToEndFuture::new(observe::request(ran), must_finish), is_nothing }
     }
@@ -154,64 +164,58 @@ impl<T, E> fmt::Debug for OnceFuture<T, E> {
     }
 }
 
-/// Claims the record, does the work, and keeps its result.
-async fn once<T, E, W, F>(run: &mut Run, work: W, is_nothing: impl Fn(&E) -> bool) -> Result<Ran<T>, OnceError<E>>
+/// The work of one call, and then its result.
+struct Job<W, T, E> {
+    engine: Arc<Engine>,
+    work: Option<W>,
+    is_nothing: Arc<OnceLock<Test<E>>>,
+    result: Option<Result<T, OnceError<E>>>,
+}
+
+const ONCE: &str = "the engine runs the work at most once";
+
+impl<T, E, W, F> Work for Job<W, T, E>
 where
     T: Serialize + DeserializeOwned,
     W: FnOnce(Attempt) -> F,
     F: Future<Output = Result<T, E>>,
 {
-    match run.start(None, &|_, _| None).await {
-        Start::Run { .. } => {}
-        Start::Reply(reply) => return earlier(reply),
-        Start::Unprotected | Start::Nested => {
-            return work(Attempt::unprotected(&run.id, run.claim.fingerprint))
-                .await
-                .map(Ran::Now)
-                .map_err(OnceError::Failed);
-        }
+    fn identity(&self) -> (Option<Token>, impl Recognize) {
+        (None, |_, _| None)
     }
-    if run.attempt > 1 {
-        match run.ask(|response| StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)).await {
-            Ok(None) => {}
-            Ok(Some(response)) => return read(response.into_body()),
-            Err(reply) => return earlier(reply),
-        }
+
+    fn encode(&self, response: &mut Response<Bytes>) -> StoredResponse {
+        StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)
     }
-    let attempt = run.attempt().await.map_err(refuse)?;
-    // Nothing that the user wrote is called outside of this, so the run ends after each panic.
-    let worked = async {
-        match run.supervise(async { work(attempt).await }).await {
-            Some(Ok(result)) => Ok(encode(run, result)),
-            Some(Err(error)) => Err((is_nothing(&error) && !run.has_own_failure(), OnceError::Failed(error))),
-            None => Err((false, OnceError::Refused(Rejection::TimedOut))),
-        }
-    };
-    match (Catch { future: worked }).await {
-        Ok(Ok((stored, result))) => {
-            let ended = match run.finish(stored, |_| true).await {
-                Ok(Some(stored)) => run.complete(stored).await,
-                ended => ended.map(|_| ()),
-            };
-            ended.map_or_else(earlier, |()| result.map(Ran::Now))
-        }
-        Ok(Err((true, error))) => {
-            let _ = run.end_without_effect().await;
-            Err(error)
-        }
-        Ok(Err((false, error))) => {
-            run.abandon().await;
-            Err(if let OnceError::Refused(rejection) = error { refuse(rejection) } else { error })
-        }
-        Err(panic) => {
-            run.abandon().await;
-            resume_unwind(panic)
-        }
+
+    async fn run_unguarded(&mut self, attempt: Option<Attempt>) {
+        let attempt = attempt.expect("no layer has the record of a call");
+        self.result = Some(self.work.take().expect(ONCE)(attempt).await.map_err(OnceError::Failed));
+    }
+
+    async fn run(&mut self, attempt: Attempt, _: &Run) -> Report {
+        let id = attempt.id.clone();
+        let (report, result) = match self.work.take().expect(ONCE)(attempt).await {
+            Ok(result) => {
+                let (stored, result) = encode(&self.engine, &id, result);
+                (Report::new(Ending::Complete(stored), Meaning::Success), result)
+            }
+            Err(error) if self.is_nothing.get().is_some_and(|test| test(&error)) => {
+                (Report::new(Ending::Release, Meaning::Verdict), Err(OnceError::Failed(error)))
+            }
+            Err(error) => (Report::interrupted(), Err(OnceError::Failed(error))),
+        };
+        self.result = Some(result);
+        report
     }
 }
 
 /// Returns what to store, which may be only the fact that there was a result, and what the caller gets.
-fn encode<T: Serialize + DeserializeOwned, E>(run: &Run, result: T) -> (StoredResponse, Result<T, OnceError<E>>) {
+fn encode<T: Serialize + DeserializeOwned, E>(
+    engine: &Engine,
+    id: &RecordId,
+    result: T,
+) -> (StoredResponse, Result<T, OnceError<E>>) {
     let flawed =
         |json: String, why| Err(OnceError::Unreadable { json: json.into(), error: serde_json::Error::custom(why) });
     let (json, result) = match Encoded::of(&result) {
@@ -222,8 +226,8 @@ fn encode<T: Serialize + DeserializeOwned, E>(run: &Run, result: T) -> (StoredRe
         Encoded::Changed(json) => (None, flawed(json, "it comes back from JSON as another value".to_owned())),
         Encoded::Unwritable => (None, Ok(result)),
     };
-    let Some(json) = json.filter(|json| json.len() <= run.engine.policy.response_limit) else {
-        observe::emit(&Event::ResultNotStored(&run.id));
+    let Some(json) = json.filter(|json| json.len() <= engine.policy.response_limit) else {
+        observe::emit(&Event::ResultNotStored(id));
         return (StoredResponse::not_replayable(StatusCode::OK), result);
     };
     (stored_result(json), result)
@@ -235,25 +239,14 @@ pub(super) fn stored_result(json: String) -> StoredResponse {
     StoredResponse::of(&response)
 }
 
-fn explain<E>(error: OnceError<E>, run: Option<&Run>) -> DetailedError<E> {
+fn explain<E>(error: OnceError<E>, claimant: Option<&Claimant>, cause: Option<StoreError>) -> DetailedError<E> {
     let retry_after = match &error {
-        OnceError::Refused(Rejection::InFlight) => run.map(Run::owner_lease),
+        OnceError::Refused(Rejection::InFlight) => claimant.map(Claimant::owner_lease),
         OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),
         OnceError::Failed(_) | OnceError::Unreadable { .. } => None,
     };
-    let attempt = run.map(|run| run.attempt).filter(|attempt| *attempt > 0);
-    DetailedError { error, retry_after, attempt, cause: run.and_then(Run::cause) }
-}
-
-/// Returns the result for a caller whose work does not run.
-fn earlier<T: DeserializeOwned, E>(reply: Reply) -> Result<Ran<T>, OnceError<E>> {
-    match reply {
-        Reply::Stored(stored) => {
-            observe::set_outcome(observe::Outcome::Replayed);
-            read(stored.body())
-        }
-        Reply::Refused(rejection) => Err(refuse(rejection)),
-    }
+    let attempt = claimant.map(|claimant| claimant.attempt).filter(|attempt| *attempt > 0);
+    DetailedError { error, retry_after, attempt, cause }
 }
 
 fn read<T: DeserializeOwned, E>(json: Bytes) -> Result<Ran<T>, OnceError<E>> {

@@ -1,11 +1,8 @@
 //! What becomes of an interrupted run: a callback decides, or an operator settles or releases its key.
 
-use std::{panic::resume_unwind, time::Duration};
+use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http::Response;
-
-use super::{Abandoned, Ending, Engine, OnAbandoned, Reply, Run, Verdict};
+use super::{Abandoned, Ending, Engine, Meaning, OnAbandoned, Performed, Report, Run, Verdict, Work};
 use crate::{
     reject::Rejection,
     response::StoredResponse,
@@ -60,32 +57,43 @@ impl From<Fenced> for Settled {
 }
 
 impl Run {
-    /// Asks the user's callback about the earlier runs, if there is one. Returns its response, or `None` if the work should
-    /// run.
-    pub(crate) async fn ask(
-        &mut self,
-        encode: impl FnOnce(&mut Response<Bytes>) -> StoredResponse,
-    ) -> Result<Option<Response<Bytes>>, Reply> {
-        let OnAbandoned::Ask(ask) = &self.engine.policy.abandoned else { return Ok(None) };
-        let (ask, abandoned) = (ask.clone(), Abandoned { id: self.id.clone(), attempt: self.attempt });
+    /// Asks the user's callback about the earlier runs, if there is one. Returns `None` if the work should run.
+    pub(super) async fn ask(&mut self, work: &mut impl Work) -> Option<Performed> {
+        let run = Arc::clone(&self.ownership);
+        let OnAbandoned::Ask(ask) = &run.engine.policy.abandoned else { return None };
+        let abandoned = Abandoned { id: run.id.clone(), attempt: run.attempt };
         let verdict = Catch { future: self.supervise(ask.verdict(abandoned)) }.await;
-        match verdict.map(|verdict| verdict.unwrap_or(Verdict::Refuse)) {
+        Some(Performed::Reply(match verdict.map(|verdict| verdict.unwrap_or(Verdict::Refuse)) {
             // The callback may have taken longer than the lease could be renewed.
-            Ok(Verdict::Rerun) => self.confirm().await.map_or(Ok(None), Err),
+            Ok(Verdict::Rerun) => match run.engine.confirm(&run.id, run.token()).await {
+                Ok(Some(_)) => return None,
+                Ok(None) => {
+                    // If no other run has the key, the next one has to learn of the earlier runs.
+                    self.abandon().await;
+                    run.superseding().await.unwrap_or(Rejection::InFlight.into())
+                }
+                Err(_) => {
+                    let _ = self.end(Report::nothing_done(), || ()).await;
+                    Rejection::StoreUnavailable.into()
+                }
+            },
             Ok(Verdict::Refuse) => {
                 self.abandon().await;
-                Err(Reply::Refused(Rejection::OutcomeUnknown))
+                Rejection::OutcomeUnknown.into()
             }
             #[expect(deprecated, reason = "an older name of the same verdict")]
             Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
-                self.complete(encode(&mut response)).await?;
-                Ok(Some(response))
+                let report = Report::new(Ending::Complete(work.encode(&mut response)), Meaning::Verdict);
+                match self.end(report, || ()).await {
+                    Ok(_) => return Some(Performed::Verdict(Box::new(response))),
+                    Err(reply) => reply,
+                }
             }
             Err(panic) => {
                 self.abandon().await;
                 resume_unwind(panic);
             }
-        }
+        }))
     }
 }
 
@@ -118,7 +126,7 @@ impl Engine {
         };
         if matches!(settled, Err(_) | Ok(Settled::HasReceipt)) {
             // Abandoned again, so that you can retry before the lease ends.
-            let _ = self.write(id, &claim, &Ending::Abandon).await;
+            let _ = self.write(id, &claim, &Ending::Abandon, None).await;
         }
         settled
     }
@@ -131,7 +139,7 @@ impl Engine {
                 Some(_) => {}
             }
         }
-        self.write(id, claim, ending).await.map(Settled::from)
+        self.write(id, claim, ending, None).await.map(Settled::from)
     }
 
     /// Removes an abandoned record, unless it has a receipt.
@@ -150,7 +158,7 @@ impl Engine {
 
     /// Returns the record if it is abandoned, and otherwise the reason why it cannot be settled.
     async fn abandoned(&self, id: &RecordId) -> Result<Result<Record, Settled>, StoreError> {
-        Ok(match self.with_timeout("lookup", self.store.lookup(id)).await? {
+        Ok(match self.look_up(id).await? {
             None => Err(Settled::Absent),
             Some(Record { state: State::Completed(_), .. }) => Err(Settled::Completed),
             Some(Record { state: State::InFlight { .. }, .. }) => Err(Settled::InFlight),

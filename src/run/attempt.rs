@@ -7,8 +7,8 @@ use http::Extensions;
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
-    run::Engine,
-    store::{RecordId, Token, TransactionMonitor},
+    run::Ownership,
+    store::{RecordId, TransactionMonitor},
 };
 
 /// The key, scope and attempt number of the current request.
@@ -35,20 +35,18 @@ use crate::{
 pub struct Attempt {
     pub(crate) id: RecordId,
     pub(crate) number: u32,
-    /// The token of the claim, known only to the request that made it. `None` if this run has no record.
-    pub(crate) token: Option<Token>,
     /// What the store has added for the handler's transaction.
     pub(crate) transaction: Extensions,
     /// Distinguishes the request from others with the same key.
     pub(crate) fingerprint: Fingerprint,
-    /// Keeps the steps of this run. `None` if it has no record.
-    pub(crate) engine: Option<Arc<Engine>>,
+    /// `None` if this run has no record.
+    pub(crate) run: Option<Arc<Ownership>>,
 }
 
 impl Attempt {
     /// Describes a run without a record.
     pub(crate) fn unprotected(id: &RecordId, fingerprint: Fingerprint) -> Self {
-        Self { id: id.clone(), number: 1, token: None, transaction: Extensions::new(), fingerprint, engine: None }
+        Self { id: id.clone(), number: 1, transaction: Extensions::new(), fingerprint, run: None }
     }
 
     /// Returns the key that the client sent, or the random one of [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
@@ -89,7 +87,7 @@ impl Attempt {
     /// Fails if the layer is not [`transactional`](crate::IdempotencyLayer::transactional), if its store has another
     /// type of transaction, or if this run has [no record](Self::is_protected).
     pub fn transaction<T: Clone + Send + Sync + 'static>(&self) -> Result<T, NoTransaction> {
-        self.transaction.get().inspect(|monitor| TransactionMonitor::record_use(monitor));
+        self.transaction.get().inspect(|monitor| TransactionMonitor::record_access(monitor));
         self.transaction.get().cloned().ok_or(NoTransaction)
     }
 
@@ -99,7 +97,7 @@ impl Attempt {
     /// key may run more than once, and the attempt number means nothing.
     #[must_use]
     pub fn is_protected(&self) -> bool {
-        self.token.is_some()
+        self.run.is_some()
     }
 
     /// Returns whether an earlier run of this key was interrupted. That run may have taken effect.

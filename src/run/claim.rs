@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    Reply, Run, Start,
+    Ending, Engine, Execution, Ownership, Reply, Report, Run,
     executions::Registered,
     leases,
     policy::{OnAbandoned, OnOutage, Policy},
@@ -15,7 +15,9 @@ use crate::{
     fingerprint::Fingerprint,
     observe::{self, Outcome},
     reject::Rejection,
-    store::{Claim, Claimed, Record, State, StoreError, Token},
+    response::StoredResponse,
+    store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token},
+    task::MustFinish,
 };
 
 /// How often a run tries to take over a record while others are faster, before it is refused with 503.
@@ -24,9 +26,50 @@ const TAKEOVERS: u32 = 64;
 /// The longest wait for a lease that the user has not asked for.
 const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
 
+/// A caller that wants to run a key.
+pub(crate) struct Claimant {
+    pub(super) engine: Arc<Engine>,
+    pub(crate) id: RecordId,
+    pub(super) claim: Claim,
+    /// The attempt of its run, or 0 while it has none.
+    pub(crate) attempt: u32,
+    /// The whole seconds that were left of the lease of another run, when a claim last met one.
+    pub(crate) owner_lease_secs: u32,
+    /// Exists from just before a claim is sent. A drain waits for it.
+    execution: Option<Execution>,
+    /// Whether it has to continue after its client has disconnected. See [`RunToEndFuture`](crate::RunToEndFuture).
+    must_finish: MustFinish,
+    /// Whether to wait for the lease of another process, which may have died, if the policy sets no wait.
+    pub(crate) waits_for_lease: bool,
+}
+
 /// Gets the stored fingerprint and the run's own after a mismatch. If the record is for the same work all the same, returns
 /// the fingerprint that the run continues with. The keys of its steps depend on that.
-type Recognize<'a> = dyn Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Sync + 'a;
+pub(crate) trait Recognize: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync {}
+
+impl<F: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
+
+/// How a run starts.
+pub(super) enum Start {
+    /// The record is ours. Do the work, then end the run.
+    Run(Run),
+    /// The store is unavailable. Do the work without protection.
+    Unprotected,
+    /// A layer around this one has claimed the record for the same request. Do the work, and leave the record to that
+    /// layer.
+    Nested,
+    /// Do nothing, and send this reply.
+    Reply(Reply),
+}
+
+/// What the result of a claim means.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Run { attempt: u32 },
+    Replay(StoredResponse),
+    Refuse(Rejection),
+    Contend(Contender),
+}
 
 /// The other run that has the record.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,55 +82,19 @@ pub(super) enum Contender {
     Successor,
 }
 
-impl Run {
-    /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
-    /// this one for the same request, if there is one.
-    pub(crate) async fn start(&mut self, outer: Option<Token>, recognize: &Recognize<'_>) -> Start {
-        self.engine.keep_purging();
-        let mut deadline = None;
-        let (mut takeovers, mut place) = (0, Place::default());
-        while takeovers < TAKEOVERS {
-            let contender = match self.claim(outer, recognize).await {
-                // The store has reported another run, so do not run unprotected beside it.
-                Ok(Start::Unprotected) if deadline.is_some() => break,
-                Ok(start) => {
-                    place.leave(&start);
-                    return self.started(start).await;
-                }
-                Err(contender) => contender,
-            };
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
-            takeovers += u32::from(!matches!(contender, Contender::Owner(_)));
-            match contender {
-                // If this run is refused, it leaves the record to the earlier run, which may only be slow.
-                Contender::Abandoned(_) if !self.try_acquire_permit() => return self.refused(Rejection::TooManyRuns),
-                Contender::Abandoned(token) => self.claim.replaces = Some(token),
-                Contender::Successor => {}
-                Contender::Owner(token) => {
-                    self.execution = None;
-                    self.must_finish.set(false);
-                    if deadline <= Instant::now() || !place.enter(&self.engine) {
-                        return self.refused(Rejection::InFlight);
-                    }
-                    // Boxed, because most runs do not have to wait.
-                    if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
-                        return Start::Reply(Reply::Stored(response));
-                    }
-                }
-            }
-        }
-        self.refused(Rejection::StoreUnavailable)
-    }
-
-    fn longest_wait(&self, contender: &Contender) -> Duration {
-        match (self.engine.policy.wait(), contender) {
-            (Some(wait), _) => wait,
-            (None, Contender::Owner(owner))
-                if self.waits_for_lease && !self.engine.executions.runs(&self.id, *owner) =>
-            {
-                self.owner_lease().min(LONGEST_LEASE_WAIT)
-            }
-            (None, _) => Duration::ZERO,
+impl Claimant {
+    /// The fingerprint distinguishes its work from other work with the same key.
+    pub(crate) fn new(engine: &Arc<Engine>, id: RecordId, fingerprint: Fingerprint, must_finish: MustFinish) -> Self {
+        let (engine, claim) = (Arc::clone(engine), Claim::new(Token::random(), fingerprint, engine.policy.lease()));
+        Self {
+            engine,
+            id,
+            claim,
+            attempt: 0,
+            owner_lease_secs: 0,
+            execution: None,
+            must_finish,
+            waits_for_lease: false,
         }
     }
 
@@ -96,8 +103,59 @@ impl Run {
         Duration::from_secs(u64::from(self.owner_lease_secs) + 1)
     }
 
+    /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
+    /// this one for the same request, if there is one.
+    pub(super) async fn start(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
+        self.engine.keep_purging();
+        let (mut deadline, mut takeovers, mut place) = (None, 0, Place::default());
+        let start = loop {
+            let contender = match self.claim(outer, recognize).await {
+                // The store has reported another run, so do not run unprotected beside it.
+                Ok(Start::Unprotected) if deadline.is_some() => break refusal(Rejection::StoreUnavailable),
+                Ok(Start::Unprotected) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                // A drain waits for this run too.
+                Ok(Start::Unprotected) => return Start::Unprotected,
+                Ok(start) => break start,
+                Err(contender) => contender,
+            };
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
+            takeovers += u32::from(!matches!(contender, Contender::Owner(_)));
+            match contender {
+                _ if takeovers >= TAKEOVERS => break refusal(Rejection::StoreUnavailable),
+                // If this run is refused, it leaves the record to the earlier run, which may only be slow.
+                Contender::Abandoned(_) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                Contender::Abandoned(token) => self.claim.replaces = Some(token),
+                Contender::Successor => {}
+                Contender::Owner(token) => {
+                    self.execution = None;
+                    self.must_finish.set(false);
+                    if deadline <= Instant::now() || !place.enter(&self.engine) {
+                        break refusal(Rejection::InFlight);
+                    }
+                    if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
+                        break Start::Reply(Reply::Stored(response));
+                    }
+                }
+            }
+        };
+        place.leave(&start);
+        self.execution = None;
+        start
+    }
+
+    fn longest_wait(&self, contender: &Contender) -> Duration {
+        let is_local = |owner| self.engine.executions.find(&self.id, owner).is_some_and(|run| run.is_running());
+        match (self.engine.policy.wait(), contender) {
+            (Some(wait), _) => wait,
+            (None, Contender::Owner(owner)) if self.waits_for_lease && !is_local(*owner) => {
+                self.owner_lease().min(LONGEST_LEASE_WAIT)
+            }
+            (None, _) => Duration::ZERO,
+        }
+    }
+
     /// Sends one claim, the atomic step that makes one run the owner. Nothing is read before it.
-    async fn claim(&mut self, outer: Option<Token>, recognize: &Recognize<'_>) -> Result<Start, Contender> {
+    async fn claim(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Result<Start, Contender> {
         self.execution();
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
         self.must_finish.set(true);
@@ -108,83 +166,88 @@ impl Run {
                 observe::set_outcome(Outcome::Nested);
                 return Ok(Start::Nested);
             }
-            Ok(Claimed::Existing(mut record)) if record.fingerprint != self.claim.fingerprint => {
-                if let Some(agreed) = recognize(record.fingerprint, self.claim.fingerprint) {
-                    (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
-                }
-                self.with_local_owner(Claimed::Existing(record))
-            }
-            Ok(claimed) => self.with_local_owner(claimed),
-            Err(error) => return Ok(self.outage(&error)),
+            Ok(Claimed::Existing(record)) => Claimed::Existing(self.interpret(record, recognize)),
+            Ok(acquired) => acquired,
+            Err(error) => return Ok(self.failed(error)),
         };
-        match decide(claimed, &self.claim, &self.engine.policy)? {
-            Start::Run { attempt } => {
-                self.attempt = attempt;
-                self.hold(sent).await
-            }
-            start => Ok(start),
-        }
+        self.attempt = match decide(claimed, &self.claim, &self.engine.policy) {
+            Decision::Run { attempt } => attempt,
+            Decision::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
+            Decision::Refuse(rejection) => return Ok(refusal(rejection)),
+            Decision::Contend(contender) => return Err(contender),
+        };
+        self.hold(sent).await
     }
 
-    /// Treats an abandoned record as in flight if this process is still running the key. Then only a renewal failed, or
-    /// a retry that ran nothing took over the record. Notes how much of the owner's lease is left.
-    fn with_local_owner(&mut self, mut claimed: Claimed) -> Claimed {
-        if let Claimed::Existing(record) = &mut claimed
-            && matches!(record.state, State::Abandoned { .. })
+    /// Adds what this process knows about a record, and notes how much of the owner's lease is left.
+    fn interpret(&mut self, mut record: Record, recognize: &dyn Recognize) -> Record {
+        if record.fingerprint != self.claim.fingerprint
+            && let Some(agreed) = recognize(record.fingerprint, self.claim.fingerprint)
+        {
+            (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
+        }
+        // If this process is still running the key, only a renewal failed, or a retry that ran nothing took over the record.
+        if matches!(record.state, State::Abandoned { .. })
             && record.token != self.claim.token
             && let Some(token) = self.engine.executions.local_owner(&self.id, record.token)
         {
-            record.token = token;
-            record.state = State::InFlight { lease_left: self.engine.policy.lease };
+            (record.token, record.state) = (token, State::InFlight { lease_left: self.engine.policy.lease });
         }
-        if let Claimed::Existing(Record { state: State::InFlight { lease_left }, .. }) = &claimed {
+        if let State::InFlight { lease_left } = record.state {
             self.owner_lease_secs = lease_left.as_secs().try_into().unwrap_or(u32::MAX);
         }
-        claimed
+        record
     }
 
-    /// Starts to renew the lease after a successful claim.
-    async fn hold(&mut self, sent: Instant) -> Result<Start, Contender> {
-        let part = self.claim.lease.term / leases::RENEWALS_PER_LEASE;
-        let mut since = sent;
-        if sent.elapsed() >= part {
-            // The lease may have ended in the meantime. Boxed, because it is rare.
-            match Box::pin(self.engine.confirm(&self.id, self.claim.token)).await {
-                Ok(Some(confirmed)) => since = confirmed,
-                Ok(None) => return Err(Contender::Successor),
-                Err(error) => return Ok(self.outage(&error)),
-            }
+    /// Starts to renew the lease after a successful claim, and takes one of the turns for runs.
+    async fn hold(&mut self, mut since: Instant) -> Result<Start, Contender> {
+        if since.elapsed() >= self.claim.lease.term / leases::RENEWALS_PER_LEASE {
+            // The lease may have ended in the meantime.
+            since = match Box::pin(self.engine.confirm(&self.id, self.claim.token)).await {
+                Ok(confirmed) => confirmed.ok_or(Contender::Successor)?,
+                Err(error) => return Ok(self.failed(error)),
+            };
         }
         // The record that this claim took over is its own now. If it loses the record, it has to find the new owner
         // again.
         self.claim.replaces = None;
-        let execution = self.execution.as_mut().expect("it exists since before the claim");
-        match execution.register(&self.engine, self.id.clone(), self.claim.clone(), Some(since)) {
+        let ownership = self.ownership(Some(since));
+        match self.execution().register(&ownership) {
             Registered::Added => {}
-            // Boxed, because it is rare.
             Registered::NeedsRenewer(task) => Box::pin(leases::start(&self.engine, task)).await,
-            Registered::AlreadyRunning(live) => {
-                // The store lost the record of that run, or the record expired while this process was paused. Boxed,
-                // because it is rare.
-                let owner = live.token;
-                Box::pin(self.engine.restore_owner(&self.id, &self.claim, self.attempt, live)).await;
-                return Err(Contender::Owner(owner));
-            }
+            Registered::AlreadyRunning(live) => return Err(Box::pin(self.give_back(live)).await),
         }
         observe::claimed(&self.id, self.attempt);
-        Ok(Start::Run { attempt: self.attempt })
+        let has_turn = self.try_acquire_permit();
+        let mut run = Run { ownership, execution: self.execution.take(), transaction: None };
+        if has_turn {
+            return Ok(Start::Run(run));
+        }
+        let _ = Box::pin(async move { run.end(Report::nothing_done(), || ()).await }).await;
+        Ok(refusal(Rejection::TooManyRuns))
+    }
+
+    /// Returns the record to a run of this process. The store lost it, or it expired while this process was paused.
+    async fn give_back(&self, live: Arc<Ownership>) -> Contender {
+        // If something fails here, the next renewal of the run repeats it.
+        if let Ok(Fenced::Applied) = self.engine.write(&self.id, &self.claim, &Ending::Abandon, None).await {
+            // Nothing ran under this claim, whether it was for the same request or for another one. With a later
+            // attempt, others ran before.
+            let _ = live.recover((self.attempt == 1).then_some(self.claim.token)).await;
+        }
+        Contender::Owner(live.token())
     }
 
     /// Handles a failed claim. If the claim was written all the same, its record is freed in the background.
-    fn outage(&mut self, error: &StoreError) -> Start {
-        self.supervision().cause = Some(error.clone());
-        if error.is_unavailable() {
-            self.undo_failed_claim();
+    fn failed(&mut self, error: StoreError) -> Start {
+        if let Some(execution) = self.execution.take_if(|_| error.is_unavailable()) {
+            self.ownership(None).undo_failed_claim(execution);
         }
         let rejection = match self.engine.policy.outage {
             _ if error.is_damaged() => Rejection::RecordDamaged,
+            // This is no outage, and every retry would run unprotected too.
+            _ if error.is_rejected() => Rejection::StoreRejected,
             OnOutage::Proceed => {
-                // A drain waits for this run too.
                 self.execution();
                 observe::ran(&self.id, 0, Outcome::Unprotected);
                 return Start::Unprotected;
@@ -192,35 +255,20 @@ impl Run {
             OnOutage::Refuse if error.is_full() => Rejection::StoreFull,
             OnOutage::Refuse => Rejection::StoreUnavailable,
         };
-        Start::Reply(Reply::Refused(rejection))
+        Start::Reply(Reply::Refused(rejection, Some(error)))
     }
 
-    /// Takes one of the turns if the number of runs is limited and there is work to do.
-    async fn started(&mut self, start: Start) -> Start {
-        match start {
-            Start::Run { .. } | Start::Unprotected if self.try_acquire_permit() => return start,
-            Start::Run { .. } => {
-                // Boxed, because it is rare.
-                let _ = Box::pin(self.end_without_effect()).await;
-            }
-            Start::Unprotected => {}
-            Start::Nested | Start::Reply(_) => {
-                self.execution = None;
-                return start;
-            }
-        }
-        self.refused(Rejection::TooManyRuns)
+    fn ownership(&self, since: Option<Instant>) -> Arc<Ownership> {
+        Arc::new(Ownership::new(&self.engine, self.id.clone(), self.claim.clone(), self.attempt, since))
     }
 
-    fn refused(&mut self, rejection: Rejection) -> Start {
-        self.execution = None;
-        Start::Reply(Reply::Refused(rejection))
+    fn execution(&mut self) -> &mut Execution {
+        self.execution.get_or_insert_with(|| self.engine.executions.enter())
     }
 
     /// Takes one of the turns for runs. Returns `false` if there is none left.
     fn try_acquire_permit(&mut self) -> bool {
-        let Some(permits) = &self.engine.policy.max_runs else { return true };
-        let permits = Arc::clone(permits);
+        let Some(permits) = self.engine.policy.max_runs.clone() else { return true };
         let permit = &mut self.execution().permit;
         if permit.is_none() {
             *permit = permits.try_acquire_owned().ok();
@@ -229,29 +277,31 @@ impl Run {
     }
 }
 
-/// Returns how the run starts, or which other run has the record. The fingerprint is compared before the state, so a
-/// mismatch is a mismatch in every state. Uses no clock and no store.
-pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Result<Start, Contender> {
+fn refusal(rejection: Rejection) -> Start {
+    Start::Reply(rejection.into())
+}
+
+/// The fingerprint is compared before the state, so a mismatch is a mismatch in every state. Uses no clock and no store.
+pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision {
     let Record { token, fingerprint, attempt, state, .. } = match claimed {
-        Claimed::Acquired { attempt } => return Ok(Start::Run { attempt }),
+        Claimed::Acquired { attempt } => return Decision::Run { attempt },
         Claimed::Existing(record) => record,
     };
     let is_own = token == own.token;
-    let rejection = match state {
-        _ if fingerprint != own.fingerprint => Rejection::Mismatch,
+    match state {
+        _ if fingerprint != own.fingerprint => Decision::Refuse(Rejection::Mismatch),
         // The claim succeeded, but its reply was lost.
-        State::InFlight { .. } if is_own => return Ok(Start::Run { attempt }),
-        State::InFlight { .. } => return Err(Contender::Owner(token)),
+        State::InFlight { .. } if is_own => Decision::Run { attempt },
+        State::InFlight { .. } => Decision::Contend(Contender::Owner(token)),
         State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
-            Rejection::OutcomeUnknown
+            Decision::Refuse(Rejection::OutcomeUnknown)
         }
-        State::Abandoned { .. } => return Err(Contender::Abandoned(token)),
+        State::Abandoned { .. } => Decision::Contend(Contender::Abandoned(token)),
         // The wrapper that decrypts it is missing.
-        State::Completed(response) if response.is_sealed() => Rejection::RecordDamaged,
-        State::Completed(response) if response.is_replayable() => return Ok(Start::Reply(Reply::Stored(response))),
-        State::Completed(response) => Rejection::NotReplayable { status: response.status() },
-    };
-    Ok(Start::Reply(Reply::Refused(rejection)))
+        State::Completed(response) if response.is_sealed() => Decision::Refuse(Rejection::RecordDamaged),
+        State::Completed(response) if response.is_replayable() => Decision::Replay(response),
+        State::Completed(response) => Decision::Refuse(Rejection::NotReplayable { status: response.status() }),
+    }
 }
 
 #[cfg(test)]
@@ -269,8 +319,9 @@ mod tests {
                 decide(Claimed::Existing(record), &own, &policy)
             };
             let in_flight = State::InFlight { lease_left: Duration::from_secs(9) };
-            assert_eq!(decided(in_flight), Ok(Start::Run { attempt: 3 }));
-            assert_eq!(decided(State::Abandoned { since: Duration::ZERO }), Err(Contender::Abandoned(own.token)));
+            assert_eq!(decided(in_flight), Decision::Run { attempt: 3 });
+            let abandoned = State::Abandoned { since: Duration::ZERO };
+            assert_eq!(decided(abandoned), Decision::Contend(Contender::Abandoned(own.token)));
         }
     }
 }

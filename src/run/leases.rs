@@ -13,16 +13,23 @@ use std::{
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::{Semaphore, oneshot},
+    sync::{MutexGuard, Semaphore, oneshot},
     task::{JoinSet, yield_now},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
-use super::{Engine, Executions, StepError, executions::Schedule, writes::Reclaimed};
+use super::{
+    Engine, Executions, Ownership, StepError,
+    ownership::{Stage, Tenure},
+    writes::Reclaimed,
+};
 use crate::{
     store::{Claim, Fenced, RecordId, StoreError, Token},
     task::RuntimeId,
 };
+
+/// The leases that one task renews: those of one runtime with one term.
+pub(super) type Schedule = (RuntimeId, Duration);
 
 /// The maximum number of renewals that start at the same time. A slow renewal passes its turn on, so if a part of the
 /// store hangs, the other leases are still renewed.
@@ -58,8 +65,8 @@ async fn run(
     while let Some(executions) = executions.upgrade() {
         let now = Instant::now();
         let (due, next) = executions.take_due(schedule, now);
-        for (engine, id, claim) in due {
-            renewals.spawn(renew(engine, id, claim, Arc::clone(&permits)));
+        for run in due {
+            renewals.spawn(run.renew(Arc::clone(&permits)));
         }
         while renewals.try_join_next().is_some() {}
         if next.is_none() && renewals.is_empty() && executions.stop_renewing(schedule) {
@@ -74,62 +81,67 @@ async fn run(
     }
 }
 
-async fn renew(engine: Arc<Engine>, id: RecordId, claim: Claim, permits: Arc<Semaphore>) {
-    let Claim { token, lease, .. } = claim;
-    let permit = permits.acquire().await;
-    let sent = Instant::now();
-    // If a renewal hangs, it is given up early enough for another one before the lease ends.
-    let renewal = timeout(
-        lease.term / RENEWALS_PER_LEASE,
-        engine.with_timeout("renew", engine.store.renew(&id, token, lease, None)),
-    );
-    let mut renewal = pin!(renewal);
-    let outcome = match timeout(lease.term / (4 * RENEWALS_PER_LEASE), &mut renewal).await {
-        Ok(outcome) => outcome,
-        Err(_) => {
-            drop(permit);
-            renewal.await
+impl Ownership {
+    async fn renew(self: Arc<Self>, permits: Arc<Semaphore>) {
+        let permit = permits.acquire().await;
+        let _renewing = self.renewing.lock().await;
+        if self.state().stage == Stage::Ended {
+            return;
         }
-    };
-    let soon = Instant::now() + lease.term / (4 * RENEWALS_PER_LEASE);
-    if let Ok(Ok(fenced)) = outcome {
-        engine.executions.set_lease_start(&id, token, (fenced == Fenced::Applied).then_some(sent));
-    }
-    let (next, is_lost) = match outcome {
-        Ok(Ok(Fenced::Applied)) => (Some(sent + lease.term / RENEWALS_PER_LEASE), false),
-        // The store may have lost the steps together with the record.
-        Ok(Ok(Fenced::Lost)) if engine.executions.used_steps(&id, token).is_some() => {
-            match engine.save_steps(&id, token).await {
-                Err(StepError::Lost) => (Some(Instant::now() + lease.term / RENEWALS_PER_LEASE), true),
-                Ok(()) | Err(_) => (Some(soon), false),
+        let (engine, Claim { token, lease, .. }, sent) = (&self.engine, self.claim(), Instant::now());
+        let (third, short) = (lease.term / RENEWALS_PER_LEASE, lease.term / (4 * RENEWALS_PER_LEASE));
+        // If a renewal hangs, it is given up early enough for another one before the lease ends.
+        let mut renewal =
+            pin!(timeout(third, engine.with_timeout("renew", engine.store.renew(&self.id, token, lease, None))));
+        let outcome = match timeout(short, &mut renewal).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                drop(permit);
+                renewal.await
             }
+        };
+        let soon = Instant::now() + short;
+        let next = match outcome {
+            Ok(Ok(Fenced::Applied)) => {
+                self.state().set_tenure(Tenure::Since(sent));
+                Some(sent + third)
+            }
+            Ok(Ok(Fenced::Lost)) => match self.regain().await {
+                Reclaimed::Ours => Some(soon),
+                lost => {
+                    self.state().set_tenure(Tenure::Taken);
+                    // That run may end without a response, and this one continues.
+                    matches!(lost, Reclaimed::Taken).then(|| Instant::now() + third)
+                }
+            },
+            Ok(Err(_)) | Err(_) => Some(soon),
+        };
+        let mut state = self.state();
+        state.renew_at = next.filter(|_| state.stage != Stage::Ended);
+    }
+
+    /// Takes the record back after a lost renewal. If the store fails, it counts as ours until the next renewal.
+    async fn regain(&self) -> Reclaimed {
+        self.state().set_tenure(Tenure::Unknown);
+        if self.state().journal.is_none() {
+            return self.recover(None).await.unwrap_or(Reclaimed::Ours);
         }
-        Ok(Ok(Fenced::Lost)) => match engine.recover(&id, &claim).await {
-            Ok(Reclaimed::Ours) | Err(_) => (Some(soon), false),
-            // That run may end without a response, and this one continues.
-            Ok(Reclaimed::Taken) => (Some(Instant::now() + lease.term / RENEWALS_PER_LEASE), true),
-            Ok(Reclaimed::Over) => (None, true),
-        },
-        Ok(Err(_)) | Err(_) => (Some(soon), false),
-    };
-    engine.executions.renew_at(&id, token, next, is_lost);
+        // The store may have lost the steps together with the record.
+        match self.save_steps(|_| true).await {
+            Err(StepError::Lost) => Reclaimed::Taken,
+            Ok(()) | Err(_) => Reclaimed::Ours,
+        }
+    }
+
+    /// Waits for the renewal and the write of steps that are under way, and keeps further ones back. Waits for each at most
+    /// for the time limit of one call, because it may be on a runtime that is blocked.
+    pub(super) async fn hold_writes(&self) -> [Option<MutexGuard<'_, ()>>; 2] {
+        let longest = self.engine.policy.store_timeout;
+        [timeout(longest, self.renewing.lock()).await.ok(), timeout(longest, self.saving.lock()).await.ok()]
+    }
 }
 
 impl Engine {
-    /// Waits for the end of a renewal that is under way, because it could revive a lease that was ended before it. Waits
-    /// for at most the time limit of one call, because the renewal ends without a word if its runtime does.
-    pub(super) async fn stop_renewing(&self, id: &RecordId, token: Token) {
-        let begun = Instant::now();
-        while self.executions.is_renewing(id, token) && begun.elapsed() < self.policy.store_timeout {
-            // Boxed, because it is rare.
-            Box::pin(sleep(Duration::from_millis(1))).await;
-        }
-        if let Some(steps) = self.executions.used_steps(id, token) {
-            // They are written with a renewal, too.
-            let _ = Box::pin(timeout(self.policy.store_timeout, steps.written())).await;
-        }
-    }
-
     /// Renews a lease that may have ended, before any work is done under it. Returns the latest possible start of the
     /// new lease, or `None` if the record is lost. If the store takes too long for such a lease, it is asked again, for
     /// at most the time limit of one call.

@@ -36,7 +36,7 @@ impl Engine {
         id: &RecordId,
         decode: impl FnOnce(StoredResponse) -> Result<T, StoreError>,
     ) -> Result<KeyStatus<T>, StoreError> {
-        let Some(record) = self.with_timeout("lookup", self.store.lookup(id)).await? else {
+        let Some(record) = self.look_up(id).await? else {
             return Ok(KeyStatus::Unknown);
         };
         Ok(match record.state {

@@ -9,7 +9,7 @@ mod saving;
 use serde_core::{Serialize, de::DeserializeOwned};
 
 use self::call::Call;
-pub(super) use self::saving::Steps;
+pub(super) use self::journal::Journal;
 pub use self::{error::StepError, receipt::Receipt};
 use super::Attempt;
 use crate::fingerprint::Digest;
@@ -54,6 +54,8 @@ impl Attempt {
     /// # Names
     ///
     /// Give each step of a run its own name of 1 to 255 bytes. Names can appear in logs, so leave personal data out.
+    /// That includes steps within other steps and items. A name that is used twice gets [`StepError::Changed`] in every
+    /// attempt.
     ///
     /// The next attempt finds finished steps by their names. If it skips one and begins a new step, it gets
     /// [`StepError::Changed`] after 5 seconds, because the finished step may have been renamed. So before you rename
@@ -71,6 +73,8 @@ impl Attempt {
     ///
     /// A step uses the transaction if it calls `begin` or borrows the guard (`&mut *tx`), or if a spawned task does so
     /// meanwhile. **A connection that you borrowed before the step is not noticed**, so pass the guard into the step.
+    /// A retry could skip a [receipt](Self::commit_once) or a nested `Once` whose writes were rolled back, so these must
+    /// not use the transaction. If one does, it fails, and the transaction does not commit.
     /// On SQLite, no step can begin while the transaction is open, because only one connection can write.
     ///
     /// # Results and limits
@@ -146,8 +150,8 @@ impl Attempt {
     /// Says that this attempt leaves out a [`step`](Self::step) on purpose, so later steps do not take it for renamed.
     /// If the step has finished, it stays finished.
     pub fn skip_step(&self, name: &str) {
-        if let Some(call) = Call::new(self, name, false) {
-            call.skip();
+        if let Some(run) = &self.run {
+            run.journal().skip(name);
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{Engine, Reply, Run, Start};
+use super::{Claimant, Engine, Reply, Start, ownership::Stage};
 use crate::{
     fingerprint::Fingerprint,
     response::StoredResponse,
@@ -84,7 +84,7 @@ impl Drop for Place {
     }
 }
 
-impl Run {
+impl Claimant {
     /// Waits until another claim is worth it, or until `deadline`. Returns the response if another waiter has got it.
     pub(super) async fn wait(&self, place: &mut Place, owner: Token, deadline: Instant) -> Option<StoredResponse> {
         if place.head.is_none() {
@@ -105,10 +105,10 @@ impl Run {
     async fn wait_for(&self, owner: Token, deadline: Instant) {
         const FIRST_PAUSE: Duration = Duration::from_millis(10);
         const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-        let mut pause = FIRST_PAUSE;
+        let (mut pause, local) = (FIRST_PAUSE, || self.engine.executions.find(&self.id, owner));
         loop {
             // Checked each time, because an owner in this process may learn of its claim later than others.
-            if let Some(ended) = self.engine.executions.watch(&self.id, owner) {
+            if let Some(ended) = local().and_then(|run| run.watch()) {
                 let _ = timeout_at(deadline, ended).await;
                 return;
             }
@@ -117,8 +117,8 @@ impl Run {
                 return;
             }
             sleep(pause.min(left)).await;
-            let is_in_flight = self.engine.executions.holds(&self.id, owner)
-                || match self.look_up().await {
+            let is_in_flight = local().is_some_and(|run| run.state().stage != Stage::Ended)
+                || match self.engine.look_up(&self.id).await {
                     Ok(Some(record)) => record.token == owner && matches!(record.state, State::InFlight { .. }),
                     Ok(None) => false,
                     // The store may recover before the deadline.

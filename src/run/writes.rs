@@ -1,15 +1,20 @@
 //! The writes of a run after its claim, and what happens if the store fails or has lost the record.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use super::{Engine, Run};
+use super::{
+    Ending, Engine, Execution, OnAbandoned, Ownership, Reply, Run,
+    claim::{Decision, decide},
+    ownership::Stage,
+    steps::Journal,
+};
 use crate::{
     observe::{self, Event, Outcome},
+    reject::Rejection,
     response::StoredResponse,
-    run::OnAbandoned,
-    store::{Claim, Claimed, Fenced, Lease, RecordId, State, StoreError},
+    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token},
 };
 
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -17,26 +22,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// How many more times to look for a failed claim, each time after the time limit for a store call.
 const LATE_CLAIMS: u32 = 3;
-
-/// How a claim ends.
-#[derive(Debug)]
-pub(crate) enum Ending {
-    /// The response is stored.
-    Complete(StoredResponse),
-    /// Nothing was executed, so the key is free.
-    Release,
-    /// The key may have taken effect, under this claim or an earlier one.
-    Abandon,
-}
-
-impl Ending {
-    /// Replaces the response by the fact that there was one.
-    fn reduce(&mut self) {
-        if let Self::Complete(response) = self {
-            *response = StoredResponse::not_replayable(response.status());
-        }
-    }
-}
 
 /// Whether a run can get its record back.
 pub(super) enum Reclaimed {
@@ -49,153 +34,150 @@ pub(super) enum Reclaimed {
 }
 
 impl Run {
-    /// Ends this run, and returns whether another run has its record. If the store fails, the write is retried in the
-    /// background for as long as a record is kept, and the execution continues there.
+    /// Writes the ending, and returns whether another run has the record. If the store fails, the write is retried in the
+    /// background, and the execution continues there. Only the lease of work that was interrupted is left to run out.
     ///
     /// At most [`BACKLOG`](super::engine::BACKLOG) complete responses wait for the store. For further ones, and for a
     /// response that the store rejects, only the fact is stored that there was a response.
-    pub(crate) async fn end(&mut self, mut ending: Ending) -> Fenced {
-        let (engine, id, claim) = (&self.engine, &self.id, &self.claim);
-        let has_response = matches!(ending, Ending::Complete(_));
-        engine.executions.end(id, claim.token, &mut ending);
-        if matches!(ending, Ending::Abandon) {
-            // Boxed, because it is rare.
-            Box::pin(engine.stop_renewing(id, claim.token)).await;
-            Box::pin(engine.save_shared_steps(id, claim)).await;
+    pub(super) async fn write_last(&mut self, mut ending: Ending, is_interrupted: bool) -> Fenced {
+        let run = &*self.ownership;
+        if let Ending::Abandon = ending {
+            Box::pin(run.prepare_abandoning()).await;
         }
-        let mut written = engine.write(id, claim, &ending).await;
-        let mut is_superseded = false;
-        if let (Ok(Fenced::Lost), Ending::Complete(_)) = (&written, &ending) {
-            // Boxed, because it is rare.
-            written = Box::pin(engine.write_again(id, claim, &ending)).await;
-            if !matches!(written, Ok(Fenced::Applied)) {
-                // From now on, another run may have the key, and its response takes precedence.
-                is_superseded = true;
-                observe::set_outcome(Outcome::Superseded);
-                observe::emit(&Event::LeaseLost(id));
-            }
+        let mut written = run.write(&ending).await;
+        let mut fenced = *written.as_ref().unwrap_or(&Fenced::Applied);
+        if fenced == Fenced::Lost && !matches!(ending, Ending::Release) {
+            written = Box::pin(run.write_again(&ending)).await;
+            // From now on, another run may have the key, and its response takes precedence.
+            fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
         }
-        if let (Ok(Fenced::Lost), Ending::Abandon) = (&written, &ending) {
-            // If the record is gone, the next run still has to learn of this one. Boxed, because it is rare.
-            let _ = Box::pin(engine.write_again(id, claim, &ending)).await;
-        }
-        // The run is over, so another one may have its turn.
-        self.release_permit();
-        let execution = self.execution.take();
-        match written {
-            Ok(Fenced::Lost) => Fenced::Lost,
-            Ok(Fenced::Applied) => {
-                observe::set_outcome(match ending {
-                    Ending::Complete(_) => Outcome::Completed,
-                    _ if has_response => Outcome::Abandoned,
-                    _ => Outcome::Released,
-                });
-                Fenced::Applied
-            }
-            Err(error) => {
-                observe::set_outcome(Outcome::Pending);
-                let permit = Arc::clone(&self.engine.backlog).try_acquire_owned().ok();
+        let mut execution = self.execution.take();
+        let outcome = match (&ending, written) {
+            (Ending::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
+            (Ending::Complete(_), Ok(_)) => Outcome::Completed,
+            (Ending::Abandon, _) if is_interrupted => Outcome::Abandoned,
+            (_, Ok(_)) => Outcome::Released,
+            (_, Err(error)) => {
+                let permit = Arc::clone(&run.engine.backlog).try_acquire_owned().ok();
                 if error.is_rejected() || permit.is_none() {
                     ending.reduce();
                 }
-                let pending = (!is_superseded).then(observe::Level::pending);
-                let (engine, id, claim) = (Arc::clone(&self.engine), self.id.clone(), self.claim.clone());
+                // The run is over, so another one may have its turn.
+                execution.iter_mut().for_each(|execution| execution.permit = None);
+                let (run, pending) =
+                    (Arc::clone(&self.ownership), (fenced == Fenced::Applied).then(observe::Level::pending));
                 tokio::spawn(async move {
                     // When a drain ends with this execution, the gauge must be at 0.
                     let _until_then = (pending, execution, permit);
                     sleep(FIRST_PAUSE).await;
-                    if engine.retry(&id, &claim, ending, engine.policy.retention).await.is_none() {
-                        observe::emit(&Event::GivenUp(&id));
+                    if run.retry(ending, run.engine.policy.retention).await.is_none() {
+                        observe::emit(&Event::GivenUp(&run.id));
                     }
                 });
-                if is_superseded { Fenced::Lost } else { Fenced::Applied }
+                if fenced == Fenced::Applied { Outcome::Pending } else { Outcome::Superseded }
             }
-        }
+        };
+        observe::ran(&run.id, run.attempt, outcome);
+        fenced
     }
+}
 
+impl Ownership {
     /// Frees in the background what a failed claim may have written. Otherwise the key would be blocked for the rest of
     /// its lease, or longer if an abandoned key has to be settled. A takeover is abandoned again.
-    pub(super) fn undo_failed_claim(&mut self) {
-        let Some(mut execution) = self.execution.take() else { return };
+    pub(super) fn undo_failed_claim(self: Arc<Self>, mut execution: Execution) {
         // Above the limit nothing is freed, and the leases run out.
         let Ok(permit) = Arc::clone(&self.engine.failed_claims).try_acquire_owned() else { return };
-        let (engine, id, claim) = (Arc::clone(&self.engine), self.id.clone(), self.claim.clone());
         // Nothing runs for it, so another key can have its turn.
         execution.permit = None;
         // Until then, other requests in this process see the key as in flight, and not as one with an unknown outcome.
-        let _ = execution.register(&engine, id.clone(), claim.clone(), None);
+        let _ = execution.register(&self);
         tokio::spawn(async move {
-            let (_permit, mut execution) = (permit, Some(execution));
-            let policy = &engine.policy;
+            let (_permit, mut execution, policy) = (permit, Some(execution), &self.engine.policy);
             let is_rerun = matches!(policy.abandoned, OnAbandoned::Rerun);
             let longest = if is_rerun { policy.lease } else { policy.retention.max(policy.lease) };
             for look in 0..=LATE_CLAIMS {
-                let ending = if claim.replaces.is_some() { Ending::Abandon } else { Ending::Release };
-                match engine.retry(&id, &claim, ending, longest).await {
+                let ending = if self.claim().replaces.is_some() { Ending::Abandon } else { Ending::Release };
+                match self.retry(ending, longest).await {
                     Some(Fenced::Applied) => return,
                     None if look == 0 => return,
                     Some(Fenced::Lost) | None => {}
                 }
                 // The claim does not exist, or not yet, because the store may execute it after the time limit.
                 drop(execution.take());
-                sleep(engine.policy.store_timeout).await;
+                sleep(policy.store_timeout).await;
             }
         });
     }
-}
 
-/// The writes that identify a claim by its record and token.
-impl Engine {
-    /// Ends the lease at once, so the claim counts as abandoned. If the store fails, the lease runs out by itself.
-    pub(super) async fn abandon(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        let mut ending = Ending::Abandon;
-        self.executions.end(id, claim.token, &mut ending);
-        Box::pin(self.stop_renewing(id, claim.token)).await;
-        Box::pin(self.save_shared_steps(id, claim)).await;
-        match self.write(id, claim, &ending).await {
-            // Boxed, because it is rare.
-            Ok(Fenced::Lost) => Box::pin(self.write_again(id, claim, &ending)).await,
-            written => written,
+    /// Takes back the record of a run that continues, so that no other run begins beside it. `replaces` is a claim under
+    /// which nothing ran.
+    pub(super) async fn recover(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
+        if !self.is_running() || self.could_erase_steps() {
+            return Ok(Reclaimed::Over);
         }
+        let reclaimed = self.reclaim(replaces).await?;
+        if matches!(reclaimed, Reclaimed::Ours) && !self.is_running() {
+            // The run has ended in the meantime, so nothing else renews or ends the record that was written for it.
+            let _ = self.write(&Ending::Abandon).await?;
+            return Ok(Reclaimed::Over);
+        }
+        Ok(reclaimed)
     }
 
-    pub(crate) fn write<'a>(
-        &'a self,
-        id: &'a RecordId,
-        claim: &'a Claim,
-        ending: &'a Ending,
-    ) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
-        let (written, operation, call) = match ending {
-            Ending::Complete(response) => {
-                let call = self.store.complete(id, claim.token, response, self.policy.retention);
-                (Some(response), "complete", call)
-            }
-            Ending::Release => (None, "release", self.store.release(id, claim.token)),
-            Ending::Abandon => {
-                let ended = Lease { term: Duration::ZERO, ..claim.lease };
-                let steps = self.final_steps(id, claim.token);
-                (
-                    None,
-                    "renew",
-                    Box::pin(async move { self.store.renew(id, claim.token, ended, steps.as_ref()).await }) as _,
-                )
-            }
+    /// Reports that this run has ended after another run had taken over its record.
+    pub(super) fn report_loss(&self) {
+        observe::emit(&Event::LeaseLost(&self.id));
+    }
+
+    /// Returns the reply for a key that another run has taken over, if there is such a run.
+    pub(super) async fn superseding(&self) -> Option<Reply> {
+        let rejection = match self.engine.look_up(&self.id).await {
+            Ok(record) => return self.reply_of(record?),
+            Err(error) if error.is_damaged() => Rejection::RecordDamaged,
+            // A retry gets the response.
+            Err(_) => Rejection::InFlight,
         };
-        self.with_write_timeout(written, operation, call)
+        observe::set_outcome(Outcome::Superseded);
+        Some(rejection.into())
     }
 
-    /// Ends a run that has lost its record, if it can get the record back.
-    async fn write_again(&self, id: &RecordId, claim: &Claim, ending: &Ending) -> Result<Fenced, StoreError> {
+    /// Returns the reply that this record means for the caller, or `None` if the record belongs to another request.
+    pub(super) fn reply_of(&self, record: Record) -> Option<Reply> {
+        let reply = match decide(Claimed::Existing(record), &self.claim(), &self.engine.policy) {
+            Decision::Run { .. } | Decision::Refuse(Rejection::Mismatch) => return None,
+            Decision::Replay(response) => Reply::Stored(response),
+            Decision::Refuse(rejection) => rejection.into(),
+            Decision::Contend(_) => Rejection::InFlight.into(),
+        };
+        observe::set_outcome(Outcome::Superseded);
+        Some(reply)
+    }
+
+    fn write<'a>(&'a self, ending: &'a Ending) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
+        let steps = if let Ending::Abandon = ending { self.final_steps() } else { None };
+        self.engine.write(&self.id, &self.claim(), ending, steps)
+    }
+
+    async fn prepare_abandoning(&self) {
+        // A renewal that is under way could revive the lease.
+        drop(self.hold_writes().await);
+        self.save_shared_steps().await;
+    }
+
+    /// Ends a run that has lost its record, if it can get the record back. If the record is gone, the next run still has
+    /// to learn of this one.
+    async fn write_again(&self, ending: &Ending) -> Result<Fenced, StoreError> {
         let has_response = matches!(ending, Ending::Complete(_));
-        if !has_response && self.could_erase_steps(id, claim) {
+        if !has_response && self.could_erase_steps() {
             return Ok(Fenced::Lost);
         }
-        match self.reclaim(id, claim).await? {
+        match self.reclaim(None).await? {
             Reclaimed::Ours => {
                 if !has_response {
-                    self.save_shared_steps(id, claim).await;
+                    self.save_shared_steps().await;
                 }
-                self.write(id, claim, ending).await
+                self.write(ending).await
             }
             // The response of that run takes precedence. But if that run ends without one, this is the only response.
             Reclaimed::Taken if has_response => Err(StoreError::unavailable("another run has the record")),
@@ -204,17 +186,18 @@ impl Engine {
     }
 
     /// Returns whether a late write of this run could replace the steps of another, if the record had its token again.
-    fn could_erase_steps(&self, id: &RecordId, claim: &Claim) -> bool {
-        self.executions.used_steps(id, claim.token).is_some_and(|steps| steps.has_unconfirmed_write())
+    fn could_erase_steps(&self) -> bool {
+        self.state().journal.as_ref().is_some_and(|journal| journal.unconfirmed.is_some())
     }
 
     /// Takes back a lost record, unless another run is running or has a response. The store may have lost the record,
     /// for example in a failover. Or a retry has taken it over from a run that was only slow, and then did nothing or
     /// was interrupted.
-    async fn reclaim(&self, id: &RecordId, claim: &Claim) -> Result<Reclaimed, StoreError> {
-        let mut claim = claim.clone();
+    async fn reclaim(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
+        let (engine, mut claim) = (&self.engine, self.claim());
+        claim.replaces = replaces;
         for _ in 0..2 {
-            let record = match self.with_timeout("claim", self.store.claim(id, &claim)).await {
+            let record = match engine.with_timeout("claim", engine.store.claim(&self.id, &claim)).await {
                 Ok(Claimed::Acquired { .. }) => return Ok(Reclaimed::Ours),
                 Ok(Claimed::Existing(record)) => record,
                 Err(error) if error.is_unavailable() => return Err(error),
@@ -223,60 +206,40 @@ impl Engine {
             match record.state {
                 _ if record.token == claim.token => return Ok(Reclaimed::Ours),
                 _ if record.fingerprint != claim.fingerprint => return Ok(Reclaimed::Over),
-                State::Completed(_) => return Ok(Reclaimed::Over),
                 State::InFlight { .. } => return Ok(Reclaimed::Taken),
-                State::Abandoned { .. } if self.executions.share(id, claim.token) => {
-                    claim.replaces = Some(record.token)
-                }
-                State::Abandoned { .. } => return Ok(Reclaimed::Over),
+                State::Abandoned { .. } if self.share() => claim.replaces = Some(record.token),
+                State::Abandoned { .. } | State::Completed(_) => return Ok(Reclaimed::Over),
             }
         }
         // Other runs take over the record just as fast.
         Ok(Reclaimed::Taken)
     }
 
-    /// Takes back the record of a run that continues, so that no other run begins beside it.
-    pub(super) async fn recover(&self, id: &RecordId, claim: &Claim) -> Result<Reclaimed, StoreError> {
-        let runs = || self.executions.runs(id, claim.token);
-        if !runs() || self.could_erase_steps(id, claim) {
-            return Ok(Reclaimed::Over);
-        }
-        let reclaimed = self.reclaim(id, claim).await?;
-        if matches!(reclaimed, Reclaimed::Ours) && !runs() {
-            // The run has ended in the meantime, so nothing else renews or ends the record that was written for it.
-            let _ = self.write(id, claim, &Ending::Abandon).await?;
-            return Ok(Reclaimed::Over);
-        }
-        Ok(reclaimed)
-    }
-
-    /// Returns a record to a run of this process, after it was claimed beside that run.
-    pub(super) async fn restore_owner(&self, id: &RecordId, claimed: &Claim, attempt: u32, mut live: Claim) {
-        // If something fails here, the next renewal of the run repeats it.
-        if let Ok(Fenced::Applied) = self.write(id, claimed, &Ending::Abandon).await {
-            // Nothing ran under this claim, whether it was for the same request or for another one. With a later
-            // attempt, others ran before.
-            live.replaces = (attempt == 1).then_some(claimed.token);
-            let _ = self.recover(id, &live).await;
-        }
+    /// Records that this run is about to replace the claim of another. Returns `false` if it is being released, if the
+    /// other run may have committed what this one reports as failed, or if a late write could replace that run's steps.
+    fn share(&self) -> bool {
+        let mut state = self.state();
+        let is_unsafe = |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write;
+        let may_share = state.stage != Stage::Freeing && !state.journal.as_deref().is_some_and(is_unsafe);
+        state.is_shared |= may_share;
+        may_share
     }
 
     /// Retries a write until the store accepts it, for at most `longest`. Returns its result, or `None` if the store
     /// never responded.
-    async fn retry(&self, id: &RecordId, claim: &Claim, mut ending: Ending, longest: Duration) -> Option<Fenced> {
-        let start = Instant::now();
-        let mut pause = FIRST_PAUSE;
+    async fn retry(&self, mut ending: Ending, longest: Duration) -> Option<Fenced> {
+        let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
         loop {
             let permit = match ending {
                 Ending::Complete(_) => None,
                 // After an outage, thousands of these may be waiting. They must neither overload a recovering store nor
                 // delay a response.
-                Ending::Release | Ending::Abandon => self.freeing.acquire().await.ok(),
+                Ending::Release | Ending::Abandon => self.engine.freeing.acquire().await.ok(),
             };
-            let mut written = self.write(id, claim, &ending).await;
+            let mut written = self.write(&ending).await;
             drop(permit);
             if let (Ok(Fenced::Lost), Ending::Complete(_)) = (&written, &ending) {
-                written = self.write_again(id, claim, &ending).await;
+                written = self.write_again(&ending).await;
             }
             match written {
                 Ok(fenced) => return Some(fenced),
@@ -289,5 +252,32 @@ impl Engine {
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
+    }
+}
+
+impl Engine {
+    /// Writes the ending of a claim. An abandoned record keeps its steps, unless there are new `steps`.
+    pub(super) fn write<'a>(
+        &'a self,
+        id: &'a RecordId,
+        claim: &Claim,
+        ending: &'a Ending,
+        steps: Option<StoredResponse>,
+    ) -> impl Future<Output = Result<Fenced, StoreError>> + use<'a> {
+        let (token, ended) = (claim.token, Lease { term: Duration::ZERO, ..claim.lease });
+        let (written, operation, call) = match ending {
+            Ending::Complete(response) => {
+                (Some(response), "complete", self.store.complete(id, token, response, self.policy.retention))
+            }
+            Ending::Release => (None, "release", self.store.release(id, token)),
+            Ending::Abandon => {
+                (None, "renew", Box::pin(async move { self.store.renew(id, token, ended, steps.as_ref()).await }) as _)
+            }
+        };
+        self.with_write_timeout(written, operation, call)
+    }
+
+    pub(super) async fn look_up(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        self.with_timeout("lookup", self.store.lookup(id)).await
     }
 }

@@ -4,15 +4,22 @@
 //! and then its result as JSON if that was stored: `"charge" 0 "ch_1"`. The line of an item begins with a space, which
 //! releases without items ignore.
 //!
-//! A receipt has the same form. It lists itself as finished, among the steps that had begun and were not saved.
+//! The header `steps-within` has an entry for each line: a hash of the name of the enclosing step, `-` if there is none, or
+//! nothing if that is unknown. A `!` follows if the result is void. Releases that do not know the header drop it.
+//!
+//! A list without steps has one line with an empty name. It says that a run has begun its transaction.
+//!
+//! A receipt has the same form. It lists itself as finished, among earlier steps that the record does not name yet.
 
 use std::fmt;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, header};
+use http::{HeaderName, HeaderValue, Response, header};
 
 use super::StoreError;
 use crate::response::StoredResponse;
+
+static WITHIN: HeaderName = HeaderName::from_static("steps-within");
 
 /// A [step](crate::Attempt::step) as its record keeps it. See [`Record::decode_steps`](super::Record::decode_steps).
 #[derive(Clone, PartialEq, Eq)]
@@ -23,6 +30,10 @@ pub struct StoredStep {
     pub(crate) result: Option<String>,
     /// Whether a later attempt may leave it out.
     pub(crate) is_item: bool,
+    /// Identifies the step that encloses it. Empty if that is unknown.
+    pub(crate) within: String,
+    /// Whether no attempt may get its result, because of a mistake in the work.
+    pub(crate) is_void: bool,
 }
 
 impl StoredStep {
@@ -53,13 +64,18 @@ impl StoredStep {
         self.result.as_deref()
     }
 
-    fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn begun(name: &str) -> Self {
+        Self { name: name.to_owned(), order: None, result: None, is_item: false, within: String::new(), is_void: false }
+    }
+
+    fn parse(line: &str, within: &str) -> Option<Self> {
         let mut names = serde_json::Deserializer::from_str(line).into_iter::<String>();
         let name = names.next()?.ok()?;
         let rest = line[names.byte_offset()..].trim_start();
         let (order, result) = rest.split_once(' ').map_or((rest, None), |(order, result)| (order, Some(result)));
         let order = if order.is_empty() { None } else { Some(order.parse().ok()?) };
-        Some(Self { name, order, result: result.map(str::to_owned), is_item: line.starts_with(' ') })
+        let (is_item, is_void, within) = (line.starts_with(' '), within.ends_with('!'), within.trim_end_matches('!'));
+        Some(Self { name, order, result: result.map(str::to_owned), is_item, within: within.to_owned(), is_void })
     }
 
     fn line(&self) -> String {
@@ -81,8 +97,11 @@ impl fmt::Debug for StoredStep {
 }
 
 pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>) -> StoredResponse {
-    let mut response = Response::new(Bytes::from(steps.map(StoredStep::line).collect::<Vec<_>>().join("\n")));
+    let (lines, within): (Vec<_>, Vec<_>) =
+        steps.map(|step| (step.line(), format!("{}{}", step.within, if step.is_void { "!" } else { "" }))).unzip();
+    let mut response = Response::new(if lines.is_empty() { Bytes::from(r#""""#) } else { lines.join("\n").into() });
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(&WITHIN, within.join(",").try_into().expect("it was a header, or has only digits"));
     StoredResponse::of(&response)
 }
 
@@ -90,6 +109,11 @@ pub(crate) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreEr
     if stored.is_sealed() {
         return Err(StoreError::damaged("its steps are encrypted with a key that this process does not have"));
     }
-    let steps = str::from_utf8(&stored.body()).ok().and_then(|text| text.split('\n').map(StoredStep::parse).collect());
-    steps.ok_or_else(|| StoreError::damaged("its steps cannot be read"))
+    let (response, _) = stored.decode();
+    let mut within = response.headers().get(&WITHIN).and_then(|all| all.to_str().ok()).unwrap_or_default().split(',');
+    let parse = |line| StoredStep::parse(line, within.next().unwrap_or_default());
+    let steps = str::from_utf8(response.body()).ok().and_then(|text| text.split('\n').map(parse).collect());
+    let mut steps: Vec<_> = steps.ok_or_else(|| StoreError::damaged("its steps cannot be read"))?;
+    steps.retain(|step: &StoredStep| !step.name.is_empty());
+    Ok(steps)
 }

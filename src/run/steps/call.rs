@@ -1,19 +1,23 @@
 //! One call of a step: find its result, or do its work and save the result.
 
-use std::{sync::Arc, time::Duration};
+use std::{iter::successors, sync::Arc, time::Duration};
 
 use serde_core::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
 use super::{
     error::{Failure, StepError},
-    journal::Next,
-    saving::{Steps, unconfirmed},
+    journal::{Called, Journal, Next},
+    saving::unconfirmed,
 };
 use crate::{
+    fingerprint::Digest,
     observe::{self, Event},
-    run::{Attempt, Encoded, Engine},
-    store::{StoreError, Token, TransactionMonitor},
+    run::{Attempt, Encoded, Ownership, ownership::Stage},
+    store::{
+        StoreError, TransactionMonitor,
+        monitor::{Part, Use, Watch},
+    },
 };
 
 /// The maximum length of a name. Names are stored with the results.
@@ -27,17 +31,25 @@ const RESULTS_LIMIT: usize = 1024 * 1024;
 const MISSING_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 tokio::task_local! {
-    /// The run whose item is being polled. The steps within an item are left out together with it.
-    static IN_ITEM: Option<Token>;
+    /// The innermost step that is being polled.
+    static ENCLOSING: Arc<Enclosing>;
+}
+
+/// A step, as the steps within it see it.
+struct Enclosing {
+    run: Arc<Ownership>,
+    name_hash: String,
+    /// The steps within an item are left out together with it.
+    is_item: bool,
+    /// The next step around it, which may belong to another run.
+    outer: Option<Arc<Self>>,
 }
 
 pub(super) struct Call<'a> {
     pub(super) attempt: &'a Attempt,
-    pub(super) engine: &'a Arc<Engine>,
-    pub(super) token: Token,
-    pub(super) steps: Arc<Steps>,
+    pub(super) run: &'a Arc<Ownership>,
     pub(super) name: &'a str,
-    is_item: bool,
+    called: Called<'a>,
 }
 
 /// A step whose work is under way.
@@ -48,26 +60,25 @@ pub(super) struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.call.steps.journal().end(self.call.name, !self.has_returned);
+        self.call.run.journal().end(self.call.name, !self.has_returned);
     }
 }
 
 impl<'a> Call<'a> {
     /// Returns `None` if the run has ended or has no record.
     pub(super) fn new(attempt: &'a Attempt, name: &'a str, is_item: bool) -> Option<Self> {
-        let (engine, token) = (attempt.engine.as_ref()?, attempt.token?);
-        let (_, steps) = engine.executions.steps(&attempt.id, token)?;
-        let is_item = is_item || IN_ITEM.try_with(|run| *run == Some(token)).unwrap_or_default();
-        Some(Self { attempt, engine, token, steps, name, is_item })
-    }
-
-    pub(super) fn skip(&self) {
-        self.steps.journal().skip(self.name);
+        let run = attempt.run.as_ref().filter(|run| run.is_running())?;
+        let innermost = ENCLOSING.try_with(Arc::clone).ok();
+        let enclosing =
+            successors(innermost.as_ref(), |step| step.outer.as_ref()).find(|step| Arc::ptr_eq(&step.run, run));
+        let within = enclosing.map_or("-", |step| &step.name_hash).to_owned();
+        let is_item = is_item || enclosing.is_some_and(|step| step.is_item);
+        Some(Self { attempt, run, name, called: Called { name, within, is_item } })
     }
 
     /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
     pub(super) fn report<T, E>(&self, result: Result<Result<T, E>, Failure>) -> Result<T, StepError<E>> {
-        self.steps.journal().set_failed(self.name, result.is_err());
+        self.run.journal().set_failed(self.name, result.is_err());
         if let Err(
             failure @ (Failure::Changed(_) | Failure::BadResult(_) | Failure::TooMany(_) | Failure::NoReceipt(_)),
         ) = &result
@@ -81,26 +92,25 @@ impl<'a> Call<'a> {
     where
         T: Serialize + DeserializeOwned,
     {
-        let Some(mut running) = self.begin().await? else { return self.decode(&self.deliver().await?).map(Ok) };
-        let work = IN_ITEM.scope(self.is_item.then_some(self.token), work);
-        let (result, is_in_transaction) = match self.monitor() {
-            Some(monitor) => monitor.watch_step(work).await,
-            None => (work.await, false),
+        let Some(mut running) = self.begin(Part::Step).await? else {
+            return self.decode(&self.deliver().await?).map(Ok);
         };
-        let value = match result {
-            Ok(value) => value,
-            Err(error) => {
-                running.has_returned = true;
-                return Ok(Err(error));
+        let (result, used) = self.watch(Part::Step).run(self.enclose(work)).await;
+        running.has_returned = true;
+        let value = match (result, used) {
+            (_, Use::Foreign) => return Err(Failure::Changed(TransactionMonitor::MISUSE.to_owned())),
+            (Err(error), _) => return Ok(Err(error)),
+            (Ok(value), Use::Own) => {
+                // The commit stores the response, and without it the step has to run again. So there is nothing to save.
+                drop(running);
+                return self.run.journal().deliver(self.name).map(|_| Ok(value));
             }
+            (Ok(value), Use::None) => value,
         };
-        if is_in_transaction {
-            // The commit stores the response, and without it the step has to run again. So there is nothing to save.
-            running.has_returned = true;
-            return self.steps.journal().deliver(self.name).map(|_| Ok(value));
-        }
+        // The user's serialization may panic.
+        running.has_returned = false;
         let (json, flaw) = self.encode(&value);
-        self.steps.journal().finish(self.name, json);
+        self.run.journal().finish(self.name, json);
         running.has_returned = true;
         drop(running);
         match (self.deliver().await, flaw) {
@@ -109,84 +119,104 @@ impl<'a> Call<'a> {
         }
     }
 
-    fn monitor(&self) -> Option<&TransactionMonitor> {
-        self.attempt.transaction.get()
+    pub(super) fn watch(&self, part: Part) -> Watch<'a> {
+        Watch::new(part, self.run.monitor.as_ref())
+    }
+
+    /// Lets the steps within the work know that this one encloses them.
+    pub(super) fn enclose<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        let (run, name_hash) = (Arc::clone(self.run), Digest::of(self.name.as_bytes()).digits(16));
+        let outer = ENCLOSING.try_with(Arc::clone).ok();
+        ENCLOSING.scope(Arc::new(Enclosing { run, name_hash, is_item: self.called.is_item, outer }), work)
     }
 
     /// Begins the step. Returns `None` if it has finished before.
-    pub(super) async fn begin(&self) -> Result<Option<Running<'_>>, Failure> {
-        let Self { engine, token, name, .. } = *self;
-        let (id, executions) = (&self.attempt.id, &engine.executions);
+    pub(super) async fn begin(&self, part: Part) -> Result<Option<Running<'_>>, Failure> {
+        let (run, name, policy) = (self.run, self.name, &self.run.engine.policy);
+        run.journal().is_used = true;
         if name.is_empty() || name.len() > MAX_NAME_LENGTH {
             let why = format!("the name of a step has 1 to {MAX_NAME_LENGTH} bytes, and this one has {}", name.len());
             return Err(Failure::Changed(why));
         }
-        if self.monitor().is_some_and(TransactionMonitor::has_write_lock) {
+        if run.monitor.as_ref().is_some_and(TransactionMonitor::has_write_lock) {
             const WHY: &str = "in this database, a step has to finish before the transaction begins, because only one \
                                connection can write";
             return Err(Failure::Store(StoreError::rejected(WHY)));
         }
-        if self.attempt.is_rerun() {
-            self.steps.loaded.get_or_try_init(|| self.load()).await?;
-        }
+        run.load_steps().await?;
+        let must_announce: fn(&Journal, &str) -> bool = match part {
+            Part::Receipt => Journal::has_many_unnamed_before,
+            // After a crash in the first step, the next attempt has to know that an error is no final response.
+            _ if policy.is_recommended => |journal, _| !journal.is_in_record,
+            _ => |_, _| false,
+        };
         let (begun, mut is_synced) = (Instant::now(), false);
         loop {
-            // Otherwise another run may have finished this step.
-            let is_owner = executions.has_lease(id, token) && (is_synced || !executions.is_shared(id, token));
-            let next = {
-                let mut journal = self.steps.journal();
-                match journal.next(name, self.is_item, engine.policy.max_steps)? {
-                    Next::Work if journal.unconfirmed.is_some() => return Err(unconfirmed()),
-                    Next::Work if is_owner => break journal.begin(name, self.is_item),
-                    next => next,
+            let (next, is_owner) = {
+                let mut journal = run.journal();
+                let state = journal.state();
+                if state.stage != Stage::Running {
+                    return Err(Failure::Lost);
+                }
+                // Otherwise another run may have finished this step.
+                let is_owner = state.has_lease() && (is_synced || !state.is_shared);
+                match journal.next(&self.called, policy.max_steps) {
+                    Ok(Next::Work) if journal.unconfirmed.is_some() => return Err(unconfirmed()),
+                    Ok(Next::Work) if is_owner && !must_announce(&journal, name) => {
+                        journal.begin(name);
+                        return Ok(Some(Running { call: self, has_returned: false }));
+                    }
+                    next => (next, is_owner),
                 }
             };
             match next {
-                Next::Deliver => return Ok(None),
-                Next::Work if is_synced && begun.elapsed() >= engine.policy.store_timeout => {
+                Ok(Next::Deliver) => return Ok(None),
+                Ok(Next::Work) if is_owner => self.save(must_announce).await?,
+                Ok(Next::Work) if is_synced && begun.elapsed() >= policy.store_timeout => {
                     return Err(Failure::Store(StoreError::unavailable("it is slower than the lease allows")));
                 }
-                Next::Work => {
-                    self.save().await?;
+                Ok(Next::Work) => {
+                    self.save(|_, _| true).await?;
                     is_synced = true;
                 }
-                Next::WaitFor(_) if begun.elapsed() < MISSING_STEP_TIMEOUT => {
+                Ok(Next::WaitFor(_)) if begun.elapsed() < MISSING_STEP_TIMEOUT => {
                     sleep((begun.elapsed() / 4).max(Duration::from_millis(2))).await;
                     is_synced = false;
                 }
-                Next::WaitFor(finished) => {
+                Ok(Next::WaitFor(finished)) => {
                     return Err(Failure::Changed(format!(
                         "an earlier attempt has finished the step {finished:?}, and this one begins {name:?} without it; \
                          use `Attempt::item` in a loop, or `Attempt::skip_step` to leave a step out"
                     )));
                 }
+                Err(failure) => {
+                    // A clash of names has to survive a crash. If this fails, the last write of the run repeats it.
+                    let _ = self.save(Journal::is_unsaved).await;
+                    return Err(failure);
+                }
             }
         }
-        let running = Running { call: self, has_returned: false };
-        // Another thread may have ended the run just before the step was in the journal.
-        if executions.runs(id, token) { Ok(Some(running)) } else { Err(Failure::Lost) }
     }
 
-    async fn load(&self) -> Result<(), Failure> {
-        Failure::unless_applied(self.engine.read_steps(&self.attempt.id, self.token, &self.steps).await)
-    }
-
-    async fn save(&self) -> Result<(), Failure> {
+    /// Writes the steps, if this step needs it.
+    pub(super) async fn save(&self, is_needed: fn(&Journal, &str) -> bool) -> Result<(), Failure> {
+        if !is_needed(&self.run.journal(), self.name) {
+            return Ok(());
+        }
         // In its own task, so that it ends before the run does, even if this future is dropped.
-        let (engine, id, token) = (Arc::clone(self.engine), self.attempt.id.clone(), self.token);
-        tokio::spawn(async move { engine.save_steps(&id, token).await }).await.unwrap_or(Err(Failure::Lost))
+        let (run, name) = (Arc::clone(self.run), self.name.to_owned());
+        let saved = tokio::spawn(async move { run.save_steps(|journal| is_needed(journal, &name)).await });
+        saved.await.unwrap_or(Err(Failure::Lost))
     }
 
     /// Returns the result of the finished step once it is in the record.
     pub(super) async fn deliver(&self) -> Result<String, Failure> {
-        let is_unsaved = || self.steps.journal().unsaved().iter().any(|name| name == self.name);
-        if is_unsaved() {
-            self.save().await?;
-        }
-        if is_unsaved() {
+        self.save(Journal::is_unsaved).await?;
+        let mut journal = self.run.journal();
+        if journal.is_unsaved(self.name) && journal.unconfirmed.is_some() {
             return Err(unconfirmed());
         }
-        self.steps.journal().deliver(self.name)?.ok_or_else(|| {
+        journal.deliver(self.name)?.ok_or_else(|| {
             Failure::Changed(format!(
                 "the step {:?} has finished, but its result could not be written as JSON, or was too large",
                 self.name
@@ -196,11 +226,9 @@ impl<'a> Call<'a> {
 
     /// Returns the JSON that is worth storing, and what is wrong with the result.
     pub(super) fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> (Option<String>, Option<String>) {
-        let limit = self.engine.policy.response_limit.max(RESULTS_LIMIT);
+        let limit = self.run.engine.policy.response_limit.max(RESULTS_LIMIT);
         match Encoded::of(value) {
-            Encoded::Intact(json) | Encoded::Unreadable(json, _)
-                if self.steps.journal().size() + json.len() > limit =>
-            {
+            Encoded::Intact(json) | Encoded::Unreadable(json, _) if self.run.journal().size() + json.len() > limit => {
                 (None, Some(format!("is too large, because the results of a run have a limit of {limit} bytes")))
             }
             Encoded::Intact(json) => (Some(json), None),

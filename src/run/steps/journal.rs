@@ -1,41 +1,94 @@
 //! What a run knows about its steps. Uses no clock and no store.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::error::Failure;
-use crate::{
-    response::StoredResponse,
-    store::{StoredStep, steps::encode},
-};
+use crate::{run::ending::Effects, store::StoredStep};
+
+mod receipts;
+mod stored;
 
 #[derive(Debug, Default)]
 pub(in crate::run) struct Journal {
     /// In the order in which they began.
     steps: Vec<Step>,
+    positions: HashMap<String, usize>,
+    /// The order and position of the finished steps that this attempt has to meet before it begins a new one.
+    missing: BTreeSet<(usize, usize)>,
+    /// The positions of the steps that neither the record nor a receipt names yet.
+    unnamed: BTreeSet<usize>,
+    finished: usize,
+    /// The size of all results in bytes.
+    size: usize,
     skipped: HashSet<String>,
-    /// The steps whose latest call has reported a failure of the engine.
+    /// The names whose latest call has reported a failure of the engine.
     failed: HashSet<String>,
-    /// The receipts whose transaction may commit, or may have.
-    expected: HashSet<String>,
-    /// The receipts whose work has returned an error.
-    declined: HashSet<String>,
-    /// How many finished steps a write contained that timed out. It may still arrive and replace a later one, so this
-    /// run can promise no further step. The next attempt has another token, which fences that write.
-    pub(super) unconfirmed: Option<usize>,
+    /// Whether a name was used twice. No later call makes up for that.
+    has_clash: bool,
+    /// How many finished steps a write contained that timed out. In a store that keeps no versions, it may still arrive
+    /// and replace a later one, so this run can promise no further step. The next attempt has another token.
+    pub(in crate::run) unconfirmed: Option<usize>,
+    /// Whether the latest write of the steps has failed, so it may still arrive.
+    pub(in crate::run) has_failed_write: bool,
+    /// Whether the steps of earlier attempts still have to be read.
+    pub(super) is_incomplete: bool,
+    /// Whether this attempt has called a step.
+    pub(in crate::run) is_used: bool,
+    /// Whether the store shows that this key has begun something.
+    pub(in crate::run) is_in_record: bool,
+    /// Whether the work has written in a transaction that can be rolled back without this run.
+    pub(in crate::run) has_foreign_writes: bool,
 }
 
 #[derive(Debug)]
 struct Step {
     stored: StoredStep,
-    is_running: bool,
+    stage: Stage,
+    /// Whether its work began in this attempt.
+    has_run: bool,
     /// Whether its work was dropped half way, and has not finished since.
     is_in_doubt: bool,
-    /// Whether this attempt has begun it, or a step that contained it.
-    is_seen: bool,
-    /// Whether it has finished, and the store has not confirmed that yet.
-    is_unsaved: bool,
-    /// Whether this attempt has received its result.
-    is_delivered: bool,
+    saved: Saved,
+    commit: Commit,
+}
+
+/// How far this attempt has come with a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Unseen,
+    /// This attempt has called it, skipped it, or passed a step that contained it.
+    Seen,
+    Running,
+    /// This attempt has received its result, which it gets only once.
+    Delivered,
+}
+
+/// Where the result of a step is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Saved {
+    /// In the record, if it has one.
+    InList,
+    InReceipt,
+    /// The store has not confirmed it yet.
+    NotYet,
+}
+
+/// What has become of the transaction of a receipt that is not delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Commit {
+    None,
+    /// The work believes that it has not committed. Another run can make that false.
+    Declined,
+    /// It has a statement, so it may commit, or may have.
+    InDoubt,
+}
+
+/// How a step is called.
+pub(super) struct Called<'a> {
+    pub(super) name: &'a str,
+    /// Identifies the enclosing step.
+    pub(super) within: String,
+    pub(super) is_item: bool,
 }
 
 /// What a call of a step has to do.
@@ -47,77 +100,90 @@ pub(super) enum Next {
     WaitFor(String),
 }
 
-impl Step {
-    fn new(stored: StoredStep) -> Self {
-        Self { stored, is_running: false, is_in_doubt: false, is_seen: false, is_unsaved: false, is_delivered: false }
-    }
-}
-
 impl Journal {
-    pub(super) fn next(&mut self, name: &str, is_item: bool, max_steps: usize) -> Result<Next, Failure> {
-        let Some(index) = self.position(name) else {
+    pub(in crate::run) fn new(is_rerun: bool) -> Self {
+        Self { is_incomplete: is_rerun, ..Self::default() }
+    }
+
+    /// Returns what a call has to do. If that is its work, the step is in the journal afterwards.
+    pub(super) fn next(&mut self, call: &Called<'_>, max_steps: usize) -> Result<Next, Failure> {
+        let name = call.name;
+        if !self.positions.contains_key(name) {
             if self.steps.len() >= max_steps {
                 return Err(Failure::TooMany(max_steps));
             }
             // A new step begins after those that have finished, unless one of them has another name now.
-            let missing = self
-                .steps
-                .iter()
-                .find(|Step { stored, is_seen, .. }| !is_item && !is_seen && stored.is_finished() && !stored.is_item);
-            return Ok(missing.map_or(Next::Work, |step| Next::WaitFor(step.stored.name.clone())));
-        };
-        let step = &self.steps[index];
-        if step.is_running || step.is_delivered {
-            return Err(duplicate(name));
+            if let Some((_, missing)) = self.missing.first().filter(|_| !call.is_item) {
+                return Ok(Next::WaitFor(self.steps[*missing].stored.name.clone()));
+            }
         }
-        let next = if step.stored.is_finished() { Next::Deliver } else { Next::Work };
+        let index = self.position(name);
+        let Step { stored, stage, .. } = &mut self.steps[index];
+        if stored.within.is_empty() {
+            stored.within.clone_from(&call.within);
+        } else if stored.within != call.within {
+            // The other call may be within a finished step, which this attempt does not enter.
+            self.has_clash = true;
+            return Err(duplicate(name, " in different steps or items, or it was moved"));
+        }
+        if matches!(stage, Stage::Running | Stage::Delivered) {
+            return Err(self.clash(index));
+        }
+        if stored.is_void && stored.is_finished() {
+            return Err(Failure::Changed(format!(
+                "an earlier attempt had two steps with the name {name:?}, or used the transaction of the run in this receipt, \
+                 so its result is void; settle the key, or leave the step out with `Attempt::skip_step`"
+            )));
+        }
+        let next = if stored.is_finished() { Next::Deliver } else { Next::Work };
+        stored.is_item = call.is_item || stored.is_item && stored.is_finished();
         self.mark_seen(index);
         Ok(next)
     }
 
-    /// Marks a step, and those within it if it has finished, because they will not begin again.
-    fn mark_seen(&mut self, index: usize) {
-        self.steps[index].is_seen = true;
-        let order = self.steps[index].stored.order;
-        for step in &mut self.steps[index..] {
-            step.is_seen |= step.stored.is_finished() && step.stored.order <= order;
-        }
-    }
-
     pub(super) fn skip(&mut self, name: &str) {
         self.skipped.insert(name.to_owned());
-        if let Some(index) = self.position(name) {
+        if let Some(&index) = self.positions.get(name) {
             self.mark_seen(index);
         }
     }
 
-    pub(super) fn begin(&mut self, name: &str, is_item: bool) {
+    pub(super) fn begin(&mut self, name: &str) {
         let step = self.step(name);
-        (step.is_running, step.is_seen, step.stored.is_item) = (true, true, is_item);
+        (step.stage, step.has_run) = (Stage::Running, true);
     }
 
     /// Ends the work of a step. If it has not finished, it may begin again.
     pub(super) fn end(&mut self, name: &str, is_dropped: bool) {
         let step = self.step(name);
-        step.is_running = false;
+        step.stage = Stage::Seen;
         step.is_in_doubt |= is_dropped;
     }
 
     pub(super) fn finish(&mut self, name: &str, result: Option<String>) {
-        let order = self.finished();
-        let step = self.step(name);
-        (step.stored.order, step.stored.result) = (Some(order), result);
-        (step.is_unsaved, step.is_in_doubt) = (true, false);
+        let index = self.position(name);
+        self.set_result(index, self.finished, result);
+        (self.steps[index].saved, self.steps[index].is_in_doubt) = (Saved::NotYet, false);
     }
 
     /// Returns the result of a step, which a run gets only once.
     pub(super) fn deliver(&mut self, name: &str) -> Result<Option<String>, Failure> {
-        let step = self.step(name);
-        if step.is_delivered {
-            return Err(duplicate(name));
+        let index = self.position(name);
+        let step = &mut self.steps[index];
+        if step.stage == Stage::Delivered {
+            return Err(self.clash(index));
         }
-        (step.is_delivered, step.is_in_doubt) = (true, false);
+        (step.stage, step.is_in_doubt, step.commit) = (Stage::Delivered, false, Commit::None);
         Ok(step.stored.result.clone())
+    }
+
+    /// Keeps later attempts from getting the result of a step. If it has finished, it stays finished.
+    pub(super) fn void(&mut self, name: &str) {
+        let step = self.step(name);
+        step.stored.is_void = true;
+        if step.stored.is_finished() {
+            step.saved = Saved::NotYet;
+        }
     }
 
     pub(super) fn set_failed(&mut self, name: &str, has_failed: bool) {
@@ -128,125 +194,86 @@ impl Journal {
         }
     }
 
-    pub(in crate::run) fn has_failure(&self) -> bool {
-        !self.failed.is_empty()
-    }
-
-    /// Returns whether it is unknown what some step has done.
-    pub(in crate::run) fn is_in_doubt(&self) -> bool {
-        self.has_commit_in_doubt() || self.steps.iter().any(|step| step.is_running || step.is_in_doubt)
-    }
-
-    pub(in crate::run) fn may_have_effect(&self) -> bool {
-        self.is_in_doubt() || self.steps.iter().any(|step| step.stored.is_finished() || step.is_delivered)
+    pub(in crate::run) fn effects(&self) -> Effects {
+        let of_step = |step: &Step| match step.stage {
+            _ if step.commit == Commit::InDoubt => Effects::CommitInDoubt,
+            _ if step.is_in_doubt => Effects::StepInDoubt,
+            Stage::Running => Effects::StepInDoubt,
+            _ if step.stored.is_finished() => Effects::Finished,
+            Stage::Delivered => Effects::Finished,
+            Stage::Unseen | Stage::Seen => Effects::None,
+        };
+        let of_run = match (self.has_foreign_writes, self.has_clash || !self.failed.is_empty()) {
+            (true, _) => Effects::CommitInDoubt,
+            (false, true) => Effects::Failed,
+            (false, false) => Effects::None,
+        };
+        self.steps.iter().map(of_step).fold(of_run, Effects::max)
     }
 
     pub(in crate::run) fn finished(&self) -> usize {
-        self.steps.iter().filter(|step| step.stored.is_finished()).count()
+        self.finished
     }
 
     /// Returns the size of all results in bytes.
     pub(super) fn size(&self) -> usize {
-        self.steps.iter().filter_map(|step| step.stored.result()).map(str::len).sum()
+        self.size
     }
 
-    pub(super) fn unsaved(&self) -> Vec<String> {
-        self.steps.iter().filter(|step| step.is_unsaved).map(|step| step.stored.name.clone()).collect()
-    }
-
-    pub(super) fn mark_saved(&mut self, names: &[String]) {
-        for name in names {
-            self.step(name).is_unsaved = false;
+    /// Refuses a second call in the same place. If the first one did its work, the next attempt may leave that call out,
+    /// for example in a loop over what is still open, and the second call would get its result.
+    fn clash(&mut self, index: usize) -> Failure {
+        let name = self.steps[index].stored.name.clone();
+        if self.steps[index].has_run {
+            self.void(&name);
         }
+        self.has_clash = true;
+        duplicate(&name, "")
     }
 
-    /// Drops the largest result that is not saved yet. Its step stays finished. Returns whether there was one.
-    pub(super) fn shrink(&mut self) -> bool {
-        let results = self.steps.iter_mut().filter(|step| step.is_unsaved).map(|step| &mut step.stored.result);
-        results.max_by_key(|result| result.as_ref().map(String::len)).and_then(Option::take).is_some()
-    }
-
-    /// Returns what the record keeps, or `None` if there is nothing to keep.
-    pub(super) fn encode(&self) -> Option<StoredResponse> {
-        self.may_have_effect().then(|| encode(self.steps.iter().map(|step| &step.stored)))
-    }
-
-    /// Adds the steps of other runs. A step that has finished here or there stays finished.
-    pub(super) fn merge(&mut self, others: Vec<StoredStep>) {
-        for other in others {
-            let step = self.step(&other.name);
-            if !step.stored.is_finished() {
-                step.stored = other;
+    /// Marks a step, and those that began and finished within it, because they will not begin again.
+    fn mark_seen(&mut self, index: usize) {
+        let mut seen = vec![index];
+        if let Some(order) = self.steps[index].stored.order {
+            let within: Vec<_> = self.missing.range(..(order + 1, 0)).filter(|(_, at)| *at >= index).copied().collect();
+            seen.extend(within.into_iter().filter_map(|step| self.missing.take(&step)).map(|(_, at)| at));
+        }
+        for at in seen {
+            if self.steps[at].stage == Stage::Unseen {
+                self.steps[at].stage = Stage::Seen;
             }
         }
-        for name in self.skipped.clone() {
-            self.skip(&name);
-        }
     }
 
-    fn position(&self, name: &str) -> Option<usize> {
-        self.steps.iter().rposition(|step| step.stored.name == name)
+    fn set_result(&mut self, index: usize, order: usize, result: Option<String>) {
+        let stored = &mut self.steps[index].stored;
+        self.finished += usize::from(!stored.is_finished());
+        self.size = self.size + result.as_ref().map_or(0, String::len) - stored.result().map_or(0, str::len);
+        (stored.order, stored.result) = (Some(order), result);
     }
 
-    /// Returns the step with this name, and adds it if it is new.
+    /// Returns the position of the step with this name, and adds it if it is new.
+    fn position(&mut self, name: &str) -> usize {
+        self.positions.get(name).copied().unwrap_or_else(|| {
+            let (index, stored) = (self.steps.len(), StoredStep::begun(name));
+            let (stage, saved, commit) = (Stage::Unseen, Saved::InList, Commit::None);
+            self.steps.push(Step { stored, stage, has_run: false, is_in_doubt: false, saved, commit });
+            self.positions.insert(name.to_owned(), index);
+            self.unnamed.insert(index);
+            index
+        })
+    }
+
     fn step(&mut self, name: &str) -> &mut Step {
-        let index = self.position(name).unwrap_or_else(|| {
-            self.steps.push(Step::new(StoredStep { name: name.to_owned(), order: None, result: None, is_item: false }));
-            self.steps.len() - 1
-        });
+        let index = self.position(name);
         &mut self.steps[index]
     }
-}
 
-/// Receipts. They finish only by a [`merge`](Self::merge) of what the store has.
-impl Journal {
-    /// Returns a receipt. It names the unsaved steps too, so the next attempt does not take them for renamed ones.
-    pub(super) fn encode_receipt(&self, name: &str, mut result: Option<String>) -> StoredResponse {
-        let is_listed = |step: &&Step| step.stored.name == name || step.is_unsaved || !step.stored.is_finished();
-        let listed = self.steps.iter().filter(is_listed).map(|Step { stored, .. }| {
-            let (order, result) =
-                if stored.name == name { (Some(self.finished()), result.take()) } else { (None, None) };
-            StoredStep { name: stored.name.clone(), order, result, is_item: stored.is_item }
-        });
-        encode(listed.collect::<Vec<_>>().iter())
-    }
-
-    pub(super) fn merge_receipts(&mut self, mut receipts: Vec<Vec<StoredStep>>) {
-        receipts.sort_by_key(|steps| steps.iter().find_map(|step| step.order));
-        for mut steps in receipts {
-            // It finished with its commit, and other steps may have finished since its statement was made.
-            steps.iter_mut().for_each(|step| step.order = step.order.map(|_| self.finished()));
-            self.merge(steps);
-        }
-    }
-
-    pub(super) fn expect_commit(&mut self, name: &str) {
-        self.expected.insert(name.to_owned());
-    }
-
-    pub(super) fn end_transaction(&mut self, name: &str, is_ok: bool) {
-        if is_ok { &mut self.expected } else { &mut self.declined }.insert(name.to_owned());
-    }
-
-    pub(super) fn is_finished(&self, name: &str) -> bool {
-        self.position(name).is_some_and(|index| self.steps[index].stored.is_finished())
-    }
-
-    /// Returns whether a transaction may have committed without the work knowing it.
-    pub(in crate::run) fn has_commit_in_doubt(&self) -> bool {
-        self.has_undelivered(&self.expected)
-    }
-
-    /// Returns whether the work believes that a transaction has not committed. Another run can make that false.
-    pub(in crate::run) fn has_declined_commit(&self) -> bool {
-        self.has_undelivered(&self.declined)
-    }
-
-    fn has_undelivered(&self, names: &HashSet<String>) -> bool {
-        self.steps.iter().any(|step| !step.is_delivered && names.contains(&step.stored.name))
+    fn find(&self, name: &str) -> Option<&Step> {
+        self.positions.get(name).map(|index| &self.steps[*index])
     }
 }
 
-fn duplicate(name: &str) -> Failure {
-    Failure::Changed(format!("this run has two steps with the name {name:?}; give each its own"))
+fn duplicate(name: &str, place: &str) -> Failure {
+    Failure::Changed(format!("this run has two steps with the name {name:?}{place}; give each its own"))
 }

@@ -12,10 +12,15 @@ use serde_core::{Serialize, de::DeserializeOwned};
 use super::{
     call::Call,
     error::{Failure, StepError},
+    journal::Journal,
 };
 use crate::{
-    run::Attempt,
-    store::{ReceiptStatement, StoreError},
+    observe::{self, Event},
+    run::{Attempt, Function, ownership::Stage},
+    store::{
+        ReceiptStatement, StoreError, TransactionMonitor,
+        monitor::{Part, Use},
+    },
 };
 
 /// Makes the statement that records the result of your transaction. See [`Attempt::commit_once`].
@@ -23,6 +28,7 @@ pub struct Receipt<T> {
     attempt: Attempt,
     name: String,
     issue: Arc<Mutex<Issue>>,
+    has_used_transaction: Function<dyn Fn() -> bool + Send + Sync>,
     result: PhantomData<fn(T)>,
 }
 
@@ -63,21 +69,27 @@ impl Attempt {
     /// # }
     /// ```
     ///
-    /// This is a [`step`](Self::step), with the same rules for names and results. Within an [`item`](Self::item), it is
-    /// an item.
+    /// This is a [`step`](Self::step), with the same rules for names and results. In a loop, use
+    /// [`commit_item`](Self::commit_item).
     ///
     /// The result is always read from the committed receipt, whatever `work` returns. So a commit whose reply was lost
-    /// is a success. If you made a statement and there is no receipt, the commit may still be on its way. Then the run
-    /// ends as interrupted, whatever it responds, unless another call with the same name succeeds.
+    /// is a success. If the receipt overrides an error, a warning is logged, because a statement that was executed
+    /// outside of your transaction looks the same.
+    ///
+    /// If you made a statement and there is no receipt, the commit may still be on its way. So before your response is
+    /// stored, the run makes sure that it can no longer happen. If it has happened, or if that stays unknown, the client
+    /// gets [`NotCommitted`](crate::Rejection::NotCommitted) in place of your response, and the retry continues. A 5xx or
+    /// 408 without an [`Outcome`](crate::Outcome) counts as an interruption at once.
     ///
     /// # Errors
     ///
-    /// [`StepError::NoReceipt`] if the store keeps no receipts, or if `work` returns `Ok` without a committed one.
+    /// [`StepError::NoReceipt`] if the store keeps no receipts, if `work` returns `Ok` without a committed one, or if it
+    /// uses the [transaction of the run](Self::transaction).
     /// [`StepError::Store`] if the run is not [protected](Self::is_protected). See [`StepError`] for the others.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, statements that are made later fail, and an earlier one interrupts the run.
+    /// If the future is dropped, statements that are made later fail, and an earlier one is a commit in doubt.
     pub fn commit_once<'a, T, E, W, F>(
         &'a self,
         name: &str,
@@ -88,16 +100,56 @@ impl Attempt {
         W: FnOnce(Receipt<T>) -> F,
         F: Future<Output = Result<T, E>>,
     {
-        let name = name.to_owned();
-        async move {
-            if !self.is_protected() {
-                return Err(StepError::Store(StoreError::unavailable("this run has no record for a receipt")));
-            }
-            let call = Call::new(self, &name, false).ok_or(StepError::Lost)?;
-            // Boxed, because each future around the work would contain it again.
-            let result = Box::pin(call.commit(work)).await;
-            call.report(result)
+        self.run_receipt(name.to_owned(), false, work)
+    }
+
+    /// Runs [`commit_once`](Self::commit_once) for one item of a loop. As with [`item`](Self::item), a later attempt may
+    /// take the items in any order, and may leave some out. So name the item by what identifies it.
+    ///
+    /// Each item costs the same, however many there are, whether you run them in sequence or at the same time.
+    ///
+    /// ```
+    /// use tower_idempotency::{Attempt, Receipt, StepError};
+    /// # async fn book_refund(_: u64, _: Receipt<()>) -> std::io::Result<()> { Ok(()) }
+    ///
+    /// async fn refund_all(attempt: Attempt, lines: Vec<u64>) -> Result<(), StepError<std::io::Error>> {
+    ///     for line in lines {
+    ///         let name = format!("refund {line}");
+    ///         attempt.commit_item(&name, |receipt| book_refund(line, receipt)).await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails as `commit_once` does.
+    pub fn commit_item<'a, T, E, W, F>(
+        &'a self,
+        name: &str,
+        work: W,
+    ) -> impl Future<Output = Result<T, StepError<E>>> + use<'a, T, E, W, F>
+    where
+        T: Serialize + DeserializeOwned,
+        W: FnOnce(Receipt<T>) -> F,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.run_receipt(name.to_owned(), true, work)
+    }
+
+    async fn run_receipt<T, E, W, F>(&self, name: String, is_item: bool, work: W) -> Result<T, StepError<E>>
+    where
+        T: DeserializeOwned,
+        W: FnOnce(Receipt<T>) -> F,
+        F: Future<Output = Result<T, E>>,
+    {
+        if !self.is_protected() {
+            return Err(StepError::Store(StoreError::unavailable("this run has no record for a receipt")));
         }
+        let call = Call::new(self, &name, is_item).ok_or(StepError::Lost)?;
+        // Boxed, because each future around the work would contain it again.
+        let result = Box::pin(call.commit(work)).await;
+        call.report(result)
     }
 }
 
@@ -108,14 +160,18 @@ impl<T: Serialize + DeserializeOwned> Receipt<T> {
     /// stored. **Never commit after it has failed.** Only PostgreSQL prevents that by itself.
     pub fn statement(&self, result: &T) -> ReceiptStatement {
         let Some(call) = Call::new(&self.attempt, &self.name, false) else { return ReceiptStatement::refused() };
-        let statement = call.statement(result);
+        let statement = if (self.has_used_transaction.0)() { Err(call.misused()) } else { call.statement(result) };
         let mut issue = lock(&self.issue);
         match statement {
             _ if matches!(*issue, Issue::Closed) => {}
             Ok(statement) => {
                 *issue = Issue::Issued;
-                call.steps.journal().expect_commit(&self.name);
-                return statement;
+                let mut journal = call.run.journal();
+                // Another thread may have ended the run in the meantime.
+                if journal.state().stage == Stage::Running {
+                    journal.expect_commit(&self.name);
+                    return statement;
+                }
             }
             Err(failure) => *issue = Issue::Refused(failure),
         }
@@ -123,12 +179,17 @@ impl<T: Serialize + DeserializeOwned> Receipt<T> {
     }
 }
 
+// Its function only reads flags.
+impl<T> std::panic::UnwindSafe for Receipt<T> {}
+impl<T> std::panic::RefUnwindSafe for Receipt<T> {}
+
 impl<T> Clone for Receipt<T> {
     fn clone(&self) -> Self {
         Self {
             attempt: self.attempt.clone(),
             name: self.name.clone(),
             issue: Arc::clone(&self.issue),
+            has_used_transaction: self.has_used_transaction.clone(),
             result: PhantomData,
         }
     }
@@ -158,22 +219,36 @@ impl Call<'_> {
         T: DeserializeOwned,
         F: Future<Output = Result<T, E>>,
     {
-        if !self.engine.keeps_receipts().await.map_err(|error| self.store_failed(error))? {
+        self.run.journal().is_used = true;
+        if !self.run.engine.keeps_receipts().await.map_err(|error| self.store_failed(error))? {
             return Err(self.no_receipt(
                 "the store keeps none; use a SQL store, run its `migrate_receipts`, and let it read that table",
             ));
         }
-        if let Some(mut running) = self.begin().await? {
-            let open = Open(Arc::new(Mutex::new(Issue::Unused)));
-            let (attempt, name) = (self.attempt.clone(), self.name.to_owned());
-            let error = work(Receipt { attempt, name, issue: Arc::clone(&open.0), result: PhantomData }).await.err();
+        if let Some(mut running) = self.begin(Part::Receipt).await? {
+            let (open, watch) = (Open(Arc::new(Mutex::new(Issue::Unused))), self.watch(Part::Receipt));
+            let receipt = Receipt {
+                attempt: self.attempt.clone(),
+                name: self.name.to_owned(),
+                issue: Arc::clone(&open.0),
+                has_used_transaction: Function(Arc::new(watch.probe())),
+                result: PhantomData,
+            };
+            let (error, used) = watch.run(self.enclose(async { work(receipt).await.err() })).await;
             let issue = open.close();
-            self.steps.journal().end_transaction(self.name, error.is_none());
+            self.run.journal().end_transaction(self.name);
+            if used == Use::Foreign && matches!(issue, Issue::Issued) {
+                self.run.journal().void(self.name);
+            }
             // Also without a statement, because the work may have failed on what another run has committed.
-            let read = self.read_receipts().await;
+            let read = self.run.read_receipts(Some(&self.attempt.stable_key(self.name))).await;
             running.has_returned = true;
-            read?;
-            if !self.steps.journal().is_finished(self.name) {
+            Failure::unless_applied(read)?;
+            if used == Use::Foreign {
+                let _ = self.save(Journal::is_unsaved).await;
+                return Err(self.misused());
+            }
+            if !self.run.journal().is_finished(self.name) {
                 return match (issue, error) {
                     (Issue::Refused(failure), _) => Err(failure),
                     (_, Some(error)) => Ok(Err(error)),
@@ -182,12 +257,15 @@ impl Call<'_> {
                     (_, None) => Err(self.no_receipt("it returned `Ok` without calling `Receipt::statement`")),
                 };
             }
+            if error.is_some() {
+                observe::emit(&Event::ReceiptOverError(&self.attempt.id, self.name));
+            }
         }
         self.decode(&self.deliver().await?).map(Ok)
     }
 
-    async fn read_receipts(&self) -> Result<(), Failure> {
-        Failure::unless_applied(self.engine.read_receipts(&self.attempt.id, self.token, &self.steps).await)
+    fn misused(&self) -> Failure {
+        self.no_receipt(TransactionMonitor::MISUSE)
     }
 
     fn statement<T: Serialize + DeserializeOwned>(&self, result: &T) -> Result<ReceiptStatement, Failure> {
@@ -195,9 +273,9 @@ impl Call<'_> {
         if let Some(flaw) = flaw {
             return Err(self.no_receipt(format_args!("its result {flaw}")));
         }
-        let receipt = self.steps.journal().encode_receipt(self.name, json);
-        let name_hash = self.attempt.stable_key(self.name);
-        let statement = self.engine.store.receipt_statement(&self.attempt.id, self.token, &name_hash, &receipt);
+        let receipt = self.run.journal().encode_receipt(self.name, json);
+        let (name_hash, token) = (self.attempt.stable_key(self.name), self.run.token());
+        let statement = self.run.engine.store.receipt_statement(&self.attempt.id, token, &name_hash, &receipt);
         statement.map_err(|error| self.store_failed(error))
     }
 

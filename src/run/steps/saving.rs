@@ -3,150 +3,174 @@
 //! A write replaces the whole list. So a run writes one list at a time, and if another run has had the record, it first
 //! adds the steps of that run.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use tokio::{
-    sync::{Mutex as AsyncMutex, OnceCell},
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{error::Failure, journal::Journal};
 use crate::{
     response::StoredResponse,
     run::{
-        Engine,
+        Engine, Ownership,
+        ownership::Tenure,
         writes::{FIRST_PAUSE, Reclaimed},
     },
-    store::{Claim, Fenced, RecordId, StoreError, Token, steps::decode},
+    store::{Claim, Fenced, StoreError, Token, TransactionMonitor, steps::decode},
 };
-
-/// The steps of one run.
-#[derive(Debug, Default)]
-pub(in crate::run) struct Steps {
-    journal: Mutex<Journal>,
-    /// Set when the steps of earlier attempts are in the journal.
-    pub(super) loaded: OnceCell<()>,
-    writing: AsyncMutex<()>,
-}
-
-impl Steps {
-    // A panic cannot leave it in an inconsistent state, because no code of the user runs under the lock.
-    pub(in crate::run) fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits until no step is being written.
-    pub(in crate::run) async fn written(&self) {
-        drop(self.writing.lock().await);
-    }
-
-    /// Returns whether a write has timed out and may still arrive.
-    pub(in crate::run) fn has_unconfirmed_write(&self) -> bool {
-        self.journal().unconfirmed.is_some()
-    }
-}
 
 pub(super) fn unconfirmed() -> Failure {
     Failure::Store(StoreError::unavailable("an earlier write of the steps has timed out"))
 }
 
-impl Engine {
-    /// Adds the steps in the record to the journal, if the record is ours.
-    pub(in crate::run) async fn read_steps(
-        &self,
-        id: &RecordId,
-        token: Token,
-        steps: &Steps,
-    ) -> Result<Fenced, StoreError> {
-        let record = self.with_timeout("lookup", self.store.lookup(id)).await?;
-        let Some(record) = record.filter(|record| record.token == token) else { return Ok(Fenced::Lost) };
-        steps.journal().merge(record.decode_steps()?);
-        if self.keeps_receipts().await? { self.read_receipts(id, token, steps).await } else { Ok(Fenced::Applied) }
+impl Ownership {
+    /// Adds the steps of earlier attempts to the journal, once.
+    pub(in crate::run) async fn load_steps(&self) -> Result<(), Failure> {
+        if self.journal().is_incomplete {
+            let _saving = self.saving.lock().await;
+            if self.journal().is_incomplete {
+                Failure::unless_applied(self.read_steps().await)?;
+            }
+        }
+        Ok(())
     }
 
-    /// Adds the receipts of the record to the journal, if the record is ours.
-    pub(super) async fn read_receipts(&self, id: &RecordId, token: Token, steps: &Steps) -> Result<Fenced, StoreError> {
-        let Some(receipts) = self.with_timeout("lookup", self.store.receipts(id, token)).await? else {
+    /// Adds the steps and receipts of the record to the journal, if the record is ours.
+    async fn read_steps(&self) -> Result<Fenced, StoreError> {
+        let record = self.engine.look_up(&self.id).await?;
+        let Some(record) = record.filter(|record| record.token == self.token()) else { return Ok(Fenced::Lost) };
+        if let Some(steps) = &record.steps {
+            self.journal().merge(decode(steps)?);
+        }
+        if self.engine.keeps_receipts().await? && self.read_receipts(None).await? == Fenced::Lost {
             return Ok(Fenced::Lost);
-        };
-        steps.journal().merge_receipts(receipts.iter().map(decode).collect::<Result<_, _>>()?);
+        }
+        self.journal().is_incomplete = false;
         Ok(Fenced::Applied)
     }
 
-    /// This is not observed as a store call, because a store nearly always knows it.
-    pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
+    /// Adds the receipts of the record to the journal, or at least the one with this name, if the record is ours.
+    pub(super) async fn read_receipts(&self, name_hash: Option<&str>) -> Result<Fenced, StoreError> {
+        let (store, id, token) = (&self.engine.store, &self.id, self.token());
+        let read = name_hash.map_or_else(|| store.receipts(id, token), |name| store.find_receipt(id, token, name));
+        let Some(receipts) = self.engine.with_timeout("lookup", read).await? else { return Ok(Fenced::Lost) };
+        let receipts = receipts.iter().map(decode).collect::<Result<_, _>>()?;
+        self.journal().merge_receipts(receipts);
+        Ok(Fenced::Applied)
     }
 
-    /// Writes the steps of a run and renews its lease. Takes back a lost record if it can. Repeats this for at most the
-    /// time limit of one call.
-    pub(in crate::run) async fn save_steps(&self, id: &RecordId, token: Token) -> Result<(), Failure> {
-        let steps = self.executions.used_steps(id, token).ok_or(Failure::Lost)?;
-        let _writing = steps.writing.lock().await;
-        let begun = Instant::now();
-        let mut is_recovered = false;
+    /// Finds out whether the commits in doubt have happened. Those that have, or about which it learns nothing, stay in doubt.
+    pub(in crate::run) async fn resolve_commits(&self) {
+        let _held = self.hold_writes().await;
+        let commits = self.journal().commits_in_doubt();
+        // Where only one connection can write, the transaction of the run keeps all others out until it completes the record.
+        let is_fenced =
+            self.monitor.as_ref().is_some_and(TransactionMonitor::has_write_lock) || self.replace_token().await;
+        if is_fenced && self.read_receipts(None).await.is_ok_and(|read| read == Fenced::Applied) {
+            self.journal().rule_out(&commits);
+        }
+    }
+
+    /// Gives the record a new token, which waits for a commit that is under way and prevents later ones.
+    async fn replace_token(&self) -> bool {
+        let (engine, old) = (&self.engine, self.claim());
+        let new = Claim::new(Token::random(), old.fingerprint, old.lease).replacing(old.token);
+        let (begun, mut sent) = (Instant::now(), Instant::now());
         loop {
-            // The run may have ended in the meantime.
-            let (claim, _) = self.executions.steps(id, token).ok_or(Failure::Lost)?;
-            match self.write_steps(id, &claim, &steps).await {
-                Ok(Fenced::Applied) => return Ok(()),
-                Ok(Fenced::Lost) if is_recovered => return Err(Failure::Lost),
-                Ok(Fenced::Lost) => {
-                    self.executions.set_lease_start(id, token, None);
-                    match self.recover(id, &claim).await.map_err(Failure::Store)? {
-                        Reclaimed::Ours => is_recovered = true,
-                        Reclaimed::Taken | Reclaimed::Over => return Err(Failure::Lost),
-                    }
+            match engine.with_timeout("renew", engine.store.replace_token(&self.id, &new)).await {
+                Ok(Fenced::Applied) => break,
+                Err(error) if error.is_unavailable() && begun.elapsed() < engine.policy.store_timeout => {
+                    sleep(FIRST_PAUSE).await;
+                    sent = Instant::now();
                 }
-                Err(error) if error.is_rejected() && steps.journal().shrink() => {}
-                Err(error) if !error.is_rejected() && begun.elapsed() < self.policy.store_timeout => {
+                // If the record has the new token all the same, its lease runs out by itself.
+                Ok(Fenced::Lost) | Err(_) => return false,
+            }
+        }
+        let mut state = self.state();
+        state.claim.token = new.token;
+        state.set_tenure(Tenure::Since(sent));
+        self.monitor.iter().for_each(|monitor| monitor.set_new_token(new.token));
+        true
+    }
+
+    /// Writes the steps and renews the lease, if that is still needed when it is this write's turn. Takes back a lost
+    /// record if it can. Repeats this for at most the time limit of one call.
+    pub(in crate::run) async fn save_steps(&self, is_needed: impl FnOnce(&Journal) -> bool) -> Result<(), Failure> {
+        let _saving = self.saving.lock().await;
+        if !is_needed(&self.journal()) {
+            return Ok(());
+        }
+        let (begun, mut is_recovered) = (Instant::now(), false);
+        // The run may end in the meantime.
+        while self.is_running() {
+            match self.write_steps().await {
+                Ok(Fenced::Applied) => return Ok(()),
+                Ok(Fenced::Lost) if is_recovered => break,
+                Ok(Fenced::Lost) => match self.recover(None).await.map_err(Failure::Store)? {
+                    Reclaimed::Ours => is_recovered = true,
+                    Reclaimed::Taken | Reclaimed::Over => break,
+                },
+                Err(error) if error.is_rejected() && self.journal().shrink() => {}
+                Err(error) if !error.is_rejected() && begun.elapsed() < self.engine.policy.store_timeout => {
                     sleep(FIRST_PAUSE).await;
                 }
                 Err(error) => return Err(Failure::Store(error)),
             }
         }
+        Err(Failure::Lost)
     }
 
-    async fn write_steps(&self, id: &RecordId, claim: &Claim, steps: &Steps) -> Result<Fenced, StoreError> {
-        let token = claim.token;
-        if self.executions.is_shared(id, token) && self.read_steps(id, token, steps).await? == Fenced::Lost {
-            return Ok(Fenced::Lost);
-        }
-        let (stored, finished, unsaved) = {
-            let journal = steps.journal();
-            (journal.encode(), journal.finished(), journal.unsaved())
-        };
-        let sent = Instant::now();
-        let written = self.with_timeout("renew", self.store.renew(id, token, claim.lease, stored.as_ref())).await;
-        match written {
-            Ok(Fenced::Applied) => {
-                self.executions.set_lease_start(id, token, Some(sent));
-                let mut journal = steps.journal();
-                if journal.unconfirmed.is_none_or(|count| count == finished) {
-                    journal.mark_saved(&unsaved);
+    async fn write_steps(&self) -> Result<Fenced, StoreError> {
+        let (engine, claim, is_shared) = (&self.engine, self.claim(), self.state().is_shared);
+        let written = if is_shared && self.read_steps().await? == Fenced::Lost {
+            Ok(Fenced::Lost)
+        } else {
+            let (stored, snapshot) = {
+                let journal = self.journal();
+                (journal.encode(journal.is_used), journal.snapshot())
+            };
+            let (write, sent) =
+                (engine.store.renew(&self.id, claim.token, claim.lease, stored.as_ref()), Instant::now());
+            let written = engine.with_timeout("renew", write).await;
+            match written {
+                Ok(Fenced::Applied) => {
+                    self.state().set_tenure(Tenure::Since(sent));
+                    stored.inspect(|_| self.journal().mark_saved(&snapshot));
                 }
+                Err(ref error) if stored.is_some() && !error.is_rejected() => {
+                    self.journal().mark_failed(&snapshot, sent.elapsed() >= engine.policy.store_timeout);
+                }
+                Ok(Fenced::Lost) | Err(_) => {}
             }
-            Err(_) if stored.is_some() && sent.elapsed() >= self.policy.store_timeout => {
-                steps.journal().unconfirmed.get_or_insert(finished);
-            }
-            Ok(Fenced::Lost) | Err(_) => {}
+            written
+        };
+        if let (Ok(Fenced::Lost), mut state) = (&written, self.state())
+            && state.tenure != Tenure::Taken
+        {
+            state.set_tenure(Tenure::Unknown);
         }
         written
     }
 
     /// Returns the steps that the last write of an interrupted run carries. If another run has had the record, they
     /// could erase its steps, and [`save_shared_steps`](Self::save_shared_steps) writes them instead.
-    pub(in crate::run) fn final_steps(&self, id: &RecordId, token: Token) -> Option<StoredResponse> {
-        self.executions.used_steps(id, token).filter(|_| !self.executions.is_shared(id, token))?.journal().encode()
+    pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
+        let journal = self.journal();
+        // In the recommended set-up, the next attempt has to know whether this one has begun anything.
+        let keeps_all = self.engine.policy.is_recommended && (journal.is_used || self.has_begun_transaction());
+        journal.encode(keeps_all).filter(|_| !journal.state().is_shared)
     }
 
     /// Tries once to save what an interrupted run has finished while another run had its record.
-    pub(in crate::run) async fn save_shared_steps(&self, id: &RecordId, claim: &Claim) {
-        if let Some(steps) = self.executions.used_steps(id, claim.token)
-            && self.executions.is_shared(id, claim.token)
-            && !steps.journal().unsaved().is_empty()
-        {
-            let _ = self.write_steps(id, claim, &steps).await;
+    pub(in crate::run) async fn save_shared_steps(&self) {
+        let is_shared = self.state().is_shared;
+        if is_shared && self.journal().has_unsaved() {
+            let _ = self.write_steps().await;
         }
+    }
+}
+
+impl Engine {
+    /// This is not observed as a store call, because a store nearly always knows it.
+    pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
     }
 }

@@ -330,7 +330,10 @@ impl<DB: Database> StoreTransaction for Run<DB> {
             return Ok(Committed::Ended);
         }
         let Some(transaction) = transaction else { return Ok(Committed::Untouched) };
-        let completion = Call::new(&shared.id, Write::Complete(shared.token, response.clone(), retention));
+        let completion = Call::new(
+            &shared.id,
+            Write::Complete(shared.monitor.new_token().unwrap_or(shared.token), response.clone(), retention),
+        );
         // The layer drops a call that takes too long, and the connection must be restored before it is used again.
         let committed =
             to_end_with(async move |caller| transaction.commit(&completion, || !caller.is_gone()).await).await;

@@ -1,0 +1,91 @@
+//! Receipts in the journal. They finish only by a merge of what the store has.
+
+use super::{Commit, Journal, Saved, Stage};
+use crate::{
+    response::StoredResponse,
+    store::{StoredStep, steps::encode},
+};
+
+/// How many other steps a receipt names at most. If there are more, the list in the record names them once for all.
+const MOST_NAMES: usize = 8;
+
+impl Journal {
+    /// Returns whether a receipt would have to name too many earlier steps.
+    pub(in crate::run::steps) fn has_many_unnamed_before(&self, name: &str) -> bool {
+        self.positions.get(name).is_some_and(|index| self.unnamed.range(..*index).nth(MOST_NAMES).is_some())
+    }
+
+    /// Returns a receipt. It names the earlier steps that nothing else names, so the next attempt does not take them for
+    /// renamed ones.
+    pub(in crate::run::steps) fn encode_receipt(&mut self, name: &str, result: Option<String>) -> StoredResponse {
+        let index = self.position(name);
+        let begun = |index: usize| {
+            let StoredStep { name, is_item, within, .. } = &self.steps[index].stored;
+            StoredStep { is_item: *is_item, within: within.clone(), ..StoredStep::begun(name) }
+        };
+        let own = StoredStep { order: Some(self.finished), result, ..begun(index) };
+        encode(Vec::from_iter(self.unnamed.range(..index).map(|earlier| begun(*earlier)).chain([own])).iter())
+    }
+
+    pub(in crate::run::steps) fn merge_receipts(&mut self, mut receipts: Vec<Vec<StoredStep>>) {
+        receipts.sort_by_key(|steps| steps.iter().find_map(|step| step.order));
+        for mut steps in receipts {
+            let Some(own) = steps.iter_mut().find(|step| step.is_finished()) else { continue };
+            // It finished with its commit, and other steps may have finished since its statement was made.
+            own.order = Some(self.finished);
+            let name = own.name.clone();
+            self.merge(steps);
+            let step = self.step(&name);
+            // Only the list can say that it is void.
+            if !step.stored.is_void {
+                step.saved = Saved::InReceipt;
+            } else if step.has_run {
+                step.saved = Saved::NotYet;
+            }
+        }
+    }
+
+    pub(in crate::run::steps) fn is_finished(&self, name: &str) -> bool {
+        self.find(name).is_some_and(|step| step.stored.is_finished())
+    }
+
+    /// Records that a transaction may commit from now on.
+    pub(in crate::run::steps) fn expect_commit(&mut self, name: &str) {
+        self.step(name).commit = Commit::InDoubt;
+    }
+
+    /// Records that the work of a receipt has returned.
+    pub(in crate::run::steps) fn end_transaction(&mut self, name: &str) {
+        let commit = &mut self.step(name).commit;
+        if *commit == Commit::None {
+            *commit = Commit::Declined;
+        }
+    }
+
+    /// Returns whether a transaction may have committed without the work knowing it.
+    pub(in crate::run) fn has_commit_in_doubt(&self) -> bool {
+        self.steps.iter().any(|step| step.commit == Commit::InDoubt)
+    }
+
+    /// Returns whether the work may believe that a transaction has not committed. Another run can make that false.
+    pub(in crate::run) fn has_declined_commit(&self) -> bool {
+        self.steps.iter().any(|step| step.commit != Commit::None && step.stage != Stage::Running)
+    }
+
+    /// Returns the positions of the commits in doubt whose work has ended, so it makes no further statement.
+    pub(in crate::run::steps) fn commits_in_doubt(&self) -> Vec<usize> {
+        let in_doubt =
+            |index: &usize| self.steps[*index].commit == Commit::InDoubt && self.steps[*index].stage != Stage::Running;
+        (0..self.steps.len()).filter(in_doubt).collect()
+    }
+
+    /// Records that these transactions can no longer commit, and that all receipts are merged.
+    pub(in crate::run::steps) fn rule_out(&mut self, commits: &[usize]) {
+        for index in commits {
+            let step = &mut self.steps[*index];
+            if !step.stored.is_finished() && step.stage != Stage::Running {
+                step.commit = Commit::Declined;
+            }
+        }
+    }
+}
