@@ -3,15 +3,19 @@
 use std::{
     collections::VecDeque,
     future::pending,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use http::Extensions;
 
 use crate::{
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, ReceiptStatement, Record, RecordId, Store, StoreError, Token},
+    store::{
+        Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
+        Store, StoreError, StoreTransaction, Token, TransactionalStore,
+    },
 };
 
 /// Wraps a store, and makes chosen calls fail, hang or take long.
@@ -37,10 +41,31 @@ use crate::{
 /// assert_eq!(store.calls(Operation::Claim), 1);
 /// # }
 /// ```
+///
+/// # Transactions
+///
+/// If the store is a [`TransactionalStore`] or implements [`Inspect`], so does the wrapper. The commit of a run's
+/// transaction is its completion, so the faults of [`Operation::Complete`] apply to it. With [`Fault::BeforeEffect`],
+/// the handler's writes are rolled back. With [`Fault::AfterEffect`], they are committed, and the reply is lost.
+///
+/// ```
+/// # #[cfg(feature = "sqlite")]
+/// # fn example(sqlite: tower_idempotency::SqliteStore) {
+/// use std::sync::Arc;
+/// use tower_idempotency::{IdempotencyLayer, testing::{Fault, Faulty, Operation}};
+///
+/// let store = Arc::new(Faulty::new(sqlite));
+/// let layer = IdempotencyLayer::transactional(Arc::clone(&store));
+/// store.fail_next(Operation::Complete, Fault::AfterEffect);
+/// # }
+/// ```
+///
+/// Your own transactions with [receipts](crate::Attempt::commit_once) do not pass through the store. Only the read
+/// after them does, which is an [`Operation::Lookup`].
 #[derive(Debug)]
 pub struct Faulty<S> {
     inner: S,
-    plans: Mutex<[Plan; 6]>,
+    plans: Plans,
 }
 
 /// The operations of a store.
@@ -59,11 +84,11 @@ pub enum Operation {
     Claim,
     /// [`Store::renew`].
     Renew,
-    /// [`Store::complete`].
+    /// [`Store::complete`], and the [commit](StoreTransaction::commit) of a transaction that the handler has used.
     Complete,
     /// [`Store::release`].
     Release,
-    /// [`Store::lookup`], [`Store::receipts`] and [`Store::find_receipt`].
+    /// [`Store::lookup`], [`Store::receipts`], [`Store::find_receipt`] and [`Inspect::list`].
     Lookup,
     /// [`Store::purge`].
     Purge,
@@ -97,6 +122,16 @@ pub enum Fault {
     HangAfter,
 }
 
+#[derive(Debug)]
+struct FaultyTransaction {
+    inner: Box<dyn StoreTransaction>,
+    plans: Plans,
+}
+
+/// One plan for each operation. The store shares them with its transactions.
+#[derive(Debug, Clone, Default)]
+struct Plans(Arc<Mutex<[Plan; 6]>>);
+
 #[derive(Debug, Default)]
 struct Plan {
     calls: usize,
@@ -108,12 +143,12 @@ impl<S> Faulty<S> {
     /// Wraps a store. No call fails yet.
     #[must_use]
     pub fn new(inner: S) -> Self {
-        Self { inner, plans: Mutex::default() }
+        Self { inner, plans: Plans::default() }
     }
 
     /// Makes the next call of the operation fail. If several faults are planned, each affects one call, in order.
     pub fn fail_next(&self, operation: Operation, fault: Fault) {
-        self.plan(operation, |plan| plan.next.push_back(fault));
+        self.plans.plan(operation, |plan| plan.next.push_back(fault));
     }
 
     /// Makes every call of the operation fail that has no fault from `fail_next`.
@@ -129,12 +164,12 @@ impl<S> Faulty<S> {
     /// # }
     /// ```
     pub fn fail_all(&self, operation: Operation, fault: Fault) {
-        self.plan(operation, |plan| plan.all = Some(fault));
+        self.plans.plan(operation, |plan| plan.all = Some(fault));
     }
 
     /// Removes all planned faults. Calls that are already hanging continue to hang.
     pub fn heal(&self) {
-        for plan in self.plans().iter_mut() {
+        for plan in self.plans.lock().iter_mut() {
             plan.next.clear();
             plan.all = None;
         }
@@ -143,7 +178,7 @@ impl<S> Faulty<S> {
     /// Returns how many calls of the operation have started, including failed ones.
     #[must_use]
     pub fn calls(&self, operation: Operation) -> usize {
-        self.plan(operation, |plan| plan.calls)
+        self.plans.plan(operation, |plan| plan.calls)
     }
 
     /// Returns the wrapped store, whose calls have no faults.
@@ -151,7 +186,9 @@ impl<S> Faulty<S> {
     pub fn inner(&self) -> &S {
         &self.inner
     }
+}
 
+impl Plans {
     async fn run<T>(
         &self,
         operation: Operation,
@@ -178,11 +215,11 @@ impl<S> Faulty<S> {
     }
 
     fn plan<T>(&self, operation: Operation, change: impl FnOnce(&mut Plan) -> T) -> T {
-        change(&mut self.plans()[operation as usize])
+        change(&mut self.lock()[operation as usize])
     }
 
-    fn plans(&self) -> MutexGuard<'_, [Plan; 6]> {
-        self.plans.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, [Plan; 6]> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -190,7 +227,7 @@ impl<S> Faulty<S> {
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for Faulty<S> {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.run(Operation::Claim, self.inner.claim(id, claim)).await
+        self.plans.run(Operation::Claim, self.inner.claim(id, claim)).await
     }
 
     async fn renew(
@@ -200,7 +237,7 @@ impl<S: Store> Store for Faulty<S> {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        self.run(Operation::Renew, self.inner.renew(id, token, lease, steps)).await
+        self.plans.run(Operation::Renew, self.inner.renew(id, token, lease, steps)).await
     }
 
     async fn complete(
@@ -210,19 +247,19 @@ impl<S: Store> Store for Faulty<S> {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        self.run(Operation::Complete, self.inner.complete(id, token, response, retention)).await
+        self.plans.run(Operation::Complete, self.inner.complete(id, token, response, retention)).await
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.run(Operation::Release, self.inner.release(id, token)).await
+        self.plans.run(Operation::Release, self.inner.release(id, token)).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.run(Operation::Lookup, self.inner.lookup(id)).await
+        self.plans.run(Operation::Lookup, self.inner.lookup(id)).await
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.run(Operation::Purge, self.inner.purge(limit)).await
+        self.plans.run(Operation::Purge, self.inner.purge(limit)).await
     }
 
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
@@ -240,7 +277,7 @@ impl<S: Store> Store for Faulty<S> {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.run(Operation::Lookup, self.inner.receipts(id, token)).await
+        self.plans.run(Operation::Lookup, self.inner.receipts(id, token)).await
     }
 
     async fn find_receipt(
@@ -249,10 +286,55 @@ impl<S: Store> Store for Faulty<S> {
         token: Token,
         name_hash: &str,
     ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.run(Operation::Lookup, self.inner.find_receipt(id, token, name_hash)).await
+        self.plans.run(Operation::Lookup, self.inner.find_receipt(id, token, name_hash)).await
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.run(Operation::Claim, self.inner.replace_token(id, claim)).await
+        self.plans.run(Operation::Claim, self.inner.replace_token(id, claim)).await
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl<S: Inspect> Inspect for Faulty<S> {
+    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        self.plans.run(Operation::Lookup, self.inner.list(filter, after, limit)).await
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl<S: TransactionalStore> TransactionalStore for Faulty<S> {
+    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
+        Box::new(FaultyTransaction { inner: self.inner.prepare(id, token, extensions), plans: self.plans.clone() })
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl StoreTransaction for FaultyTransaction {
+    async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
+        if self.inner.is_untouched() {
+            return self.inner.commit(response, retention).await;
+        }
+        let mut is_open = true;
+        let commit = async {
+            let committed = self.inner.commit(response, retention).await;
+            is_open = committed.as_ref().is_err_and(StoreError::is_rejected);
+            committed
+        };
+        let committed = self.plans.run(Operation::Complete, commit).await;
+        // The caller relies on a failed commit to end the transaction, unless the response was rejected.
+        if is_open && committed.as_ref().is_err_and(|error| !error.is_rejected()) {
+            self.inner.rollback().await;
+        }
+        committed
+    }
+
+    async fn rollback(&mut self) {
+        self.inner.rollback().await;
+    }
+
+    fn is_untouched(&self) -> bool {
+        self.inner.is_untouched()
     }
 }
