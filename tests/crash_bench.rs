@@ -1,6 +1,7 @@
 //! `testing::crash` finds what happens twice after a crash, and nothing else.
 
 mod databases;
+mod deployments;
 mod tasks;
 
 use std::{

@@ -50,6 +50,41 @@
 //!
 //! Within `#[tokio::test]`, use [`test_async`], which has an example with PostgreSQL.
 //!
+//! # Test a deployment
+//!
+//! A deployment interrupts runs of one version, and their retries reach the next. [`Trial::retry_with`] sends each try
+//! after the crash to that version. Here, each version is safe alone, but the new one has renamed an item and refunds
+//! twice:
+//!
+//! ```
+//! # #[cfg(feature = "memory")] {
+//! use std::{collections::HashSet, sync::{Arc, Mutex}};
+//! use tower_idempotency::{MemoryStore, Once, testing::crash::{self, Trial}};
+//!
+//! let report = crash::test(|process| {
+//!     let once = Once::new(process.watch(MemoryStore::new()));
+//!     let refunds = Arc::new(Mutex::new(HashSet::new()));
+//!     let version = |item: &'static str| {
+//!         let (once, refunds) = (once.clone(), Arc::clone(&refunds));
+//!         move || {
+//!             let refunds = Arc::clone(&refunds);
+//!             let refund = async move |key| Ok::<_, ()>(refunds.lock().unwrap().insert(key));
+//!             let work = once.key("refunds", "7001");
+//!             let run = work.run(async move |attempt| attempt.item(item, refund).await);
+//!             async { run.await.is_ok() }
+//!         }
+//!     };
+//!     let (old, new) = (version("line 1"), version("refund 1"));
+//!     Trial::new(old, move || assert_eq!(refunds.lock().unwrap().len(), 1)).retry_with(new)
+//! });
+//! assert!(!report.is_safe());
+//! # }
+//! ```
+//!
+//! Swap the two versions to test a rollback. If a step was renamed, the report says that the client got no final
+//! response. Each of its 20 tries [waits 5 seconds](crate::Attempt::step#names) for the missing step, unless you pause
+//! time.
+//!
 //! # What crashes
 //!
 //! Each call of `send` is one process: a Tokio runtime of its own, with every task that is spawned on it. So start your
@@ -99,7 +134,7 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
     let mut search = Search::new();
     while let Some(process) = search.next_process() {
         let trial = world(&process);
-        let served = process.serve(&trial.send);
+        let served = process.serve(&trial.versions);
         if search.needs_verdict(&process) {
             search.add_verdict(&process, served.and_then(|()| trial.check()));
         }
@@ -155,11 +190,11 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
 pub async fn test_async(mut world: impl AsyncFnMut(Process) -> AsyncTrial) -> Report {
     let mut search = Search::new();
     while let Some(process) = search.next_process() {
-        let AsyncTrial { send, check } = world(process.clone()).await;
+        let AsyncTrial { versions, check } = world(process.clone()).await;
         let serving = process.clone();
-        // `send` comes back, because it may own what the check reads, such as a temporary folder.
-        let served = spawn_blocking(move || (serving.serve(&send), send)).await;
-        let (served, _send) = served.unwrap_or_else(|error| resume_unwind(error.into_panic()));
+        // They come back, because they may own what the check reads, such as a temporary folder.
+        let served = spawn_blocking(move || (serving.serve(&versions), versions)).await;
+        let (served, _versions) = served.unwrap_or_else(|error| resume_unwind(error.into_panic()));
         if search.needs_verdict(&process) {
             let verdict = if served.is_ok() { check.await } else { served };
             search.add_verdict(&process, verdict);

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::task::yield_now;
 
-use super::scheduler::Scheduler;
+use super::{scheduler::Scheduler, trial::Versions};
 use crate::store::{Lease, RecordId, Store, Token};
 
 /// How often a client tries before it gives up.
@@ -40,6 +40,8 @@ struct History {
     scheduler: Option<Arc<Scheduler>>,
     /// Whether a run wrote from a runtime that does not crash.
     has_escaped: bool,
+    /// Whether the next version of the handler got a retry.
+    has_deployed: bool,
 }
 
 /// A place in a trial. The number of polls varies with real I/O, so they are counted from the last write.
@@ -64,8 +66,14 @@ impl Process {
     }
 
     /// Lets the client try until it accepts a response. The process restarts for each try.
-    pub(super) fn serve<F: Future<Output = bool>>(&self, send: impl Fn() -> F) -> Result<(), String> {
+    pub(super) fn serve<F: Future<Output = bool>>(
+        &self,
+        versions: &Versions<impl Fn() -> F + ?Sized>,
+    ) -> Result<(), String> {
         for tries in 0..TRIES {
+            let next = versions.next.as_ref().filter(|_| self.death().is_some());
+            self.history().has_deployed = next.is_some();
+            let send = next.unwrap_or(&versions.first);
             let scheduler = Arc::<Scheduler>::default();
             self.history().now = Moment { tries, ..Moment::default() };
             self.history().scheduler = Some(Arc::clone(&scheduler));
@@ -82,6 +90,12 @@ impl Process {
             if is_accepted == Some(true) || is_reported {
                 return Ok(());
             }
+        }
+        if self.has_deployed() {
+            return Err(format!(
+                "the client got no final response from the next version in {TRIES} tries (a step that was renamed or \
+                 whose result has another type blocks the key with `StepError::Changed`)"
+            ));
         }
         Err(format!(
             "the client tried {TRIES} times and got no final response (if your layer refuses interrupted keys until \
@@ -118,6 +132,10 @@ impl Process {
 
     pub(super) fn death(&self) -> Option<Death> {
         self.history().death
+    }
+
+    pub(super) fn has_deployed(&self) -> bool {
+        self.history().has_deployed
     }
 
     pub(super) fn writes(&self) -> Vec<String> {

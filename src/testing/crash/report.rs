@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::process::Death;
+use super::process::{Death, Process};
 
 const LIMITS: &str = "Not tested: a crash that skips destructors, a crash where no `await` waits or within \
                       `spawn_blocking` or another thread, tasks that still wait after the response, a second crash, \
@@ -25,6 +25,8 @@ struct Finding {
     /// The writes before and after the crash, or `None` without a crash.
     between: Option<[String; 2]>,
     why: String,
+    /// Whether the retry ran another version of the handler.
+    has_deployed: bool,
 }
 
 impl Report {
@@ -43,10 +45,11 @@ impl Report {
         self.findings.iter().any(|finding| finding.between == between)
     }
 
-    pub(super) fn add(&mut self, death: Option<Death>, verdict: Result<(), String>) {
+    pub(super) fn add(&mut self, process: &Process, verdict: Result<(), String>) {
+        let (death, has_deployed) = (process.death(), process.has_deployed());
         self.crashes += usize::from(death.is_some());
         if let Err(why) = verdict {
-            self.findings.push(Finding { between: death.map(|death| self.writes_around(death)), why });
+            self.findings.push(Finding { between: death.map(|death| self.writes_around(death)), why, has_deployed });
         }
     }
 
@@ -77,7 +80,10 @@ impl fmt::Display for Finding {
         let Some([before, after]) = &self.between else {
             return write!(f, "the trial fails without any crash:\n    {why}");
         };
-        let help = if after.starts_with("the step") {
+        let help = if self.has_deployed {
+            "The next version got the retry. If the test passes without `retry_with`, keep the names of steps and items \
+             and the types of results, or let interrupted runs finish before you deploy."
+        } else if after.starts_with("the step") {
             "Give the key of this step to the service that it calls. If something else happens before the step, put it \
              into a step of its own."
         } else {

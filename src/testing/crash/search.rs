@@ -41,6 +41,6 @@ impl Search {
         if !self.is_crashing {
             self.report.writes = process.writes();
         }
-        self.report.add(process.death(), verdict);
+        self.report.add(process, verdict);
     }
 }

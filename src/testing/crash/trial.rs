@@ -12,9 +12,16 @@ use crate::task::Catch;
 
 type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
+/// The functions that send the request to each version of the handler.
+pub(super) struct Versions<S: ?Sized> {
+    pub(super) first: Box<S>,
+    /// The version that is deployed after the crash, if it is another one.
+    pub(super) next: Option<Box<S>>,
+}
+
 /// The request that a client sends, and the check at the end.
 pub struct Trial {
-    pub(super) send: Box<dyn Fn() -> LocalFuture<bool>>,
+    pub(super) versions: Versions<dyn Fn() -> LocalFuture<bool>>,
     check: Box<dyn Fn()>,
 }
 
@@ -23,7 +30,15 @@ impl Trial {
     /// happened twice, or not at all.
     #[must_use]
     pub fn new<F: Future<Output = bool> + 'static>(send: impl Fn() -> F + 'static, check: impl Fn() + 'static) -> Self {
-        Self { send: Box::new(move || Box::pin(send())), check: Box::new(check) }
+        Self { versions: Versions { first: Box::new(move || Box::pin(send())), next: None }, check: Box::new(check) }
+    }
+
+    /// Sends each try after the crash with this function, so the next version of your handler finishes what the first
+    /// one began. Both have to use the same store. See [Test a deployment](super#test-a-deployment).
+    #[must_use]
+    pub fn retry_with<F: Future<Output = bool> + 'static>(mut self, send: impl Fn() -> F + 'static) -> Self {
+        self.versions.next = Some(Box::new(move || Box::pin(send())));
+        self
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -39,7 +54,7 @@ impl fmt::Debug for Trial {
 
 /// A [`Trial`] with an async check, for [`test_async`](super::test_async).
 pub struct AsyncTrial {
-    pub(super) send: Box<dyn Fn() -> LocalFuture<bool> + Send>,
+    pub(super) versions: Versions<dyn Fn() -> LocalFuture<bool> + Send>,
     pub(super) check: LocalFuture<Result<(), String>>,
 }
 
@@ -52,7 +67,17 @@ impl AsyncTrial {
         check: impl AsyncFnOnce() + 'static,
     ) -> Self {
         let check = Catch { future: async move { check().await } };
-        Self { send: Box::new(move || Box::pin(send())), check: Box::pin(async { check.await.map_err(message) }) }
+        Self {
+            versions: Versions { first: Box::new(move || Box::pin(send())), next: None },
+            check: Box::pin(async { check.await.map_err(message) }),
+        }
+    }
+
+    /// Sends each try after the crash with this function, like [`Trial::retry_with`].
+    #[must_use]
+    pub fn retry_with<F: Future<Output = bool> + 'static>(mut self, send: impl Fn() -> F + Send + 'static) -> Self {
+        self.versions.next = Some(Box::new(move || Box::pin(send())));
+        self
     }
 }
 

@@ -1,0 +1,100 @@
+//! One version of a handler crashes, and the next one gets the retry.
+
+use tower_idempotency::testing::crash::{AsyncTrial, Process};
+
+use super::*;
+
+const STEPS: Handler = |world, attempt| Box::pin(pay(world, attempt, &["price", "fee"], false));
+const ITEMS: Handler = |world, attempt| Box::pin(pay(world, attempt, &["line 1", "line 2"], true));
+const RENAMED_ITEMS: Handler = |world, attempt| Box::pin(pay(world, attempt, &["line-1", "line-2"], true));
+
+async fn pay(world: World, attempt: Attempt, names: &[&str], as_items: bool) -> Result<(), BoxError> {
+    for name in names {
+        let charge = async |key| world.charge(key).await;
+        if as_items { attempt.item(name, charge).await? } else { attempt.step(name, charge).await? }
+    }
+    Ok(())
+}
+
+/// Returns the world, and a `send` for each version.
+fn versions(process: &Process, handlers: [Handler; 2]) -> (World, [impl Fn() -> Sent + Send + use<>; 2]) {
+    let (world, store) = (World::default(), Arc::new(process.watch(MemoryStore::new())));
+    let sends = handlers.map(|handler| {
+        let (world, store) = (world.clone(), store.clone());
+        move || -> Sent {
+            tokio::time::pause();
+            let (key, world) = (Once::new(store.clone()).key("orders", "7001"), world.clone());
+            Box::pin(async move { key.run(move |attempt| handler(world, attempt)).await.is_ok() })
+        }
+    });
+    (world, sends)
+}
+
+type Sent = Pin<Box<dyn Future<Output = bool>>>;
+
+fn deploy(old: Handler, new: Handler) -> Report {
+    crash::test(|process| {
+        let (world, [old, new]) = versions(process, [old, new]);
+        Trial::new(old, move || assert_eq!(world.count()[0], 2, "charges")).retry_with(new)
+    })
+}
+
+#[test]
+fn it_finds_a_renamed_item_that_runs_twice() {
+    assert!(trial(ITEMS, [2, 0, 0]).is_safe() && trial(RENAMED_ITEMS, [2, 0, 0]).is_safe());
+    let report = deploy(ITEMS, RENAMED_ITEMS).to_string();
+    assert!(report.contains(r#"between the step "line 2" and the response"#) && report.contains("left: 4"), "{report}");
+    assert!(report.contains("keep the names") && !report.contains("Give the key"), "{report}");
+}
+
+#[test]
+fn it_finds_a_renamed_step_that_blocks_the_key() {
+    let report = deploy(STEPS, |world, attempt| Box::pin(pay(world, attempt, &["amount", "fee"], false))).to_string();
+    let finding = report.split("\n\n").find(|text| text.contains(r#"between the step "price" and the step "fee""#));
+    assert!(finding.is_some_and(|text| text.contains("no final response from the next version")), "{report}");
+}
+
+#[test]
+fn it_finds_a_step_whose_result_has_another_type() {
+    let report = deploy(STEPS, |world, attempt| {
+        Box::pin(async move {
+            attempt.step("price", async |key| world.charge(key).await.map(|()| 1999)).await?;
+            Ok(attempt.step("fee", async |key| world.charge(key).await).await?)
+        })
+    });
+    assert!(report.to_string().contains("no final response from the next version"), "{report}");
+}
+
+#[test]
+fn it_reports_nothing_about_a_safe_deployment() {
+    let with_a_last_step: Handler = |world, attempt| {
+        Box::pin(async move {
+            pay(world, attempt.clone(), &["price", "fee"], false).await?;
+            Ok(attempt.step("note", async |_| Ok::<_, Failure>(())).await?)
+        })
+    };
+    let reordered: Handler = |world, attempt| Box::pin(pay(world, attempt, &["line 2", "line 1"], true));
+    for report in [deploy(STEPS, with_a_last_step), deploy(ITEMS, reordered)] {
+        assert!(report.is_safe(), "{report}");
+    }
+}
+
+#[test]
+fn only_a_crash_deploys_the_next_version() {
+    let fails_once: Handler = |world, attempt| {
+        Box::pin(async move { if attempt.is_rerun() { STEPS(world, attempt).await } else { Err("busy".into()) } })
+    };
+    let report = deploy(fails_once, |_, _| Box::pin(async { Err("broken".into()) }));
+    assert!(!report.is_safe() && !report.to_string().contains("without any crash"), "{report}");
+}
+
+#[tokio::test]
+async fn an_async_trial_retries_with_the_next_version_too() {
+    for (new, is_safe) in [(ITEMS, true), (RENAMED_ITEMS, false)] {
+        let report = crash::test_async(async |process| {
+            let (world, [old, new]) = versions(&process, [ITEMS, new]);
+            AsyncTrial::new(old, async move || assert_eq!(world.count()[0], 2)).retry_with(new)
+        });
+        assert_eq!(report.await.is_safe(), is_safe);
+    }
+}
