@@ -33,8 +33,9 @@
 //! ```
 //!
 //! [`inspect_tests!`](crate::inspect_tests) does the same for a store that implements
-//! [`Inspect`](crate::store::Inspect), and [`transaction_tests!`](crate::transaction_tests) for a
-//! [`TransactionalStore`](crate::store::TransactionalStore).
+//! [`Inspect`](crate::store::Inspect), [`transaction_tests!`](crate::transaction_tests) for a
+//! [`TransactionalStore`](crate::store::TransactionalStore), and [`receipt_tests!`](crate::receipt_tests) for a store
+//! that [keeps receipts](crate::Store::keeps_receipts).
 //!
 //! # A complete store
 //!
@@ -46,34 +47,42 @@
 //!
 //! # Injecting faults
 //!
-//! [`crash::test`] simulates a crash of your handler at each moment, and finds what happens twice.
+//! [`crash::test`] simulates a crash of your handler at each moment, and finds what happens twice. It can retry with
+//! the next version of your handler, so you can [test a deployment](crash#test-a-deployment).
 //!
-//! [`Faulty`] wraps a store and makes chosen calls fail, hang or take long, so you can see how your application reacts.
+//! [`Faulty`] wraps a store and makes chosen calls and commits fail, hang or take long, so you can see how your
+//! application reacts.
 
 #![allow(clippy::missing_panics_doc, reason = "panicking is what a case of the kit is for")]
 
+mod application;
 mod claiming;
 mod completing;
 pub mod crash;
 mod faulty;
+mod fencing;
 mod inspecting;
 mod leasing;
+mod receipts;
 mod support;
 mod transacting;
 
 use std::{fmt, future::Future, pin::Pin};
 
 pub use self::{
+    application::{Application, ApplicationTransaction},
     claiming::*,
     completing::*,
     faulty::{Fault, Faulty, Operation},
+    fencing::*,
     inspecting::*,
     leasing::*,
+    receipts::*,
     transacting::*,
 };
 use crate::store::Store;
 
-/// All cases of the kit, in the order of its files.
+/// The cases that each store has to pass, in the order of their files.
 pub const CASES: &[Case] = crate::store_tests!(@all table());
 
 /// One case of the kit, which checks one clause of the contract.
@@ -268,6 +277,53 @@ macro_rules! transaction_tests {
     };
 }
 
+/// Creates one test for every case about [receipts](crate::Store::keeps_receipts), like [`store_tests!`].
+///
+/// The expression returns an [`Application`](crate::testing::Application): the store, and transactions in the same
+/// database. The cases also check [`find_receipt`](crate::Store::find_receipt) and
+/// [`replace_token`](crate::Store::replace_token), whether your store overrides them or not.
+///
+/// ```
+/// # use tower_idempotency::{Store, testing::{Application, ApplicationTransaction}};
+/// # struct Shop;
+/// # #[async_trait::async_trait]
+/// # impl Application for Shop {
+/// #     fn store(&self) -> &dyn Store { unimplemented!() }
+/// #     async fn begin(&self) -> Box<dyn ApplicationTransaction> { unimplemented!() }
+/// # }
+/// # async fn open_shop() -> Shop { Shop }
+/// tower_idempotency::receipt_tests!(open_shop().await);
+/// # fn main() {}
+/// ```
+#[macro_export]
+macro_rules! receipt_tests {
+    ($application:expr) => {
+        $crate::store_tests! { @tests($application)
+            a_new_record_has_no_receipts
+            committed_receipts_are_byte_identical
+            a_large_receipt_is_refused_or_kept_whole
+            the_sql_of_a_receipt_contains_no_data
+            a_receipt_counts_only_with_its_commit
+            a_receipt_needs_the_token_of_an_existing_record
+            a_name_commits_only_once
+            of_two_transactions_with_one_name_exactly_one_commits
+            each_record_has_its_own_receipts
+            the_holder_of_an_abandoned_record_may_add_and_read_receipts
+            a_renewal_neither_fails_a_transaction_nor_changes_a_receipt
+            receipts_are_read_only_with_the_token_of_an_unfinished_record
+            a_record_that_is_created_anew_has_no_receipts
+            a_takeover_keeps_the_receipts_and_fences_the_old_token
+            no_receipt_commits_after_a_takeover
+            no_receipt_commits_after_a_release
+            a_new_token_keeps_the_steps_and_receipts_and_fences_the_old_one
+            a_repeated_new_token_is_applied_and_changes_nothing
+            a_new_token_needs_the_old_token_of_an_unfinished_record
+            no_receipt_commits_after_a_new_token
+            a_new_token_that_waits_delays_no_other_record
+        }
+    };
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
@@ -278,6 +334,8 @@ mod tests {
             include_str!("testing/completing.rs"),
             include_str!("testing/inspecting.rs"),
             include_str!("testing/transacting.rs"),
+            include_str!("testing/receipts.rs"),
+            include_str!("testing/fencing.rs"),
         ];
         for line in files.into_iter().flat_map(str::lines) {
             if let Some((case, _)) = line.strip_prefix("pub async fn ").and_then(|rest| rest.split_once('(')) {

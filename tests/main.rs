@@ -94,7 +94,10 @@ mod simulation {
 
 /// The kit for authors of a store: it catches wrong stores, and each of ours passes it.
 mod conformance {
+    mod bank;
+
     mod kit;
+    mod receipts;
     mod stores;
 }
 

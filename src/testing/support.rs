@@ -21,7 +21,7 @@ use crate::{
     key::{IdempotencyKey, Scope},
     random::random_uuid,
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, Store, Token},
+    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, Store, StoreError, Token},
 };
 
 /// A lease that does not end during a case.
@@ -35,7 +35,7 @@ pub(super) const RETENTION: Duration = Duration::from_secs(1800);
 
 /// How long a case waits for something that has to happen. This is generous, because a busy machine is not the store's
 /// fault.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Returns a text that was never used before.
 pub(super) fn fresh() -> String {
@@ -175,6 +175,17 @@ impl Waiting {
     pub(super) async fn for_what(&self, wanted: &str) {
         assert!(self.0.elapsed() < DEADLINE, "after {DEADLINE:?} the record is still not {wanted}");
         sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Repeats a call while the store is unavailable, because a store may give up on a record that a transaction has locked.
+pub(super) async fn until_available<T, F: Future<Output = Result<T, StoreError>>>(call: impl Fn() -> F) -> T {
+    let waiting = Waiting::start();
+    loop {
+        match call().await {
+            Err(error) if error.is_unavailable() => waiting.for_what(&format!("available: {error:?}")).await,
+            outcome => return outcome.expect("a call beside a transaction"),
+        }
     }
 }
 

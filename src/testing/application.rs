@@ -1,0 +1,205 @@
+//! What the cases about receipts need from the author of a store: transactions of an application.
+
+use std::{future::Future, pin::pin, time::Duration};
+
+use async_trait::async_trait;
+use futures_util::future::{join, maybe_done};
+use tokio::time::timeout;
+
+use super::support::{Holder, fresh, held, response};
+use crate::{
+    random::random_uuid,
+    response::StoredResponse,
+    store::{Lease, ReceiptStatement, Store, StoreError},
+};
+
+/// How long a transaction pauses for another call. A call that takes longer may be waiting for the transaction. If it
+/// is only slow, the case checks less but is still correct.
+pub(super) const HEAD_START: Duration = Duration::from_millis(300);
+
+/// A store that keeps [receipts](crate::Attempt::commit_once), and an application that has its own transactions in the
+/// same database.
+///
+/// [`receipt_tests!`](crate::receipt_tests) tests it. The kit cannot execute SQL, so you do that with your driver.
+///
+/// ```
+/// # #[cfg(feature = "postgres")]
+/// # mod example {
+/// use async_trait::async_trait;
+/// use sqlx::{AssertSqlSafe, PgPool, PgTransaction};
+/// use tower_idempotency::{
+///     PostgresStore, Store,
+///     store::{ReceiptStatement, StoreError},
+///     testing::{Application, ApplicationTransaction},
+/// };
+///
+/// struct Shop {
+///     store: PostgresStore,
+///     pool: PgPool,
+/// }
+///
+/// struct Booking(PgTransaction<'static>);
+///
+/// #[async_trait]
+/// impl Application for Shop {
+///     fn store(&self) -> &dyn Store {
+///         &self.store
+///     }
+///
+///     async fn begin(&self) -> Box<dyn ApplicationTransaction> {
+///         let begin = self.pool.begin_with("begin isolation level repeatable read");
+///         let mut tx = begin.await.unwrap();
+///         sqlx::query("select count(*) from orders").execute(&mut *tx).await.unwrap();
+///         Box::new(Booking(tx))
+///     }
+/// }
+///
+/// #[async_trait]
+/// impl ApplicationTransaction for Booking {
+///     async fn execute(&mut self, statement: ReceiptStatement) -> Result<(), StoreError> {
+///         let query = sqlx::query(AssertSqlSafe(statement.sql)).bind(statement.parameter);
+///         query.execute(&mut *self.0).await.map(drop).map_err(StoreError::unavailable)
+///     }
+///
+///     async fn commit(self: Box<Self>) -> Result<(), StoreError> {
+///         self.0.commit().await.map_err(StoreError::unavailable)
+///     }
+/// }
+/// # }
+/// ```
+#[async_trait]
+pub trait Application: Send + Sync {
+    /// Returns the store to check. It is set up for receipts.
+    fn store(&self) -> &dyn Store;
+
+    /// Begins a transaction and reads a table of the application in it, so that it has its snapshot. Panics if that
+    /// fails.
+    ///
+    /// A case has up to two transactions at a time. If the database has only one writer, wait here for the write lock,
+    /// as `begin immediate` does in SQLite. Run the cases once for each isolation level that your database has.
+    async fn begin(&self) -> Box<dyn ApplicationTransaction>;
+}
+
+/// A transaction of an [`Application`]. Dropping it rolls it back.
+#[async_trait]
+pub trait ApplicationTransaction: Send {
+    /// Executes the statement, with its parameter bound as text.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the database, as any kind of [`StoreError`]. The kit then drops the transaction.
+    async fn execute(&mut self, statement: ReceiptStatement) -> Result<(), StoreError>;
+
+    /// Commits the transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction was rolled back instead.
+    async fn commit(self: Box<Self>) -> Result<(), StoreError>;
+}
+
+/// A receipt and its name.
+pub(super) struct Entry {
+    pub(super) name_hash: String,
+    pub(super) receipt: StoredResponse,
+}
+
+/// Where a transaction pauses.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Pause {
+    BeforeStatement,
+    BeforeCommit,
+}
+
+pub(super) const PAUSES: [Pause; 2] = [Pause::BeforeStatement, Pause::BeforeCommit];
+
+/// What happened to a transaction, and to the call that was made while it paused.
+pub(super) struct Race<T> {
+    pub(super) commit: Result<(), StoreError>,
+    pub(super) other: T,
+    /// Whether the other call had returned before the transaction went on.
+    pub(super) was_overtaken: bool,
+}
+
+impl Entry {
+    pub(super) fn new() -> Self {
+        Self::named(&random_uuid().simple().to_string())
+    }
+
+    /// Returns a receipt that differs from all others.
+    pub(super) fn named(name_hash: &str) -> Self {
+        Self { name_hash: name_hash.to_owned(), receipt: response(fresh()) }
+    }
+}
+
+/// Claims a new record, and asks about receipts first, as a run does.
+pub(super) async fn run_of(application: &dyn Application, lease: Lease) -> Holder<'_> {
+    let keeps_receipts = application.store().keeps_receipts().await.expect("keeps_receipts");
+    assert!(keeps_receipts, "`keeps_receipts` returns false; set the store up for receipts");
+    held(application.store(), lease).await
+}
+
+impl Holder<'_> {
+    pub(super) fn statement(&self, entry: &Entry) -> ReceiptStatement {
+        let statement = self.store.receipt_statement(&self.id, self.claim.token, &entry.name_hash, &entry.receipt);
+        statement.expect("receipt_statement")
+    }
+
+    /// Adds a receipt in a transaction of its own. An error means that nothing was committed.
+    pub(super) async fn try_to_add(&self, application: &dyn Application, entry: &Entry) -> Result<(), StoreError> {
+        let mut transaction = application.begin().await;
+        transaction.execute(self.statement(entry)).await?;
+        transaction.commit().await
+    }
+
+    pub(super) async fn add(&self, application: &dyn Application) -> Entry {
+        let entry = Entry::new();
+        self.try_to_add(application, &entry).await.expect("a receipt with the token and a new name should commit");
+        entry
+    }
+
+    /// Adds a receipt in a transaction that pauses for another call.
+    pub(super) async fn race<T>(
+        &self,
+        application: &dyn Application,
+        entry: &Entry,
+        pause: Pause,
+        other: impl Future<Output = T>,
+    ) -> Race<T> {
+        let mut transaction = application.begin().await;
+        if matches!(pause, Pause::BeforeCommit) {
+            transaction.execute(self.statement(entry)).await.expect("the statement has the token and a new name");
+        }
+        let mut other = pin!(maybe_done(other));
+        let was_overtaken = timeout(HEAD_START, other.as_mut()).await.is_ok();
+        let commit = async move {
+            if matches!(pause, Pause::BeforeStatement) {
+                transaction.execute(self.statement(entry)).await?;
+            }
+            transaction.commit().await
+        };
+        let ((), commit) = join(other.as_mut(), commit).await;
+        Race { commit, other: other.take_output().expect("the call was awaited"), was_overtaken }
+    }
+
+    pub(super) async fn receipts(&self) -> Option<Vec<StoredResponse>> {
+        self.store.receipts(&self.id, self.claim.token).await.expect("receipts")
+    }
+
+    pub(super) async fn find(&self, entry: &Entry) -> Option<Vec<StoredResponse>> {
+        self.store.find_receipt(&self.id, self.claim.token, &entry.name_hash).await.expect("find_receipt")
+    }
+
+    /// Checks that the record has exactly these receipts, and that each can be found by its name.
+    pub(super) async fn assert_has(&self, entries: &[&Entry]) {
+        let all = self.receipts().await.expect("`receipts` returns nothing for the token of a live record");
+        assert_eq!(all.len(), entries.len(), "the record has a wrong number of receipts");
+        for entry in entries {
+            assert!(all.contains(&entry.receipt), "`receipts` lacks a receipt, or has changed it");
+            let found = self.find(entry).await.unwrap_or_default();
+            assert!(found.contains(&entry.receipt), "`find_receipt` lacks the receipt with its name");
+        }
+        let found = self.find(&Entry::new()).await.expect("a missing receipt must not look like a lost record");
+        assert!(found.iter().all(|receipt| all.contains(receipt)), "`find_receipt` returns a foreign receipt");
+    }
+}

@@ -1,0 +1,188 @@
+//! Cases about adding and reading receipts: each name commits once, and stays as long as its record.
+
+use std::time::Duration;
+
+use super::{application::*, support::*};
+use crate::store::{Fenced, Lease};
+
+/// A lease that removes its record at once.
+const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::from_millis(1) };
+
+/// The ways in which a record ceases to exist.
+#[derive(Debug, Clone, Copy)]
+enum End {
+    Released,
+    Expired,
+    CompletedAndExpired,
+}
+
+const ENDS: [End; 3] = [End::Released, End::Expired, End::CompletedAndExpired];
+
+/// `keeps_receipts` is true each time, and a new record has an empty list of receipts.
+pub async fn a_new_record_has_no_receipts(application: &dyn Application) {
+    for _ in 0..2 {
+        run_of(application, LONG).await.assert_has(&[]).await;
+    }
+}
+
+/// Names that differ in one digit are different, and a receipt may contain any byte.
+pub async fn committed_receipts_are_byte_identical(application: &dyn Application) {
+    let holder = run_of(application, LONG).await;
+    let mut entries = [0, 1, 1 << 127, u128::MAX - 1, u128::MAX].map(|name| Entry::named(&format!("{name:032x}")));
+    entries[0].receipt = response(Vec::from_iter(0..=u8::MAX));
+    for entry in &entries {
+        holder.try_to_add(application, entry).await.expect("a receipt with a new name should commit");
+    }
+    holder.assert_has(&entries.each_ref()).await;
+}
+
+/// A store that cannot keep a receipt says so in `receipt_statement`. It never cuts one.
+pub async fn a_large_receipt_is_refused_or_kept_whole(application: &dyn Application) {
+    let holder = run_of(application, LONG).await;
+    let entry = Entry { receipt: response(fresh().repeat(30_000)), ..Entry::new() };
+    if holder.store.receipt_statement(&holder.id, holder.claim.token, &entry.name_hash, &entry.receipt).is_ok() {
+        holder.try_to_add(application, &entry).await.expect("the store has accepted this receipt");
+        holder.assert_has(&[&entry]).await;
+    }
+}
+
+/// The data is in the parameter, so a driver prepares the statement once, and logs show no key.
+pub async fn the_sql_of_a_receipt_contains_no_data(application: &dyn Application) {
+    let (one, other) = (run_of(application, LONG).await, run_of(application, LONG).await);
+    assert_eq!(one.statement(&Entry::new()).sql, other.statement(&Entry::new()).sql);
+}
+
+/// Until the commit, no read shows the receipt. After a rollback, its name is still new.
+pub async fn a_receipt_counts_only_with_its_commit(application: &dyn Application) {
+    let (holder, first) = (run_of(application, LONG).await, Entry::new());
+    let mut transaction = application.begin().await;
+    transaction.execute(holder.statement(&first)).await.expect("the statement has the token and a new name");
+    holder.assert_has(&[]).await;
+    assert_eq!(holder.find(&first).await, Some(Vec::new()), "`find_receipt` shows a receipt before its commit");
+    drop(transaction);
+
+    let second = Entry::named(&first.name_hash);
+    holder.try_to_add(application, &second).await.expect("a rollback should leave the name unused");
+    holder.assert_has(&[&second]).await;
+}
+
+/// The statement fails, and does not just insert nothing, because then the writes of the application would commit.
+pub async fn a_receipt_needs_the_token_of_an_existing_record(application: &dyn Application) {
+    let holder = run_of(application, LONG).await;
+    let strangers = [("a foreign token", holder.rival(LONG)), ("no record", Holder::new(holder.store, LONG))];
+    for (what, stranger) in strangers {
+        assert!(stranger.try_to_add(application, &Entry::new()).await.is_err(), "a receipt with {what} committed");
+    }
+    holder.assert_has(&[]).await;
+    for end in ENDS {
+        let holder = run_of(application, LONG).await;
+        end.of(&holder).await;
+        assert!(holder.try_to_add(application, &Entry::new()).await.is_err(), "a receipt committed after {end:?}");
+    }
+}
+
+/// A second receipt with the same name fails and changes nothing, also after the completion.
+pub async fn a_name_commits_only_once(application: &dyn Application) {
+    let holder = run_of(application, LONG).await;
+    let first = holder.add(application).await;
+    let second = Entry::named(&first.name_hash);
+    assert!(holder.try_to_add(application, &second).await.is_err(), "a name committed twice");
+    assert!(holder.try_to_add(application, &first).await.is_err(), "the same receipt committed twice");
+    holder.assert_has(&[&first]).await;
+    assert_eq!(holder.complete(&response("done"), RETENTION).await, Fenced::Applied);
+    assert!(holder.try_to_add(application, &second).await.is_err(), "a name committed again after the completion");
+}
+
+/// The name has to be new at the commit, and not only in the snapshot of the transaction.
+pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: &dyn Application) {
+    for pause in PAUSES {
+        let (holder, one) = (run_of(application, LONG).await, Entry::new());
+        let other = Entry::named(&one.name_hash);
+        let race = holder.race(application, &one, pause, holder.try_to_add(application, &other)).await;
+        assert_ne!(race.commit.is_ok(), race.other.is_ok(), "{pause:?}: {:?} and {:?}", race.commit, race.other);
+        holder.assert_has(&[if race.commit.is_ok() { &one } else { &other }]).await;
+    }
+}
+
+/// Records that differ only in their scope or their key can use the same name, whatever characters they contain.
+pub async fn each_record_has_its_own_receipts(application: &dyn Application) {
+    let first = run_of(application, LONG).await;
+    let (scope, name_hash) = (first.id.scope().as_str(), Entry::new().name_hash);
+    let mut added = Vec::new();
+    for (suffix, key) in [("", "a"), ("", "A"), (" ", "a"), (",a", "b"), ("", "a,b"), ("é\0'\\?", "'\"\\ ? $1 %")] {
+        let (holder, entry) =
+            (Holder::of(first.store, id(format!("{scope}{suffix}"), key), LONG), Entry::named(&name_hash));
+        acquired(holder.claim().await, 1);
+        holder.try_to_add(application, &entry).await.expect("another record should not use up a name");
+        added.push((holder, entry));
+    }
+    for (holder, entry) in &added {
+        holder.assert_has(&[entry]).await;
+    }
+}
+
+/// An ended lease alone does not fence its holder.
+pub async fn the_holder_of_an_abandoned_record_may_add_and_read_receipts(application: &dyn Application) {
+    let holder = run_of(application, SHORT).await;
+    holder.until_abandoned().await;
+    holder.assert_has(&[&holder.add(application).await]).await;
+}
+
+/// Leases are renewed while a slow transaction is open, and steps are written beside it.
+pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(application: &dyn Application) {
+    for pause in PAUSES {
+        let holder = run_of(application, LONG).await;
+        let (earlier, entry, steps) = (holder.add(application).await, Entry::new(), response("steps"));
+        let renew = until_available(|| holder.store.renew(&holder.id, holder.claim.token, LONG, Some(&steps)));
+        let race = holder.race(application, &entry, pause, renew).await;
+        race.commit.expect("a renewal should not fail a transaction");
+        assert_eq!(race.other, Fenced::Applied);
+        holder.assert_has(&[&earlier, &entry]).await;
+    }
+}
+
+/// `None` tells a run that it has lost its record. An empty list would tell it to run its transactions again.
+pub async fn receipts_are_read_only_with_the_token_of_an_unfinished_record(application: &dyn Application) {
+    let assert_lost = async |holder: &Holder<'_>, entry: &Entry, what: &str| {
+        assert_eq!(holder.receipts().await, None, "`receipts` with {what}");
+        assert_eq!(holder.find(entry).await, None, "`find_receipt` with {what}");
+    };
+    let holder = run_of(application, LONG).await;
+    let entry = holder.add(application).await;
+    assert_lost(&holder.rival(LONG), &entry, "a foreign token").await;
+    assert_lost(&Holder::new(holder.store, LONG), &entry, "no record").await;
+    assert_eq!(holder.complete(&response("done"), RETENTION).await, Fenced::Applied);
+    assert_lost(&holder, &entry, "a completed record").await;
+
+    let holder = run_of(application, LONG).await;
+    let entry = holder.add(application).await;
+    End::Expired.of(&holder).await;
+    assert_lost(&holder, &entry, "an expired record").await;
+}
+
+/// A key that is used again starts without receipts, even if its old record was not purged.
+pub async fn a_record_that_is_created_anew_has_no_receipts(application: &dyn Application) {
+    for end in ENDS {
+        let old = run_of(application, LONG).await;
+        let entry = Entry::named(&old.add(application).await.name_hash);
+        end.of(&old).await;
+        let new = old.rival(LONG);
+        acquired(new.claim().await, 1);
+        new.assert_has(&[]).await;
+        assert_eq!(new.find(&entry).await, Some(Vec::new()), "`find_receipt` shows a receipt from before {end:?}");
+        new.try_to_add(application, &entry).await.expect("the name should be new in a new record");
+        new.assert_has(&[&entry]).await;
+    }
+}
+
+impl End {
+    async fn of(self, holder: &Holder<'_>) {
+        let written = match self {
+            Self::Released => holder.release().await,
+            Self::Expired => holder.renew(EXPIRED).await,
+            Self::CompletedAndExpired => holder.complete(&response("done"), EXPIRED.unsettled).await,
+        };
+        assert_eq!(written, Fenced::Applied);
+        holder.until_absent().await;
+    }
+}
