@@ -329,7 +329,7 @@ impl ApplicationTransaction for Transaction {
         if bank.has("overwrites") {
             receipts.retain(|row| !is_same(row));
         }
-        if (if bank.has("names from the snapshot") { &self.receipts } else { &*receipts }).iter().any(is_same) {
+        if (if bank.has("names from the snapshot") { &self.receipts } else { &receipts }).iter().any(is_same) {
             return Err(StoreError::unavailable("duplicate"));
         }
         if bank.has("writes outside the transaction") {

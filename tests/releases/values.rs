@@ -21,6 +21,7 @@ use super::program::read_golden;
 
 type Headers = &'static [(&'static str, &'static str)];
 type Layer = IdempotencyLayer<Arc<MemoryStore>>;
+type SetUp = fn(Layer) -> Layer;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const FORM: (&str, &str) = ("content-type", "multipart/form-data; boundary=cut; charset=utf-8");
@@ -118,7 +119,7 @@ async fn semantic_fingerprints_are_those_of_6393538() {
 
 #[tokio::test]
 async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_6393538() {
-    let senders: [(_, fn(Layer) -> Layer); 6] = [
+    let senders: [(_, SetUp); 6] = [
         ("plain", |layer| layer),
         ("header", |layer| layer.key_source(KeySource::header(HeaderName::from_static("idempotency-key")))),
         ("json", |layer| layer.key_source(KeySource::json("/id"))),
