@@ -82,7 +82,7 @@
 //! ```
 //!
 //! Swap the two versions to test a rollback. If a step was renamed, the report says that the client got no final
-//! response. Each of its 20 tries [waits 5 seconds](crate::Attempt::step#names) for the missing step, unless you pause
+//! response. Each of its 20 tries [waits 5 seconds](crate::Attempt::step) for the missing step, unless you pause
 //! time.
 //!
 //! # What crashes
