@@ -140,6 +140,16 @@ pub(crate) enum Event<'a> {
     ErrorStoredOverSteps(&'a RecordId, StatusCode),
     /// A 401 or 403 was stored.
     DenialStored(&'a RecordId, StatusCode),
+    /// The recommended set-up has a store that forgets its keys at a restart.
+    ForgetfulStore,
+    /// A request without a key has passed a recommended layer.
+    KeylessPassed,
+    /// A recommended layer has refused a duplicate that could not wait any longer.
+    WaitedInVain(&'a RecordId),
+    /// A recommended layer has stored only the status of a response.
+    OnlyStatusStored(&'a RecordId),
+    /// A recommended layer has stored a 5xx or 408.
+    FailureStored(&'a RecordId, StatusCode),
     /// A fingerprint that compares bytes has refused a request.
     Mismatch,
     /// A request has claimed its record. The number is the attempt.

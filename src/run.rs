@@ -56,7 +56,7 @@ pub(crate) use self::{
 use crate::{
     reject::Rejection,
     response::StoredResponse,
-    store::{Committed, Fenced, StoreError, StoreTransaction, Token},
+    store::{Committed, Fenced, RecordId, StoreError, StoreTransaction, Token},
     task::Catch,
 };
 
@@ -158,6 +158,10 @@ impl Claimant {
 }
 
 impl Run {
+    pub(crate) fn id(&self) -> &RecordId {
+        &self.ownership.id
+    }
+
     /// Ends this run as [`ending::decide`] says, and returns whether its response is stored. After a partial report, the run
     /// continues instead, unless its transaction or its interruption has ended it.
     ///

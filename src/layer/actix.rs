@@ -90,6 +90,7 @@ where
 
     fn call(&self, request: ServiceRequest) -> Self::Future {
         if !self.shared.config.guards(request.method().as_str(), |name| request.headers().contains_key(name.as_str())) {
+            self.shared.warn_of_keyless(request.method().as_str());
             return Either::Left(self.inner.call(request).map_ok(ServiceResponse::map_into_left_body));
         }
         // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.

@@ -50,6 +50,10 @@ pub(crate) struct Warnings {
     replaced_scope: AtomicBool,
     pub(crate) error_over_steps: Throttle,
     pub(crate) denial: Throttle,
+    pub(crate) keyless: AtomicBool,
+    pub(crate) failure: Throttle,
+    pub(crate) in_flight: Throttle,
+    pub(crate) only_status: Throttle,
 }
 
 impl Shared {

@@ -61,6 +61,7 @@ where
             Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
         };
         observe::set_outcome(observe::Outcome::Keyless);
+        shared.warn_of_keyless(head.method.as_str());
         return Ok(Box::pin(inner.call(Request::from_parts(*head, body))).await?.map(Body::passed));
     };
 
@@ -148,8 +149,12 @@ fn respond<R: HttpBody<Data = Bytes>>(
             Response::from_parts(head, Body::buffered(data, trailers.map(Box::new)))
         }
         Reply::Refused(rejection, cause) => {
-            let lease_secs = Some(claimant.owner_lease_secs.into()).filter(|_| rejection == Rejection::InFlight);
-            let mut response = refuse_for(shared, &rejection, is_head, lease_secs.filter(|_| claimant.attempt == 0));
+            let is_duplicate = rejection == Rejection::InFlight && claimant.attempt == 0;
+            if is_duplicate {
+                shared.warn_of_in_flight(&claimant.id);
+            }
+            let lease_secs = is_duplicate.then_some(claimant.owner_lease_secs.into());
+            let mut response = refuse_for(shared, &rejection, is_head, lease_secs);
             if let Some(cause) = cause {
                 response.extensions_mut().insert(cause);
             }

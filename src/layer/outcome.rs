@@ -163,6 +163,8 @@ impl Shared {
         }
         if progress.has_finished_steps {
             self.warnings.error_over_steps.emit(&Event::ErrorStoredOverSteps(id, head.status));
+        } else if self.engine.policy.is_recommended && is_failure(head.status) {
+            self.warnings.failure.emit(&Event::FailureStored(id, head.status));
         }
         if matches!(head.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             self.warnings.denial.emit(&Event::DenialStored(id, head.status));

@@ -1,6 +1,14 @@
-//! The set-up for production, and the checks at start-up.
+//! The set-up for production, its checks at start-up, and its warnings.
 
-use crate::layer::{IdempotencyLayer, config::Shared, fingerprinter::Fingerprinter};
+use std::sync::atomic::Ordering::Relaxed;
+
+use http::StatusCode;
+
+use crate::{
+    layer::{IdempotencyLayer, config::Shared, fingerprinter::Fingerprinter},
+    observe::{self, Event},
+    store::RecordId,
+};
 
 impl<S> IdempotencyLayer<S> {
     /// Sets the layer up for production. It needs a scope, from `scope_from` (axum), `actix_scope_from`,
@@ -16,6 +24,8 @@ impl<S> IdempotencyLayer<S> {
     /// * Until a run has begun one of them, 400, 401, 403, 413, 415 and 422 are not stored. In the first attempt they
     ///   free the key, so a corrected request runs. After a step they are final.
     /// * A task [purges](crate::Purge) expired records. It ends when the layer, its clones and its services are dropped.
+    /// * What can still cost a response or a second run is [logged](crate::guide::observability), such as a store in
+    ///   memory or a request without a key.
     ///
     /// Your own settings take precedence, whether you make them before or after this call. So do the rules of
     /// [`webhook`](Self::webhook) and [`agentic_commerce`](Self::agentic_commerce), and an [`Outcome`](crate::Outcome)
@@ -62,5 +72,32 @@ impl Shared {
              `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`. If all callers share their keys, say so \
              with `.scope(|_| Some(\"everyone\".into()))`"
         );
+    }
+
+    /// Logs once that a request passes only because it has no key.
+    pub(super) fn warn_of_keyless(&self, method: &str) {
+        // With `guard_keyless`, only requests whose key another layer reads pass.
+        if self.engine.policy.is_recommended
+            && !self.config.guard_keyless
+            && !self.warnings.keyless.load(Relaxed)
+            && self.config.methods.iter().any(|guarded| guarded == method)
+            && !self.warnings.keyless.swap(true, Relaxed)
+        {
+            observe::emit(&Event::KeylessPassed);
+        }
+    }
+
+    /// Warns of a duplicate that gets 409, unless none is meant to wait.
+    pub(super) fn warn_of_in_flight(&self, id: &RecordId) {
+        if self.engine.policy.is_recommended && self.engine.policy.max_waiters() > 0 {
+            self.warnings.in_flight.emit(&Event::WaitedInVain(id));
+        }
+    }
+
+    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols.
+    pub(super) fn warn_of_only_status(&self, id: &RecordId, status: StatusCode) {
+        if self.engine.policy.is_recommended && status != StatusCode::SWITCHING_PROTOCOLS {
+            self.warnings.only_status.emit(&Event::OnlyStatusStored(id));
+        }
     }
 }

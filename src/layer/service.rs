@@ -74,6 +74,7 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let config = &self.shared.config;
         if !config.guards(request.method().as_str(), |name| has(request.headers(), name)) {
+            self.shared.warn_of_keyless(request.method().as_str());
             return ResponseFuture { kind: Kind::Bypassed { future: self.inner.call(request.map(Body::passed)) } };
         }
         // The service that is ready handles this request, and its clone, which is not ready, stays.

@@ -41,7 +41,9 @@ where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    if !run.has_ended() {
+    if run.has_ended() {
+        shared.warn_of_only_status(run.id(), head.status);
+    } else {
         observe::set_outcome(observe::Outcome::Streaming);
     }
     let (body, pieces) = Body::flowing(flow.rest.size_hint().exact().map(|rest| rest + flow.start.len() as u64));
@@ -92,6 +94,9 @@ where
             Ok(()) => {
                 let keep = shared.config.is_replayed(&head.headers);
                 let whole = flow.record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
+                if whole.is_none() {
+                    shared.warn_of_only_status(run.id(), status);
+                }
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
                 let report = Report::new(Ending::Complete(stored), meaning(&head, flow.trailers.as_deref()));
                 if run.end(report, || ()).await.is_err() {
@@ -102,6 +107,7 @@ where
             // Only the client's leaving has ended this run, and that must not make the handler run twice. The other
             // policies rerun nothing unasked.
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
+                shared.warn_of_only_status(run.id(), status);
                 let cut_off = Ending::Complete(StoredResponse::not_replayable(status));
                 let _ = run.end(Report::new(cut_off, Meaning::Success), || ()).await;
             }

@@ -120,6 +120,36 @@ pub(super) fn emit(event: &Event<'_>) {
                  first step. If the refusal is final, add `Outcome::Done` to the response"
             );
         }
+        Event::ForgetfulStore => warn!(
+            target: TARGET,
+            "`MemoryStore` forgets its keys at a restart and shares them with no other instance, so a retry can run \
+             again. In production, use a store in a database"
+        ),
+        Event::KeylessPassed => warn!(
+            target: TARGET,
+            "a request without a key has passed the layer and its scope function, so its retry runs again. Refuse such \
+             requests with `require_key`, or accept them with `guard_keyless`"
+        ),
+        Event::WaitedInVain(id) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash() },
+            "a duplicate got 409 while the first request was still running, and few clients retry that. If the handler \
+             is slower than the wait, raise `wait` or set `run_timeout`. If many requests wait, raise `max_waiters`"
+        ),
+        Event::OnlyStatusStored(id) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash() },
+            "only the status of a response was stored, so a retry gets `not-replayable`. Raise `response_limit` for a \
+             large response, or `stream_grace_period` for a stream that outlasts its client. A stream with an open \
+             transaction is stored only if it ends at once"
+        ),
+        Event::FailureStored(id, status) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), http.response.status_code = status.as_u16() },
+            "a server error or timeout was stored, so every retry gets it. If the handler has done nothing, respond with \
+             503. If it is safe to run again, add `Outcome::Interrupted` to the response, or keep its effects in steps. \
+             If the error is final, add `Outcome::Done`"
+        ),
         Event::Called { operation, took, failure: Some(failure), error } => {
             let (cause, seconds) = (error.and_then(cause).map(field::display), took.map(|took| took.as_secs_f64()));
             warn!(

@@ -88,6 +88,11 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::ErrorStoredOverSteps(..)
         | Event::DenialStored(..)
         | Event::Mismatch
+        | Event::ForgetfulStore
+        | Event::KeylessPassed
+        | Event::WaitedInVain(_)
+        | Event::OnlyStatusStored(_)
+        | Event::FailureStored(..)
         | Event::Unscoped => {}
     }
 }

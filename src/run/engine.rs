@@ -61,6 +61,10 @@ impl Engine {
 
     /// Applies the recommended set-up.
     pub(crate) fn recommend(&mut self) {
+        // The text also shows the store inside a wrapper or an `Arc<dyn Store>`, which its type does not.
+        if !self.policy.is_recommended && observe::is_heard() && format!("{:?}", self.store).contains("MemoryStore {") {
+            observe::emit(&observe::Event::ForgetfulStore);
+        }
         self.policy.is_recommended = true;
         self.purge.get_or_insert_with(|| Arc::new(OwnedPurge::new(Arc::clone(&self.store))));
         self.keep_purging();

@@ -5,6 +5,7 @@ mod drivers;
 mod endings;
 mod exporter;
 mod older;
+mod recommended;
 mod subscriber;
 
 use std::{
