@@ -32,6 +32,7 @@ mod support {
     pub(crate) mod map_store;
     pub(crate) mod mysql;
     pub(crate) mod postgres;
+    pub(crate) mod postgres_program;
     pub(crate) mod proxy;
     pub(crate) mod redis_server;
     pub(crate) mod servers;

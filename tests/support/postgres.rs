@@ -1,6 +1,6 @@
 //! A real PostgreSQL for tests, started from installed programs, and a PgBouncer before it.
 
-use std::{env, fs, path::PathBuf, sync::OnceLock};
+use std::sync::OnceLock;
 
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row, pool::PoolOptions};
@@ -8,40 +8,13 @@ use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row, poo
 use crate::support::{
     calls::until,
     databases::{self, Hosted},
-    servers::{Membership, Program, Supervisor, found_or_skipped, in_path, path},
+    postgres_program::{program, programs},
+    servers::{Membership, Program, Supervisor, found_or_skipped, in_path},
     sql::{Seen, SqlPool},
 };
 
 pub(crate) type Server = databases::Server<Postgres>;
 pub(crate) type Database = databases::Database<Postgres>;
-
-/// A folder with `initdb` and `postgres`, asked first.
-const PROGRAMS: &str = "TOWER_IDEMPOTENCY_PG_BIN";
-
-const SCRIPT: &str = r#"
-bin=$1
-control() { as "$bin/pg_ctl" -D "$dir/data" -w "$@" >>"$dir/control.log" 2>&1 </dev/null; }
-start() { control -l "$dir/server.log" start; }
-stop() { control -m immediate stop; }
-create() {
-    as "$bin/initdb" -D "$dir/data" -U postgres -A trust -E UTF8 --locale=C --no-sync >>"$dir/control.log" 2>&1 </dev/null ||
-        return
-    cat >>"$dir/data/postgresql.conf" <<SETTINGS
-listen_addresses = '127.0.0.1'
-port = $port
-unix_socket_directories = '.'
-max_connections = 300
-shared_buffers = 128MB
-fsync = off
-full_page_writes = off
-synchronous_commit = on
-autovacuum_naptime = 10min
-deadlock_timeout = 5ms
-timezone = 'UTC'
-SETTINGS
-    echo 'create role shop login' | as "$bin/postgres" --single -D "$dir/data" postgres >>"$dir/control.log" 2>&1 && start
-}
-"#;
 
 impl Hosted for Postgres {
     const MISSING: (&str, &str) = ("PostgreSQL server programs", "postgresql");
@@ -65,7 +38,7 @@ impl Hosted for Postgres {
     }
 
     fn program(_: bool) -> Option<Program> {
-        Some(Program { name: "pg", script: SCRIPT, arguments: vec![programs()?.into()] })
+        program()
     }
 
     fn shared() -> &'static OnceLock<(Server, Membership)> {
@@ -87,22 +60,6 @@ impl Server {
     pub(crate) async fn stop_immediate(&self) {
         self.stop().await;
     }
-}
-
-fn programs() -> Option<PathBuf> {
-    let complete = |dir: &PathBuf| ["initdb", "pg_ctl", "postgres"].iter().all(|name| dir.join(name).is_file());
-    if let Some(dir) = env::var_os(PROGRAMS) {
-        let dir = PathBuf::from(dir);
-        assert!(complete(&dir), "{PROGRAMS} names a folder without initdb, pg_ctl and postgres: {}", dir.display());
-        return Some(dir);
-    }
-    let version = |dir: &PathBuf| -> u32 {
-        let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        name.trim_start_matches("postgresql@").parse().unwrap_or_default()
-    };
-    let installed = ["/usr/lib/postgresql", "/opt/homebrew/opt", "/usr/local/opt"].into_iter().flat_map(fs::read_dir);
-    let versions = installed.flatten().flatten().map(|entry| entry.path()).filter(|dir| complete(&dir.join("bin")));
-    versions.max_by_key(version).map(|dir| dir.join("bin")).or_else(|| path().find(complete))
 }
 
 /// A server that replicates another one.

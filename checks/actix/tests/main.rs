@@ -2,6 +2,7 @@
 
 mod bodies;
 mod disconnects;
+mod example;
 mod handlers;
 #[rustfmt::skip]
 #[allow(opaque_hidden_inferred_bound, reason = "it names the types of the extractors")]
@@ -11,3 +12,11 @@ mod outer;
 mod recommended;
 mod scopes;
 mod support;
+
+#[allow(dead_code, reason = "the tests of the crate use the rest")]
+#[path = "../../../tests/support"]
+mod programs {
+    pub(crate) mod example;
+    pub(crate) mod postgres_program;
+    pub(crate) mod servers;
+}

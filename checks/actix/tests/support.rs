@@ -189,6 +189,11 @@ impl Client {
         }
     }
 
+    /// Resets the connection, which even a server that allows half-closed connections takes for a disconnect.
+    pub fn reset(self) {
+        self.socket.set_zero_linger().unwrap();
+    }
+
     /// Returns when the server has closed its side too.
     pub async fn disconnect(mut self) {
         self.socket.shutdown().await.unwrap();

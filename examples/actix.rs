@@ -1,0 +1,143 @@
+//! A payments API with actix-web and PostgreSQL: a user's card is charged in a step, and booked with a receipt.
+//!
+//! ```sh
+//! createdb shop
+//! DATABASE_URL=postgres:///shop cargo run --example actix --features actix-web,postgres
+//! psql shop -c "insert into tokens values ('anna', 1, now() + '1 day')"
+//! # Send this twice. There is one charge and one booking, even if the server crashes in between.
+//! curl -i http://127.0.0.1:3000/v1/charges -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' --json 1999
+//! ```
+//!
+//! In an application of your own, add `futures-util` and `tracing-subscriber`, and enable the feature `signal` of tokio.
+
+use std::{env, fmt::Display, io, time::Duration};
+
+use actix_web::{
+    App, Error, FromRequest, HttpRequest, HttpResponse, HttpServer,
+    dev::Payload,
+    error::{ErrorInternalServerError, ErrorServiceUnavailable, ErrorUnauthorized},
+    http::header,
+    web::{self, Data, Json},
+};
+use futures_util::future::{FutureExt, LocalBoxFuture};
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions, query, query_scalar, raw_sql};
+use tower_idempotency::{Attempt, IdempotencyLayer, Outcome, PostgresStore, RunToEndLayer};
+
+const TABLES: &str = "
+    create table if not exists tokens (token text primary key, user_id bigint not null, expires timestamptz not null);
+    create table if not exists bookings (
+        id bigint generated always as identity primary key,
+        charge text not null,
+        user_id bigint not null,
+        cents bigint not null
+    )";
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().init(); // Prints the layer's warnings.
+    let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres:///shop")?;
+    let pool = PgPool::connect(&url).await?;
+    raw_sql(TABLES).execute(&pool).await?;
+    let (options, store) = (pool.connect_options(), PostgresStore::new(pool));
+    store.migrate_receipts().await?;
+
+    // One layer for all workers.
+    let idempotency = IdempotencyLayer::new(store).recommended().require_key().actix_scope_from(|user: User| user.id);
+    let layer = idempotency.clone();
+    let server = HttpServer::new(move || {
+        // A connection of sqlx stalls with the worker that has opened it, so each worker has a pool of its own.
+        let pool = PgPoolOptions::new().max_connections(4).connect_lazy_with((*options).clone());
+        App::new()
+            .app_data(Data::new(pool))
+            .service(web::resource("/v1/charges").post(pay).wrap(layer.clone()))
+            // Add your other middleware here. The last one is the outermost.
+            .wrap(RunToEndLayer)
+    });
+
+    let stop = stop_signal()?;
+    let server = server.shutdown_signal(async move {
+        stop.await;
+        // The server stops after this, and would drop the handlers whose client has disconnected.
+        let drained = idempotency.actix_shutdown(Duration::from_secs(20));
+        println!("stopping");
+        println!("{} requests are still running", drained.await);
+    });
+    let server = server.bind(env::args().nth(1).unwrap_or_else(|| "127.0.0.1:3000".to_owned()))?;
+    println!("listening on http://{}", server.addrs()[0]);
+    Ok(server.shutdown_timeout(5).run().await?)
+}
+
+/// Waits for Ctrl-C, or for the SIGTERM that a container gets.
+#[cfg(unix)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// Waits for Ctrl-C.
+#[cfg(not(unix))]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
+}
+
+/// Charges and books once for each key. After a crash or a 500, the retry skips what has finished.
+async fn pay(user: User, attempt: Attempt, pool: Data<PgPool>, Json(cents): Json<u32>) -> Result<HttpResponse, Error> {
+    let Some(charge) = attempt.step("charge", |key| charge_card(key, cents)).await.map_err(internal)? else {
+        let mut declined = HttpResponse::PaymentRequired().body("declined");
+        declined.extensions_mut().insert(Outcome::Done);
+        return Ok(declined);
+    };
+    let booking = attempt.commit_once("book", async move |receipt| {
+        let mut tx = pool.begin().await?;
+        let insert = query_scalar("insert into bookings (charge, user_id, cents) values ($1, $2, $3) returning id");
+        let id: i64 = insert.bind(charge).bind(user.id).bind(i64::from(cents)).fetch_one(&mut *tx).await?;
+        let statement = receipt.statement(&id);
+        query(AssertSqlSafe(statement.sql)).bind(statement.parameter).execute(&mut *tx).await?;
+        tx.commit().await?;
+        Ok::<_, sqlx::Error>(id)
+    });
+    Ok(HttpResponse::Created().body(format!("booking {}", booking.await.map_err(internal)?)))
+}
+
+/// Stands for your gateway. Send `key` as its idempotency key. Return `None` for a decline, and `Err` if unsure.
+async fn charge_card(key: String, cents: u32) -> io::Result<Option<String>> {
+    println!("gateway: {key} charges {cents} cents");
+    Ok((cents <= 100_000).then(|| format!("ch_{key}")))
+}
+
+/// Turns an unexpected error into a 500.
+fn internal(error: impl Display) -> Error {
+    eprintln!("error: {error}");
+    ErrorInternalServerError("internal error")
+}
+
+/// A caller with a valid token.
+struct User {
+    id: i64,
+}
+
+impl FromRequest for User {
+    type Error = Error;
+    type Future = LocalBoxFuture<'static, Result<Self, Error>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let request = request.clone();
+        async move {
+            let pool = Data::<PgPool>::extract(&request).await?;
+            let value = request.headers().get(header::AUTHORIZATION);
+            let token = value.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+            let find = query_scalar("select user_id from tokens where token = $1 and expires > now()").bind(token);
+            // A 503 says that nothing was done. A 500 before the first step would be stored.
+            let id = find.fetch_optional(&**pool).await.map_err(|_| ErrorServiceUnavailable("try again"))?;
+            id.map(|id| Self { id }).ok_or_else(|| ErrorUnauthorized("unknown token"))
+        }
+        .boxed_local()
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds the programs of PostgreSQL, and says how a server is started.
+
+use std::{env, fs, path::PathBuf};
+
+use super::servers::{Program, path};
+
+/// A folder with `initdb` and `postgres`, asked first.
+const PROGRAMS: &str = "TOWER_IDEMPOTENCY_PG_BIN";
+
+const SCRIPT: &str = r#"
+bin=$1
+control() { as "$bin/pg_ctl" -D "$dir/data" -w "$@" >>"$dir/control.log" 2>&1 </dev/null; }
+start() { control -l "$dir/server.log" start; }
+stop() { control -m immediate stop; }
+create() {
+    as "$bin/initdb" -D "$dir/data" -U postgres -A trust -E UTF8 --locale=C --no-sync >>"$dir/control.log" 2>&1 </dev/null ||
+        return
+    cat >>"$dir/data/postgresql.conf" <<SETTINGS
+listen_addresses = '127.0.0.1'
+port = $port
+unix_socket_directories = '.'
+max_connections = 300
+shared_buffers = 128MB
+fsync = off
+full_page_writes = off
+synchronous_commit = on
+autovacuum_naptime = 10min
+deadlock_timeout = 5ms
+timezone = 'UTC'
+SETTINGS
+    echo 'create role shop login' | as "$bin/postgres" --single -D "$dir/data" postgres >>"$dir/control.log" 2>&1 && start
+}
+"#;
+
+pub(crate) fn program() -> Option<Program> {
+    Some(Program { name: "pg", script: SCRIPT, arguments: vec![programs()?.into()] })
+}
+
+pub(crate) fn programs() -> Option<PathBuf> {
+    let complete = |dir: &PathBuf| ["initdb", "pg_ctl", "postgres"].iter().all(|name| dir.join(name).is_file());
+    if let Some(dir) = env::var_os(PROGRAMS) {
+        let dir = PathBuf::from(dir);
+        assert!(complete(&dir), "{PROGRAMS} names a folder without initdb, pg_ctl and postgres: {}", dir.display());
+        return Some(dir);
+    }
+    let version = |dir: &PathBuf| -> u32 {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        name.trim_start_matches("postgresql@").parse().unwrap_or_default()
+    };
+    let installed = ["/usr/lib/postgresql", "/opt/homebrew/opt", "/usr/local/opt"].into_iter().flat_map(fs::read_dir);
+    let versions = installed.flatten().flatten().map(|entry| entry.path()).filter(|dir| complete(&dir.join("bin")));
+    versions.max_by_key(version).map(|dir| dir.join("bin")).or_else(|| path().find(complete))
+}
