@@ -14,6 +14,9 @@ pub(crate) mod cached;
 #[cfg(feature = "encryption")]
 pub(crate) mod encrypted;
 mod error;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
+#[cfg_attr(shuttle, allow(dead_code, reason = "no store moves there"))]
+mod home;
 mod inspect;
 #[cfg(feature = "memory")]
 pub(crate) mod memory;

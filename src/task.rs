@@ -16,7 +16,7 @@ use std::{
 };
 
 use pin_project_lite::pin_project;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The future returned by [`RunToEnd`](crate::RunToEnd).
 ///
@@ -130,6 +130,18 @@ impl RuntimeId {
         }
         impl Fallback for Handle {}
         Self(BuildHasherDefault::<DefaultHasher>::new().hash_one(Handle::current().id()))
+    }
+
+    /// The same for the current `runtime`, but `None` if its threads would have different identities.
+    #[allow(dead_code, reason = "some stores need it")]
+    pub(crate) fn of(runtime: &Handle) -> Option<Self> {
+        #[allow(dead_code, reason = "the inherent method takes precedence where it exists")]
+        trait Fallback {
+            fn id(&self) {}
+        }
+        impl Fallback for Handle {}
+        let has_identity = size_of_val(&runtime.id()) > 0;
+        (has_identity || runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(Self::current)
     }
 }
 

@@ -116,6 +116,7 @@ mod stores {
     mod postgres_pooler;
     mod postgres_standby;
     mod redis;
+    mod runtimes;
     /// What all stores in SQL databases promise, on each of them.
     mod sql {
         mod connections;

@@ -5,7 +5,7 @@
 
 use std::{future::Future, slice, sync::Arc, time::Duration};
 
-use super::{Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token, error::Retry};
+use super::{Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token, error::Retry, home::Home};
 use crate::response::StoredResponse;
 
 mod lane;
@@ -119,6 +119,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     fn batching(&self) -> Batching;
 
+    /// Returns where the store works. Without it, that is always the runtime of the caller.
+    fn home(&self) -> Option<&Home> {
+        None
+    }
+
     /// Returns roughly how many bytes a call adds to a batch.
     fn bytes(call: &Call) -> usize {
         call.bytes()
@@ -159,6 +164,12 @@ pub(crate) trait Backend: Send + Sync + 'static {
 ///
 /// Each lane sends one batch at a time, because a few large batches are faster than many small ones side by side.
 pub(crate) struct Batcher<B: Backend> {
+    /// The lanes until the store moves to its [thread](super::home), and those after that.
+    first: Lanes<B>,
+    moved: Arc<Lanes<B>>,
+}
+
+struct Lanes<B: Backend> {
     backend: Arc<B>,
     /// One lane for each kind, one for all kinds, or none. See [`Batching`].
     lanes: Vec<Arc<Lane<B>>>,
@@ -167,12 +178,7 @@ pub(crate) struct Batcher<B: Backend> {
 impl<B: Backend> Batcher<B> {
     pub(crate) fn new(backend: impl Into<Arc<B>>) -> Self {
         let backend = backend.into();
-        let lanes = match backend.batching() {
-            Batching::ByKind => Kind::ALL.len(),
-            Batching::Mixed => 1,
-            Batching::Off => 0,
-        };
-        Self { lanes: (0..lanes).map(|_| Arc::new(Lane::new(&backend))).collect(), backend }
+        Self { first: Lanes::new(Arc::clone(&backend)), moved: Arc::new(Lanes::new(backend)) }
     }
 
     pub(crate) async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
@@ -197,9 +203,29 @@ impl<B: Backend> Batcher<B> {
     ///
     /// If this is dropped before its batch is sent, the call is left out. Otherwise it runs to its end.
     async fn write(&self, id: &RecordId, write: Write) -> WriteResult {
-        let kind = write.kind() as usize;
-        let mut call = Call::new(id, write);
-        if let Some(lane) = self.lanes.get(kind).or(self.lanes.first()) {
+        let call = Call::new(id, write);
+        match self.first.backend.home().and_then(Home::thread) {
+            Some(thread) => {
+                let lanes = Arc::clone(&self.moved);
+                thread.run(async move { lanes.write(call).await }).await
+            }
+            None => self.first.write(call).await,
+        }
+    }
+}
+
+impl<B: Backend> Lanes<B> {
+    fn new(backend: Arc<B>) -> Self {
+        let lanes = match backend.batching() {
+            Batching::ByKind => Kind::ALL.len(),
+            Batching::Mixed => 1,
+            Batching::Off => 0,
+        };
+        Self { lanes: (0..lanes).map(|_| Arc::new(Lane::new(&backend))).collect(), backend }
+    }
+
+    async fn write(&self, mut call: Call) -> WriteResult {
+        if let Some(lane) = self.lanes.get(call.write.kind() as usize).or(self.lanes.first()) {
             return lane.call(call).await;
         }
         loop {

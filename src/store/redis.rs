@@ -148,6 +148,7 @@ impl<C: RedisConnection> RedisStore<C> {
             wait: None,
             claims: Arc::default(),
             quitting: Arc::default(),
+            home: Arc::default(),
         };
         Self { connection, cluster, batcher: Arc::new(Batcher::new(writes.clone())), writes }
     }

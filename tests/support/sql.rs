@@ -228,6 +228,7 @@ fn transaction<DB: Database>(prepared: &Extensions) -> SqlTransaction<DB> {
 #[async_trait]
 pub(crate) trait SqlStore: TransactionalStore + Inspect {
     async fn migrate(&self) -> Result<(), StoreError>;
+    async fn migrate_receipts(&self) -> Result<(), StoreError>;
     async fn check(&self) -> Result<(), StoreError>;
     fn ddl(&self) -> String;
     fn named(&self, table: &str) -> Result<Arc<dyn SqlStore>, InvalidIdentifier>;
@@ -254,6 +255,10 @@ macro_rules! forward {
         impl SqlStore for tower_idempotency::$store {
             async fn migrate(&self) -> Result<(), StoreError> {
                 self.migrate().await
+            }
+
+            async fn migrate_receipts(&self) -> Result<(), StoreError> {
+                self.migrate_receipts().await
             }
 
             async fn check(&self) -> Result<(), StoreError> {

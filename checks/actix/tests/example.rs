@@ -18,14 +18,14 @@ use crate::{
 };
 
 /// A database of its own, on the server that all tests share.
-struct Database {
+pub struct Database {
     url: String,
-    pool: PgPool,
+    pub pool: PgPool,
     _server: Membership,
 }
 
 impl Database {
-    async fn new() -> Option<Self> {
+    pub async fn new() -> Option<Self> {
         let server = Membership::obtain(&found_or_skipped(program(), "PostgreSQL server programs", "postgresql")?);
         let host = format!("postgres://postgres@127.0.0.1:{}", server.port());
         let name = format!("test_{}", uuid::Uuid::new_v4().simple());

@@ -12,6 +12,7 @@ mod outer;
 mod recommended;
 mod scopes;
 mod support;
+mod workers;
 
 #[allow(dead_code, reason = "the tests of the crate use the rest")]
 #[path = "../../../tests/support"]

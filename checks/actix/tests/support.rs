@@ -93,7 +93,11 @@ impl Gate {
     }
 
     pub async fn reached(&self) {
-        eventually(async || self.arrivals.load(Ordering::SeqCst) > 0).await;
+        self.reached_by(1).await;
+    }
+
+    pub async fn reached_by(&self, handlers: usize) {
+        eventually(async || self.arrivals.load(Ordering::SeqCst) >= handlers).await;
     }
 }
 

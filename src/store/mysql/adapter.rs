@@ -20,6 +20,7 @@ use crate::{
         StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
+        home::Home,
         sql::{
             connections::Purpose,
             failed_claim,
@@ -72,7 +73,7 @@ impl Store for MySqlStore {
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let (table, id) = (self.table.clone(), id.clone());
-        read(async move {
+        read(&self.table.connections.home, async move {
             let row = table.read(&mut table.acquire().await?, &id).await?;
             row.map_or(Ok(None), |row| live_record(&row, 2))
         })
@@ -83,7 +84,8 @@ impl Store for MySqlStore {
         let mut removed = 0;
         while removed < limit {
             let wanted = PURGE_BATCH.min(limit - removed);
-            let rows = self.table.purge(wanted).await?;
+            let table = self.table.clone();
+            let rows = self.table.connections.home.run(async move { table.purge(wanted).await }).await?;
             removed += rows;
             if rows < wanted {
                 break;
@@ -152,6 +154,10 @@ impl Backend for Table {
     fn bytes(call: &Call) -> usize {
         // Sent as hexadecimal digits.
         2 * call.bytes() + 512
+    }
+
+    fn home(&self) -> Option<&Home> {
+        Some(&self.connections.home)
     }
 
     async fn connect(&self) -> Result<Session, StoreError> {

@@ -72,7 +72,7 @@ impl Table {
     pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         let find = async {
             let table = self.clone();
-            read(async move { table.find_receipts().await }).await
+            read(&self.connections.home, async move { table.find_receipts().await }).await
         };
         self.resolve().await?.receipts.has_table(find).await
     }
@@ -116,7 +116,7 @@ impl Table {
     }
 
     pub(super) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
-        self.resolve().await?.receipts.read(self, id, token, name_hash).await
+        self.resolve().await?.receipts.read(self, &self.connections.home, id, token, name_hash).await
     }
 
     pub(super) fn receipts_name(&self) -> String {
@@ -153,7 +153,7 @@ impl Table {
             return Ok(true);
         }
         let table = self.clone();
-        Ok(read(async move { table.access().await }).await? != Access::Denied)
+        Ok(read(&self.connections.home, async move { table.access().await }).await? != Access::Denied)
     }
 
     async fn access(&self) -> Result<Access, StoreError> {

@@ -25,12 +25,12 @@ const ROW_REFERENCED_SOMEWHERE: u16 = 1217;
 
 impl Table {
     pub(super) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        when_unlocked(|| self.clone().try_to_replace_token(id.clone(), claim.clone())).await
+        when_unlocked(&self.connections.home, || self.clone().try_to_replace_token(id.clone(), claim.clone())).await
     }
 
     /// Releases a record for a store that cannot tell whether there is a table of receipts.
     pub(super) async fn release_unless_receipt(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        when_unlocked(|| self.clone().try_to_release(id.clone(), token)).await
+        when_unlocked(&self.connections.home, || self.clone().try_to_release(id.clone(), token)).await
     }
 
     async fn try_to_replace_token(self, id: RecordId, claim: Claim) -> Result<Fenced, StoreError> {

@@ -18,6 +18,7 @@ use crate::{
     store::{
         Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
         batch::{Call, check_length},
+        home::Home,
         sql::{
             connections::close_idle,
             logging::{can_mute, muted},
@@ -67,6 +68,10 @@ impl TransactionalStore for MySqlStore {
 
 #[async_trait]
 impl Transact<MySql> for Table {
+    fn home(&self) -> Option<&Home> {
+        Some(&self.connections.home)
+    }
+
     async fn begin(&self) -> Result<Transaction<'static, MySql>, Error> {
         let statements = format!("{}; {SAVEPOINT}; {REFUSE_LATER_WRITES}", self.begin);
         let begin = || self.transaction_pool.application.begin_with(AssertSqlSafe(statements.clone()));

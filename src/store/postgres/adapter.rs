@@ -20,6 +20,7 @@ use crate::{
         StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
+        home::Home,
         sql::{
             connections::Purpose,
             failed_claim,
@@ -67,7 +68,7 @@ impl Store for PostgresStore {
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let (table, id) = (self.table.clone(), id.clone());
-        read(async move {
+        read(&self.table.connections.home, async move {
             let mut session = table.acquire().await?;
             let rows = table.fetch(&mut session, &table.statements().lookup, &identities(iter::once(&id))).await?;
             rows.first().map_or(Ok(None), |row| live_record(row, 0))
@@ -80,7 +81,8 @@ impl Store for PostgresStore {
         let (mut removed, mut batch) = (0, limit);
         while removed < limit && batch > 0 {
             let wanted = batch.min(limit - removed);
-            match self.table.purge_batch(wanted, self.purge_time).await? {
+            let (table, time) = (self.table.clone(), self.purge_time);
+            match self.table.connections.home.run(async move { table.purge_batch(wanted, time).await }).await? {
                 Some(rows) => {
                     removed += rows;
                     if rows < wanted {
@@ -150,6 +152,10 @@ impl Backend for Table {
 
     fn batching(&self) -> Batching {
         Batching::ByKind
+    }
+
+    fn home(&self) -> Option<&Home> {
+        Some(&self.connections.home)
     }
 
     async fn connect(&self) -> Result<Session, StoreError> {

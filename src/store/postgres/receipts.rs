@@ -66,7 +66,7 @@ impl Table {
     pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         let find = async {
             let table = self.clone();
-            read(async move { table.find_receipts().await }).await
+            read(&self.connections.home, async move { table.find_receipts().await }).await
         };
         self.resolve().await?.receipts.has_table(find).await
     }
@@ -105,11 +105,11 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
     }
 
     pub(super) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
-        self.resolve().await?.receipts.read(self, id, token, name_hash).await
+        self.resolve().await?.receipts.read(self, &self.connections.home, id, token, name_hash).await
     }
 
     pub(super) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        when_unlocked(|| self.clone().try_to_replace_token(id.clone(), claim.clone())).await
+        when_unlocked(&self.connections.home, || self.clone().try_to_replace_token(id.clone(), claim.clone())).await
     }
 
     async fn try_to_replace_token(self, id: RecordId, claim: Claim) -> Result<Fenced, StoreError> {

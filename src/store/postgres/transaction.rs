@@ -23,6 +23,7 @@ use super::{
 use crate::store::{
     Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
     batch::Call,
+    home::Home,
     sql::{
         code,
         logging::{can_mute, muted},
@@ -131,6 +132,10 @@ impl TransactionalStore for PostgresStore {
 
 #[async_trait]
 impl Transact<Postgres> for Table {
+    fn home(&self) -> Option<&Home> {
+        Some(&self.connections.home)
+    }
+
     async fn begin(&self) -> Result<Transaction<'static, Postgres>, Error> {
         if self.restore_writes.get().is_none() {
             self.describe_session().await?;

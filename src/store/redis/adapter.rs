@@ -22,6 +22,7 @@ use crate::{
         Claim, Claimed, Fenced, Lease, Record, RecordId, Store, StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
+        home::Home,
     },
 };
 
@@ -61,7 +62,9 @@ impl<C: RedisConnection> Store for RedisStore<C> {
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let name = record::name(&self.writes.prefix, id);
-        match self.query(&eval(&SCRIPTS.lookup, &name, 0)).await.map_err(store_error)? {
+        // A connection of the application reconnects on the runtime of its caller.
+        let (store, lookup) = (self.clone(), eval(&SCRIPTS.lookup, &name, 0));
+        match self.writes.home.run(async move { store.query(&lookup).await.map_err(store_error) }).await? {
             Value::Nil => Ok(None),
             record => record::read(record).map(Some),
         }
@@ -99,6 +102,7 @@ pub(super) struct Writes<C> {
     pub(super) claims: Arc<Claims>,
     /// Locked while the connection to a demoted primary ends.
     pub(super) quitting: Arc<Mutex<()>>,
+    pub(super) home: Arc<Home>,
 }
 
 /// The number of replicas to wait for, and the time limit.
@@ -115,6 +119,10 @@ impl<C: RedisConnection> Backend for Writes<C> {
     /// it blocks the connection. In a cluster, a slow node must not delay the calls of others.
     fn batching(&self) -> Batching {
         if self.is_cluster || self.wait.is_none() { Batching::Off } else { Batching::Mixed }
+    }
+
+    fn home(&self) -> Option<&Home> {
+        Some(&self.home)
     }
 
     async fn connect(&self) -> Result<C, StoreError> {

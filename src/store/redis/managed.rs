@@ -24,6 +24,7 @@ use tokio::{
 };
 
 use super::driver::{ServerOrCluster, open_server};
+use crate::store::home::Home;
 
 /// After this time without a reply, another connection is opened. It can be short, because calls keep waiting on the
 /// old connection until the new one works.
@@ -59,10 +60,13 @@ pub struct ManagedRedis {
 struct Connector {
     open: Box<dyn Fn() -> BoxFuture<'static, RedisResult<ServerOrCluster>> + Send + Sync>,
     generation: Arc<AtomicU64>,
+    home: Home,
 }
 
 #[derive(Default)]
 struct State {
+    /// Whether the rest belongs to the thread of the stores.
+    has_moved: bool,
     current: Option<Arc<Link>>,
     /// The attempt to connect that all calls share. It is a task, so it outlives impatient callers.
     connecting: Option<Connecting>,
@@ -86,7 +90,7 @@ impl ManagedRedis {
         generation: Arc<AtomicU64>,
     ) -> Self {
         let open = Box::new(move || open().map(|opened| opened.map(Into::into)).boxed());
-        Self { connector: Arc::new(Connector { open, generation }), state: Arc::default() }
+        Self { connector: Arc::new(Connector { open, generation, home: Home::default() }), state: Arc::default() }
     }
 
     /// Connects to one server on first use.
@@ -142,6 +146,9 @@ impl ManagedRedis {
         loop {
             let connecting = {
                 let mut state = self.state();
+                if !state.has_moved && self.connector.home.enter() {
+                    *state = State { has_moved: true, ..State::default() };
+                }
                 match &state.current {
                     Some(link) if self.is_up_to_date(link) => return Ok(Arc::clone(link)),
                     _ => self.connect(&mut state),
@@ -192,11 +199,14 @@ impl ManagedRedis {
         }
         let start = state.next_attempt.map_or_else(Instant::now, |next| next.max(Instant::now()));
         state.next_attempt = Some(start + RECONNECT_INTERVAL);
-        let managed = self.clone();
-        let task = tokio::spawn(async move {
+        let (managed, has_moved) = (self.clone(), state.has_moved);
+        let task = self.connector.home.spawn(async move {
             sleep_until(start).await;
             let opened = within(CONNECT_TIMEOUT, managed.connector.open()).await;
             let mut state = managed.state();
+            if state.has_moved != has_moved {
+                return opened;
+            }
             state.connecting = None;
             opened.inspect(|link| state.current = Some(Arc::clone(link)))
         });
@@ -230,11 +240,11 @@ struct Unanswered<'a>(Option<(&'a ManagedRedis, &'a Arc<Link>)>);
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some((managed, link)) = self.0
-            && let Ok(runtime) = Handle::try_current()
+            && Handle::try_current().is_ok()
             && !link.is_probed.swap(true, SeqCst)
         {
-            let (mut managed, link) = (managed.clone(), Arc::clone(link));
-            runtime.spawn(async move {
+            let (home, mut managed, link) = (&managed.connector.home, managed.clone(), Arc::clone(link));
+            home.spawn(async move {
                 let _ = interruptible(true, managed.req_packed_command(&redis::cmd("PING"))).await;
                 link.is_probed.store(false, SeqCst);
             });

@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::{driver::open_server, managed::ManagedRedis};
+use crate::store::home::StoreThread;
 
 /// A sentinel takes one step of a failover about this often, and two steps come before the promotion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,8 +58,10 @@ pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionIn
         return Err(failure);
     }
     let ((sender, reports), generation) = (watch::channel(reports), Arc::default());
+    // Not on this runtime, which may block or end while others use the store.
+    let thread = StoreThread::get();
     for (number, sentinel) in sentinels.into_iter().enumerate() {
-        tokio::spawn(poll(number, sentinel, name.clone(), sender.clone(), Arc::clone(&generation)));
+        thread.0.spawn(poll(number, sentinel, name.clone(), sender.clone(), Arc::clone(&generation)));
     }
     Ok(ManagedRedis::new(move || open_primary(reports.clone(), primary.clone()), generation))
 }

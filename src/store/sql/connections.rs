@@ -1,13 +1,14 @@
 //! The connections of the stores on a database server.
 //!
 //! They have the settings of the application's pool, but are not in it. Otherwise handlers could hold all of them, for
-//! example while a table is locked, and lose their leases. Four rules apply:
+//! example while a table is locked, and lose their leases. Five rules apply:
 //!
 //! 1. The stores on one pool share a fixed number of connections, and only renewals may use the last one.
 //! 2. Connections are replaced together, as a [`Generation`]: when one of them breaks or does not respond, and when the
 //!    pool gets new connect options.
 //! 3. A call that gets none of them soon borrows one from the pool.
 //! 4. They close with the pool, or with the last store.
+//! 5. If the stores [move](crate::store::home) to their thread, the connections are opened there.
 
 use std::{
     any::Any,
@@ -23,11 +24,11 @@ use futures_util::future::select;
 use sqlx::{Database, Error, Pool};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::server::MAX_TRIES;
-use crate::task::to_end;
+use crate::{store::home::Home, task::to_end};
 
 mod generation;
 mod session;
@@ -46,6 +47,10 @@ const MAX_LIMIT: u32 = 1000;
 /// How long a call waits for the source of connections that it prefers, before it also tries the other one.
 const FALLBACK_DELAY: Duration = Duration::from_millis(100);
 
+/// How long a call of stores that have moved waits before it borrows a connection. That one may belong to a runtime that
+/// is blocked or has ended, and a ping does not always show it.
+const MOVED_BORROW_DELAY: Duration = Duration::from_secs(1);
+
 /// All [`Connections`], by the address of their pool and their limit. A live entry keeps its pool at that address.
 static SHARED: Mutex<BTreeMap<(usize, u32), Weak<dyn Any + Send + Sync>>> = Mutex::new(BTreeMap::new());
 
@@ -53,12 +58,18 @@ static SHARED: Mutex<BTreeMap<(usize, u32), Weak<dyn Any + Send + Sync>>> = Mute
 pub(crate) struct Connections<DB: Database> {
     pub(crate) application: Pool<DB>,
     limit: u32,
+    pub(crate) home: Home,
+    /// Those until the stores move, which a blocked runtime may hold, and those after that.
+    permits: [Permits; 2],
+    /// Created on first use, because a pool needs a runtime.
+    generation: Mutex<Option<Arc<Generation<DB>>>>,
+}
+
+struct Permits {
     /// One permit for each connection but the last.
     general: Arc<Semaphore>,
     /// The permit for the last one.
     reserved: Arc<Semaphore>,
-    /// Created on first use, because a pool needs a runtime.
-    generation: Mutex<Option<Arc<Generation<DB>>>>,
 }
 
 /// What a connection is taken for.
@@ -81,8 +92,11 @@ impl<DB: Database> Connections<DB> {
         let connections = Arc::new(Self {
             application: application.clone(),
             limit,
-            general: Arc::new(Semaphore::new(limit.saturating_sub(1) as usize)),
-            reserved: Arc::new(Semaphore::new(limit.min(1) as usize)),
+            home: Home::default(),
+            permits: std::array::from_fn(|_| Permits {
+                general: Arc::new(Semaphore::new(limit.saturating_sub(1) as usize)),
+                reserved: Arc::new(Semaphore::new(limit.min(1) as usize)),
+            }),
             generation: Mutex::default(),
         });
         shared.retain(|_, entry| entry.strong_count() > 0);
@@ -119,7 +133,7 @@ impl<DB: Database> Connections<DB> {
         };
         let borrowed = async {
             if !cannot_open {
-                sleep(FALLBACK_DELAY).await;
+                sleep(self.borrow_delay()).await;
             }
             // Boxed, because it is rare.
             Box::pin(self.borrow()).await
@@ -129,7 +143,8 @@ impl<DB: Database> Connections<DB> {
 
     /// Takes an idle connection of the stores, untested. Never borrows one.
     pub(crate) async fn acquire_idle(&self) -> Option<Session<DB>> {
-        if self.application.is_closed() || self.general.available_permits() == 0 || !self.current().has_idle() {
+        if self.application.is_closed() || self.permits().general.available_permits() == 0 || !self.current().has_idle()
+        {
             return None;
         }
         // Another call may take it first.
@@ -138,7 +153,7 @@ impl<DB: Database> Connections<DB> {
 
     /// Returns whether a session may serve another batch. Other calls may be waiting for it.
     pub(crate) fn may_keep(&self, session: &Session<DB>) -> bool {
-        !session.is_borrowed() && session.is_current() && self.general.available_permits() > 0
+        !session.is_borrowed() && session.is_current() && self.permits().general.available_permits() > 0
     }
 
     /// Returns whether sqlx logs the statements on connections of the application.
@@ -146,27 +161,40 @@ impl<DB: Database> Connections<DB> {
         self.current().is_application_logged
     }
 
+    fn borrow_delay(&self) -> Duration {
+        if self.home.has_moved() { MOVED_BORROW_DELAY } else { FALLBACK_DELAY }
+    }
+
+    fn permits(&self) -> &Permits {
+        &self.permits[usize::from(self.home.has_moved())]
+    }
+
     fn current(&self) -> Arc<Generation<DB>> {
         let mut current = self.generation.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(old) = current.take_if(|generation| !generation.is_current()) {
+        let has_moved = self.home.enter();
+        if let Some(old) = current.take_if(|generation| !generation.is_current() || generation.has_moved != has_moved) {
             old.retire();
         }
-        Arc::clone(current.get_or_insert_with(|| Arc::new(Generation::new(&self.application, self.limit.max(1)))))
+        let new = || Arc::new(Generation::new(&self.application, self.limit.max(1), has_moved));
+        Arc::clone(current.get_or_insert_with(new))
     }
 
     /// Tries until it has a connection of the stores.
     async fn own(&self, purpose: Purpose) -> Session<DB> {
         let permit = match purpose {
-            Purpose::General => permit(&self.general).await,
-            Purpose::Renewal => first(permit(&self.reserved), permit(&self.general)).await,
+            Purpose::General => permit(&self.permits().general).await,
+            Purpose::Renewal => first(permit(&self.permits().reserved), permit(&self.permits().general)).await,
         };
+        let start = Instant::now();
         loop {
             let generation = self.current();
             // sqlx keeps trying to log in at the server's limit, even if a connection has become idle.
             let reconsider = async {
                 loop {
                     sleep(FALLBACK_DELAY).await;
-                    generation.note_exhausted();
+                    if start.elapsed() + FALLBACK_DELAY >= self.borrow_delay() {
+                        generation.note_exhausted();
+                    }
                     if generation.has_idle() || !generation.is_current() {
                         return None;
                     }

@@ -21,7 +21,7 @@ use super::rows::{self, Columns};
 use crate::{
     key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{RecordId, Store, StoreError, Token, error::Retry},
+    store::{RecordId, Store, StoreError, Token, error::Retry, home::Home},
 };
 
 /// The maximum number of calls in one read.
@@ -54,6 +54,12 @@ pub(crate) trait ReceiptTable: Clone + Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     has_table: AtomicBool,
+    /// One until the store moves to its [thread](crate::store::home), and one after that.
+    queues: [Queue; 2],
+}
+
+#[derive(Debug, Default)]
+struct Queue {
     /// Weak, so the callers get an error if the runtime drops the task of their batch.
     next: Mutex<Weak<Batch>>,
     turn: Arc<AsyncMutex<()>>,
@@ -75,6 +81,7 @@ impl Receipts {
     pub(crate) async fn read(
         &self,
         table: &impl ReceiptTable,
+        home: &Home,
         id: &RecordId,
         token: Token,
         name_hash: Option<&str>,
@@ -82,16 +89,19 @@ impl Receipts {
         let name = name_hash.and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let names = name.map_or([0, u128::MAX], |name| [name; 2]).map(u128::to_be_bytes);
         let (caller, found) = oneshot::channel();
-        if let Some(batch) = self.enqueue(Wanted { id: id.clone(), token, names }, caller) {
-            let (table, turn) = (table.clone(), Arc::clone(&self.turn));
-            tokio::spawn(async move {
+        let queue = &self.queues[usize::from(home.enter())];
+        if let Some(batch) = queue.enqueue(Wanted { id: id.clone(), token, names }, caller) {
+            let (table, turn) = (table.clone(), Arc::clone(&queue.turn));
+            home.spawn(async move {
                 let _turn = turn.lock().await;
                 send(&table, &batch).await;
             });
         }
         found.await.map_err(StoreError::unavailable)?
     }
+}
 
+impl Queue {
     /// Returns the batch if it is new.
     fn enqueue(&self, wanted: Wanted, caller: oneshot::Sender<Found>) -> Option<Arc<Batch>> {
         let (mut next, call) = (lock(&self.next), (wanted, caller));

@@ -4,10 +4,7 @@ use std::{fmt, time::Duration};
 
 use http::StatusCode;
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Database, Error, Executor, Pool};
-use tokio::{
-    task::spawn,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 #[cfg(feature = "mysql")]
 use super::mysql_number;
@@ -20,6 +17,7 @@ use crate::{
         Claim, Lease, RecordId, StoreError, Token,
         batch::{Call, Write},
         error::Retry,
+        home::Home,
     },
 };
 
@@ -138,21 +136,22 @@ pub(crate) async fn open_pool<DB: Database>(url: &str) -> Result<Pool<DB>, Store
 /// Reads in a task of its own. A caller that is not polled for a while would otherwise hold a connection, and the store could
 /// not renew leases.
 pub(crate) async fn read<T: Send + 'static>(
+    home: &Home,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, StoreError> {
-    spawn(work).await.map_err(StoreError::unavailable)?
+    home.spawn(work).await.map_err(StoreError::unavailable)?
 }
 
 /// Repeats a write that does not wait for locks until its record is unlocked. It holds no connection in between, so any
 /// number of such calls delay no others.
-pub(crate) async fn when_unlocked<T, F>(write: impl Fn() -> F) -> Result<T, StoreError>
+pub(crate) async fn when_unlocked<T, F>(home: &Home, write: impl Fn() -> F) -> Result<T, StoreError>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, StoreError>> + Send + 'static,
 {
     let (start, mut pause, mut is_resent) = (Instant::now(), RETRY_DELAY, false);
     loop {
-        match read(write()).await {
+        match read(home, write()).await {
             Err(error) if error.retry() == Retry::Resend && !is_resent => is_resent = true,
             Err(error) if error.retry() == Retry::RowLocked && start.elapsed() < MAINTENANCE_TIMEOUT => {
                 sleep(pause).await;

@@ -21,6 +21,7 @@ use crate::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId, Store,
         StoreError, Token,
         batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
+        home::Home,
         sql::{
             failed_claim,
             rows::{self, Columns, MAX_ROWS, Position, identity, page, record},
@@ -81,14 +82,20 @@ impl Store for SqliteStore {
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let mut removed = 0;
         while removed < limit {
-            let rows = self.table.purge(PURGE_BATCH.min(limit - removed)).await?;
+            let (table, wanted) = (Arc::clone(&self.table), PURGE_BATCH.min(limit - removed));
+            let rows = self.table.home.run(async move { table.purge(wanted).await }).await?;
             if rows == 0 {
                 break;
             }
             removed += rows;
         }
         if removed > 0 {
-            while self.table.shrink().await? {}
+            let table = Arc::clone(&self.table);
+            let shrunk = self.table.home.run(async move {
+                while table.shrink().await? {}
+                Ok(())
+            });
+            shrunk.await?;
         }
         Ok(removed)
     }
@@ -123,7 +130,8 @@ impl Store for SqliteStore {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         // In a task, because a caller that is not polled for a while would hold the connection that writes.
         let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());
-        tokio::spawn(async move { table.replace_token(&id, &claim).await }).await.map_err(StoreError::unavailable)?
+        let task = self.table.home.spawn(async move { table.replace_token(&id, &claim).await });
+        task.await.map_err(StoreError::unavailable)?
     }
 }
 
@@ -145,6 +153,10 @@ impl Backend for Table {
     /// disk.
     fn batching(&self) -> Batching {
         Batching::Mixed
+    }
+
+    fn home(&self) -> Option<&Home> {
+        Some(&self.home)
     }
 
     async fn connect(&self) -> Result<PoolConnection<Sqlite>, StoreError> {

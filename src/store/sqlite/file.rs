@@ -24,6 +24,7 @@ use super::statements::Statements;
 use crate::store::{
     StoreError,
     error::Retry,
+    home::Home,
     sql::{Explained, missing, receipts::Receipts, sqlite_code},
 };
 
@@ -77,14 +78,21 @@ pub(super) struct Table {
     pub(super) table: String,
     pub(super) statements: Statements,
     pub(super) receipts: Receipts,
+    pub(super) home: Home,
     checked: OnceCell<()>,
-    /// A single connection, so whoever has it may write. It is handed on in the order of requests, without polling.
-    writer: SqlitePool,
-    readers: SqlitePool,
+    /// Those until the store moves to its thread, which a blocked runtime may hold, and those after that.
+    pools: [Pools; 2],
     /// Cloned by each caller that waits for the writer outside of the batches.
     pub(super) waiting: Arc<()>,
     /// The length at which the log is emptied.
     max_wal_bytes: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Pools {
+    /// A single connection, so whoever has it may write. It is handed on in the order of requests, without polling.
+    writer: SqlitePool,
+    readers: SqlitePool,
 }
 
 impl Table {
@@ -105,14 +113,18 @@ impl Table {
             .busy_timeout(BUSY_TIMEOUT)
             .pragma("cache_size", CACHE)
             .pragma("wal_autocheckpoint", CHECKPOINT);
+        let reading = options.busy_timeout(lock_time);
         Self {
             settings,
             statements: Statements::new(&format!("\"{table}\"")),
             table,
             receipts: Receipts::default(),
+            home: Home::default(),
             checked: OnceCell::new(),
-            writer: pool.clone().max_connections(1).connect_lazy_with(writing),
-            readers: pool.max_connections(READERS).connect_lazy_with(options.busy_timeout(lock_time)),
+            pools: std::array::from_fn(|_| Pools {
+                writer: pool.clone().max_connections(1).connect_lazy_with(writing.clone()),
+                readers: pool.clone().max_connections(READERS).connect_lazy_with(reading.clone()),
+            }),
             waiting: Arc::default(),
             max_wal_bytes: AtomicU64::new(MAX_WAL_BYTES),
         }
@@ -127,6 +139,10 @@ impl Table {
         self.settings.options.get_filename()
     }
 
+    fn pools(&self) -> &Pools {
+        &self.pools[usize::from(self.home.enter())]
+    }
+
     /// Checks the table once for all callers.
     pub(super) async fn check_once(&self) -> Result<(), StoreError> {
         self.checked.get_or_try_init(|| self.check()).await.copied()
@@ -134,25 +150,29 @@ impl Table {
 
     /// Reads rows on a connection that only reads. It does not wait for writes, and writes do not wait for it.
     pub(super) async fn read(
-        &self,
+        self: &Arc<Self>,
         statement: &Arc<str>,
         texts: &[&str],
         limit: Option<i64>,
     ) -> Result<Vec<SqliteRow>, StoreError> {
-        self.check_once().await?;
-        let mut reader = self.readers.acquire().await.map_err(|error| self.failed(error))?;
+        let table = Arc::clone(self);
         let query = sqlx::query(AssertSqlSafe(Arc::clone(statement)));
         let query = texts.iter().fold(query, |query, text| query.bind(*text)).bind(limit);
-        query.fetch_all(&mut *reader).await.map_err(|error| {
-            close_if_broken(&mut reader, &error);
-            self.failed(error)
-        })
+        let rows = self.home.run(async move {
+            table.check_once().await?;
+            let mut reader = table.pools().readers.acquire().await.map_err(|error| table.failed(error))?;
+            query.fetch_all(&mut *reader).await.map_err(|error| {
+                close_if_broken(&mut reader, &error);
+                table.failed(error)
+            })
+        });
+        rows.await
     }
 
     /// Takes the connection that writes, for the batches. Opening it may also meet the locks of other processes for a
     /// moment.
     pub(super) async fn writer(&self) -> Result<PoolConnection<Sqlite>, Error> {
-        self.retry_while_busy(|| self.writer.acquire()).await
+        self.retry_while_busy(|| self.pools().writer.acquire()).await
     }
 
     /// Takes the connection that writes, for a caller that goes between two batches.
@@ -211,7 +231,7 @@ impl Table {
     /// Begins the transaction of a handler.
     pub(super) async fn begin_for_handler(&self) -> Result<Transaction<'static, Sqlite>, Error> {
         let _waiting = Arc::clone(&self.waiting);
-        self.retry_while_busy(|| self.writer.begin_with(BEGIN)).await
+        self.retry_while_busy(|| self.pools().writer.begin_with(BEGIN)).await
     }
 
     /// Retries while another connection holds a lock, for at most the lock time.

@@ -47,7 +47,7 @@ impl SqliteStore {
 }
 
 impl Table {
-    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+    pub(super) async fn keeps_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
         self.receipts.has_table(self.find_receipts()).await
     }
 
@@ -71,7 +71,7 @@ impl Table {
     }
 
     pub(super) async fn receipts(self: &Arc<Self>, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
-        self.receipts.read(self, id, token, name_hash).await
+        self.receipts.read(self, &self.home, id, token, name_hash).await
     }
 
     fn receipts_name(&self) -> String {
@@ -106,7 +106,7 @@ end;
         created.await.map(drop).map_err(|error| self.failed(error))
     }
 
-    async fn find_receipts(&self) -> Result<bool, StoreError> {
+    async fn find_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
         Ok(!self.read(&FIND.into(), &[&self.table], None).await?.is_empty())
     }
 }

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::task::to_end;
+use crate::{store::home::StoreThread, task::to_end};
 
 /// How long a connection may take to open, and how long it is remembered that one did not.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +38,8 @@ pub(super) struct Generation<DB: Database> {
     options: Arc<<DB::Connection as Connection>::Options>,
     /// Whether `options` let sqlx log statements.
     pub(super) is_application_logged: bool,
+    /// Whether its connections are opened on the thread of the stores.
+    pub(super) has_moved: bool,
     /// How often a connection was handed out.
     acquired: AtomicUsize,
     /// When a connection last failed to open soon, as at the server's limit.
@@ -47,7 +49,10 @@ pub(super) struct Generation<DB: Database> {
 }
 
 impl<DB: Database> Generation<DB> {
-    pub(super) fn new(application: &Pool<DB>, limit: u32) -> Self {
+    pub(super) fn new(application: &Pool<DB>, limit: u32, has_moved: bool) -> Self {
+        // For the tasks of the pool.
+        let thread = has_moved.then(StoreThread::get);
+        let _entered = thread.as_ref().map(|thread| thread.0.enter());
         let options = application.connect_options();
         // Statements that are sent as text contain keys and responses.
         let quiet = (*options).clone().disable_statement_logging();
@@ -69,6 +74,7 @@ impl<DB: Database> Generation<DB> {
             application: application.clone(),
             options,
             is_application_logged,
+            has_moved,
             acquired: AtomicUsize::new(0),
             exhausted_at: Mutex::default(),
             _closing: task,
@@ -78,7 +84,7 @@ impl<DB: Database> Generation<DB> {
     /// Takes a connection. If this is dropped, it continues, so there is a connection for the next call.
     pub(super) async fn acquire(self: &Arc<Self>) -> Result<PoolConnection<DB>, Error> {
         let this = Arc::clone(self);
-        to_end(async move {
+        let acquire = async move {
             let before = this.acquired.load(Ordering::Relaxed);
             let acquired = this.pool().ok_or(Error::PoolClosed)?.acquire().await;
             match acquired {
@@ -88,8 +94,11 @@ impl<DB: Database> Generation<DB> {
                 Err(_) => {}
             }
             acquired
-        })
-        .await
+        };
+        if self.has_moved {
+            return StoreThread::get().0.spawn(acquire).await.map_err(|error| Error::Io(error.into()))?;
+        }
+        to_end(acquire).await
     }
 
     fn pool(&self) -> Option<Pool<DB>> {

@@ -14,6 +14,7 @@ use crate::{
     store::{
         Committed, StoreError,
         batch::{Call, check_length},
+        home::Home,
     },
 };
 
@@ -29,6 +30,11 @@ pub(crate) enum Completion {
 /// What each database implements for the transactions of handlers.
 #[async_trait]
 pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
+    /// Returns where connections are opened, if it matters.
+    fn home(&self) -> Option<&Home> {
+        None
+    }
+
     /// Takes a connection and begins. This is never dropped half way.
     async fn begin(&self) -> Result<Transaction<'static, DB>, sqlx::Error>;
 
@@ -76,7 +82,12 @@ const OPEN: &str = "the transaction is there until it is being ended";
 
 impl<DB: Database> Open<DB> {
     pub(super) async fn begin(database: Arc<dyn Transact<DB>>) -> Result<Self, sqlx::Error> {
-        Ok(Self { transaction: Some(database.begin().await?), database })
+        let thread = database.home().and_then(Home::thread);
+        let begin = async move { Ok(Self { transaction: Some(database.begin().await?), database }) };
+        match thread {
+            Some(thread) => thread.0.spawn(begin).await.map_err(|error| sqlx::Error::Io(error.into()))?,
+            None => begin.await,
+        }
     }
 
     pub(super) fn connection(&self) -> &DB::Connection {
