@@ -211,12 +211,13 @@ impl Rejection {
                 "An earlier run of this request was interrupted and may have taken effect. The request will not run \
                  again until its outcome is settled."
             }
+            // An earlier attempt may have finished steps.
             Self::StoreUnavailable | Self::StoreFull | Self::TooManyRuns => {
-                "The request was not executed. Retry later with the same key."
+                "This attempt was not executed. Retry later with the same key."
             }
             // The commit may have succeeded, so this does not say that nothing was executed.
             Self::NotCommitted => {
-                "Retry with the same key. The request is executed again only if it was not committed."
+                "The request may have taken effect. Retry with the same key, which repeats nothing that was committed."
             }
             Self::TimedOut => "The request may have taken effect. Retry with the same key.",
             Self::BadSignature => "The delivery could not be verified, so it was not executed.",

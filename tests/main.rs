@@ -29,6 +29,8 @@ mod support {
     pub(crate) mod databases;
     pub(crate) mod example;
     pub(crate) mod fresh;
+    pub(crate) mod log;
+    pub(crate) mod loud;
     pub(crate) mod map_store;
     pub(crate) mod mysql;
     pub(crate) mod postgres;
@@ -83,6 +85,17 @@ mod http {
     mod transactional;
     mod turns;
     mod wait;
+}
+
+/// The recommended set-up, and the scope from an extractor.
+mod recommended {
+    mod app;
+
+    mod options;
+    mod ordinary_app;
+    mod outcomes;
+    mod scope;
+    mod warnings;
 }
 
 /// The real engine on paused time, with generated handlers and faults.
@@ -151,7 +164,10 @@ mod receipts {
 
     mod commits;
     mod crashes;
+    mod doubt;
     mod fencing;
+    mod loops;
+    mod nesting;
     mod operators;
     mod sessions;
     mod setup;

@@ -187,3 +187,69 @@ fn code(error: &(dyn Error + 'static)) -> Option<String> {
     }
     Some(if code.len() == 5 { format!("SQLSTATE {code}") } else { format!("SQLite code {code}") })
 }
+
+/// The tests in `tests` have all features. `scripts/check` runs this one with the default features too.
+#[cfg(all(test, feature = "memory"))]
+mod tests {
+    use std::{
+        convert::Infallible,
+        sync::{Arc, Mutex},
+    };
+
+    use http::{Request, Response};
+    use http_body_util::Empty;
+    use tower::{Layer, ServiceExt, service_fn};
+    use tracing::{
+        Metadata, Subscriber,
+        span::{Attributes, Id, Record},
+    };
+
+    use crate::{IdempotencyLayer, MemoryStore, Outcome};
+
+    /// Collects the names of spans and the text of warnings.
+    #[derive(Clone, Default)]
+    struct Heard(Arc<Mutex<String>>);
+
+    impl Subscriber for Heard {
+        fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+            metadata.is_span() || *metadata.level() <= tracing::Level::WARN
+        }
+
+        fn new_span(&self, span: &Attributes<'_>) -> Id {
+            *self.0.lock().unwrap() += &format!("span {}\n", span.metadata().name());
+            Id::from_u64(1)
+        }
+
+        fn event(&self, event: &tracing::Event<'_>) {
+            *self.0.lock().unwrap() += &format!("{event:?}\n");
+        }
+
+        fn record(&self, _: &Id, _: &Record<'_>) {}
+        fn record_follows_from(&self, _: &Id, _: &Id) {}
+        fn enter(&self, _: &Id) {}
+        fn exit(&self, _: &Id) {}
+    }
+
+    #[tokio::test]
+    async fn warnings_need_no_feature_and_spans_do() {
+        // With a single subscriber, `tracing` disables an event for all threads if it first happens on one without it.
+        let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+        let heard = Heard::default();
+        let _guard = tracing::subscriber::set_default(heard.clone());
+        let layer = IdempotencyLayer::new(MemoryStore::new());
+        for outcome in [Some(Outcome::Interrupted), None] {
+            let deny = service_fn(move |_| async move {
+                let mut response = Response::builder().status(401).body(String::new()).unwrap();
+                outcome.map(|outcome| response.extensions_mut().insert(outcome));
+                Ok::<_, Infallible>(response)
+            });
+            let request = Request::post("/").header("idempotency-key", "k").header("authorization", "anna");
+            layer.layer(deny).oneshot(request.body(Empty::new()).unwrap()).await.unwrap();
+        }
+        let heard = heard.0.lock().unwrap();
+        for warning in ["has no `scope`", "abandoned", "taken over", "401 or 403 was stored"] {
+            assert!(heard.contains(warning), "{warning}: {heard}");
+        }
+        assert_eq!(heard.contains("span idempotency"), cfg!(feature = "tracing"));
+    }
+}

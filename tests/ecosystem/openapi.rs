@@ -26,6 +26,7 @@ use crate::{
     ecosystem::neighbours::send_chunked,
     support::{
         charges::Charges,
+        loud::Loud,
         sockets::{Answer, Http, Server, VERSIONS, keyed, serve},
         sqlite::{Folder, run},
     },
@@ -41,10 +42,11 @@ struct Api;
     (status = 400, description = "The amount is 0", body = String),
     (status = 429, description = "Too many charges"),
 ))]
-async fn charge(Extension(charges): Extension<Charges>, body: String) -> Response {
+async fn charge(Extension(charges): Extension<Charges>, attempt: tower_idempotency::Attempt, body: String) -> Response {
     match body.as_str() {
         "large" => "large ".repeat(100).into_response(),
         "cut" => (StatusCode::BAD_GATEWAY, Outcome::Interrupted, "").into_response(),
+        "no step" => attempt.step("", async |_| Ok::<_, ()>(())).await.map_err(|_| StatusCode::GONE).into_response(),
         "held" => charges.charge().await.into_response(),
         _ => (StatusCode::CREATED, body).into_response(),
     }
@@ -102,7 +104,7 @@ impl Shop {
     }
 }
 
-/// Provokes each refusal but that of a failed commit.
+/// Provokes each refusal.
 async fn provoke(profile: Profile) -> Vec<Answer> {
     let charges = Charges::held();
     let store = Arc::new(Faulty::new(Arc::new(MemoryStore::new().max_records(5))));
@@ -137,6 +139,10 @@ async fn provoke(profile: Profile) -> Vec<Answer> {
     let sealing = EncryptedStore::new(Arc::clone(store.inner()), EncryptionKeys::new(1, [1; 32]));
     Shop::open(&strict(sealing, profile), &charges).await.pay("sealed", "").await;
     provoked.push(shop.pay("sealed", "").await);
+
+    provoked.push(Shop::open(&strict(MemoryStore::new(), profile), &charges).await.pay("k", "no step").await);
+    let rejecting = strict(Loud(tower_idempotency::store::StoreError::rejected), profile);
+    provoked.push(Shop::open(&rejecting, &charges).await.pay("k", "").await);
 
     shop.pay("last", "").await;
     provoked.push(shop.pay("one more", "").await);
@@ -210,7 +216,7 @@ async fn a_document_names_each_response_that_its_server_gives_in_every_profile_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_fails_is_documented_where_the_handler_has_a_transaction() {
+async fn a_commit_that_fails_is_documented() {
     let folder = Folder::new();
     let (pool, store) = (folder.pool().await, folder.store().await);
     run(&pool, "create table known (key int primary key)").await;
@@ -223,7 +229,6 @@ async fn a_commit_that_fails_is_documented_where_the_handler_has_a_transaction()
     let answer = Http::new(VERSIONS[0]).pay(&server, "k").await;
     assert_eq!((answer.status, answer.problem().as_str()), (StatusCode::SERVICE_UNAVAILABLE, "not-committed"));
     assert_documented(&documented(&layer), &answer);
-    assert!(!names(&documented(&IdempotencyLayer::new(folder.store().await))).contains("not-committed"));
 }
 
 #[test]

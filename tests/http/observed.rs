@@ -8,68 +8,16 @@ mod older;
 mod recommended;
 mod subscriber;
 
-use std::{
-    io,
-    panic::AssertUnwindSafe,
-    sync::{Mutex, OnceLock},
-};
+use std::panic::AssertUnwindSafe;
 
 use tokio::runtime::Builder;
 use tower_idempotency::Purge;
-use tracing_subscriber::fmt::{MakeWriter, format::FmtSpan};
 
-use crate::http::support::*;
+use crate::{http::support::*, support::log::Log};
 use endings::{SECRET, endings};
 use exporter::{Exporter, Panicking};
 use older::Older;
 use subscriber::Unwell;
-
-/// What a subscriber wrote.
-#[derive(Debug, Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl Log {
-    /// Writes down all that happens on this thread, for as long as the guard is there.
-    fn start() -> (Self, tracing::subscriber::DefaultGuard) {
-        // With a single subscriber, `tracing` disables an event for all threads if it first happens on one without it.
-        static SECOND: OnceLock<tracing::Dispatch> = OnceLock::new();
-        SECOND.get_or_init(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()));
-        let log = Self::default();
-        let subscriber = tracing_subscriber::fmt()
-            .with_max_level(tracing::Level::TRACE)
-            .with_span_events(FmtSpan::FULL)
-            .with_ansi(false)
-            .with_writer(log.clone());
-        (log, tracing::subscriber::set_default(subscriber.finish()))
-    }
-
-    fn text(&self) -> String {
-        String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
-    }
-
-    /// The lines that hold all of these.
-    fn lines(&self, parts: &[&str]) -> Vec<String> {
-        self.text().lines().filter(|line| parts.iter().all(|part| line.contains(part))).map(str::to_owned).collect()
-    }
-}
-
-impl io::Write for Log {
-    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(text)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl<'a> MakeWriter<'a> for Log {
-    type Writer = Self;
-
-    fn make_writer(&'a self) -> Self {
-        self.clone()
-    }
-}
 
 /// The text may quote a key.
 #[tokio::test]

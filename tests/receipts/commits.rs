@@ -1,22 +1,14 @@
 //! A transaction with a receipt commits once, whatever its driver and its handler say.
 
-use std::{
-    future::pending,
-    sync::{Arc, Mutex},
-};
+use std::future::pending;
 
 use futures_util::future::{join_all, try_join};
 use http::StatusCode;
 use tokio::sync::oneshot;
-use tower_idempotency::{IdempotencyLayer, Once, OnceError, Outcome, Receipt, Rejection, StepError};
+use tower_idempotency::{Once, Receipt, StepError};
 
 use super::app::{Shop, charge, charge_and_fail};
-use crate::support::{
-    calls::{id, kept},
-    sqlite::PATIENCE,
-};
-
-const BROKEN: sqlx::Error = sqlx::Error::WorkerCrashed;
+use crate::support::calls::{id, kept};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_transaction_never_runs_again() {
@@ -41,49 +33,6 @@ async fn a_commit_whose_reply_was_lost_is_a_success_also_if_the_work_repeats_it(
         .await;
         assert!(kept(&shop.store, "k").await.is_some());
         assert_eq!(shop.charges().await, ["first"]);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn while_a_commit_is_in_doubt_no_response_is_stored_and_the_key_is_not_freed() {
-    for shop in Shop::each().await {
-        for (key, outcome) in [("200", Outcome::Done), ("500", Outcome::Done), ("503", Outcome::NothingDone)] {
-            let late = Arc::new(Mutex::new(None));
-            let sent = late.clone();
-            shop.post(key, move |_, attempt| {
-                let sent = sent.clone();
-                async move {
-                    let work = async move |receipt: Receipt<String>| {
-                        *sent.lock().unwrap() = Some(receipt.statement(&key.to_owned()));
-                        Err(BROKEN)
-                    };
-                    assert!(matches!(attempt.commit_once("charge", work).await, Err(StepError::Failed(_))));
-                    (key.parse::<StatusCode>().unwrap(), outcome)
-                }
-            })
-            .await;
-            let (mut tx, statement) = (shop.begin(key).await.unwrap(), late.lock().unwrap().take().unwrap());
-            tx.execute(statement).await.unwrap();
-            tx.commit().await.unwrap();
-            assert_eq!(shop.post(key, charge).await, 200);
-        }
-        assert_eq!(shop.charges().await, ["200", "500", "503"]);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_transaction_of_the_layer_does_not_commit_while_another_is_in_doubt() {
-    for shop in Shop::each().await {
-        let (layer, pool) =
-            (IdempotencyLayer::transactional(shop.store.clone()).store_timeout(PATIENCE), shop.pool.clone());
-        let ran = Once::from(layer).key("tenant", "k").run(async move |attempt| {
-            attempt.commit_once("charge", async |receipt| Err::<(), _>(receipt.statement(&()))).await.unwrap_err();
-            let mut extensions = http::Extensions::new();
-            extensions.insert(attempt);
-            pool.write(&extensions, "insert into charges values ('declined')").await
-        });
-        assert!(matches!(ran.await, Err(OnceError::Refused(Rejection::NotCommitted))));
-        assert!(shop.charges().await.is_empty());
     }
 }
 

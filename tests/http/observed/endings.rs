@@ -2,16 +2,12 @@
 
 use std::pin::Pin;
 
-use async_trait::async_trait;
 use http_body::Body as HttpBody;
 use http_body_util::StreamBody;
 use tokio::sync::Notify;
-use tower_idempotency::{
-    KeySource, Rejection,
-    store::{Record, RecordId, StoreError},
-};
+use tower_idempotency::{KeySource, Rejection, store::StoreError};
 
-use crate::http::support::*;
+use crate::{http::support::*, support::loud::Loud};
 
 /// Part of each key, scope and body, and of what stores say in their errors.
 pub(crate) const SECRET: &str = "secret";
@@ -115,6 +111,13 @@ pub(crate) fn endings() -> Vec<Ending> {
             vec![("streaming", 1), ("not-replayable", 1)]
         }),
         Box::pin(async {
+            // A claim that the store rejects is no outage.
+            for outage in [OnOutage::Refuse, OnOutage::Proceed] {
+                assert_eq!(send(&layer(Loud(StoreError::rejected)).on_outage(outage), post(), created).await, Ok(500));
+            }
+            vec![("store-rejected", 2)]
+        }),
+        Box::pin(async {
             assert_eq!(send(&layer(Loud(StoreError::unavailable)), post(), created).await, Ok(503));
             let proceeding = layer(Loud(StoreError::unavailable)).on_outage(OnOutage::Proceed);
             assert_eq!(send(&proceeding, post(), created).await, Ok(201));
@@ -199,41 +202,4 @@ where
     F: Future<Output = Handled> + Send + 'static,
 {
     layer.layer(service_fn(handler)).oneshot(request).await.map(|answer| answer.status().as_u16())
-}
-
-/// A store whose errors quote everything.
-#[derive(Debug)]
-struct Loud(fn(String) -> StoreError);
-
-impl Loud {
-    fn fail<T>(&self, id: &RecordId) -> Result<T, StoreError> {
-        Err((self.0)(format!("({}, {}) breaks a constraint", id.scope().as_str(), id.key().as_str())))
-    }
-}
-
-#[async_trait]
-impl Store for Loud {
-    async fn claim(&self, id: &RecordId, _: &Claim) -> Result<Claimed, StoreError> {
-        self.fail(id)
-    }
-
-    async fn renew(&self, id: &RecordId, _: Token, _: Lease, _: Option<&StoredResponse>) -> Result<Fenced, StoreError> {
-        self.fail(id)
-    }
-
-    async fn complete(&self, id: &RecordId, _: Token, _: &StoredResponse, _: Duration) -> Result<Fenced, StoreError> {
-        self.fail(id)
-    }
-
-    async fn release(&self, id: &RecordId, _: Token) -> Result<Fenced, StoreError> {
-        self.fail(id)
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.fail(id)
-    }
-
-    async fn purge(&self, _: usize) -> Result<usize, StoreError> {
-        Ok(0)
-    }
 }

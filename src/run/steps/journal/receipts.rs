@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// How many other steps a receipt names at most. If there are more, the list in the record names them once for all.
-const MOST_NAMES: usize = 8;
+const MOST_NAMES: usize = 4;
 
 impl Journal {
     /// Returns whether a receipt would have to name too many earlier steps.

@@ -1,0 +1,148 @@
+//! A commit in doubt is resolved before the response leaves.
+
+use std::sync::{Arc, Mutex};
+
+use http::{Extensions, StatusCode};
+use tower_idempotency::{
+    Attempt, IdempotencyLayer, Once, OnceError, Outcome, Ran, Receipt, Rejection, StepError, Store,
+    store::ReceiptStatement,
+};
+
+use super::app::{Shop, charge, layer, send};
+use crate::support::{
+    calls::{id, kept},
+    log::Log,
+    sqlite::PATIENCE,
+};
+
+/// Makes a statement, and reports an error without executing it. So it may still be on its way.
+async fn lose_statement(attempt: &Attempt) -> ReceiptStatement {
+    let key = attempt.key().as_str().to_owned();
+    match attempt.commit_once("charge", async |receipt: Receipt<String>| Err(receipt.statement(&key))).await {
+        Err(StepError::Failed(statement)) => statement,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn commit_late(shop: &Shop, key: &str, statement: ReceiptStatement) -> sqlx::Result<()> {
+    let mut tx = shop.begin(key).await?;
+    tx.execute(statement).await?;
+    tx.commit().await
+}
+
+/// Responds with the key as its status, and returns the status that the client gets and the statement.
+async fn respond_in_doubt(
+    layer: IdempotencyLayer<impl Store>,
+    key: &'static str,
+    outcome: Option<Outcome>,
+) -> (u16, ReceiptStatement) {
+    let late = Arc::new(Mutex::new(None));
+    let sent = late.clone();
+    let status = send(layer, key, move |attempt| {
+        let sent = sent.clone();
+        async move {
+            let statement = lose_statement(&attempt).await;
+            *sent.lock().unwrap() = Some(statement);
+            (key.parse::<StatusCode>().unwrap(), outcome, ())
+        }
+    });
+    let status = status.await;
+    (status, late.lock().unwrap().take().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_is_stored_once_the_commit_can_no_longer_happen() {
+    for shop in Shop::each().await {
+        for (key, outcome) in [("200", None), ("410", None), ("500", Some(Outcome::Done))] {
+            let (status, late) = respond_in_doubt(shop.layer(), key, outcome).await;
+            commit_late(&shop, key, late).await.unwrap_err();
+            assert_eq!([status, shop.post(key, charge).await], [key.parse::<u16>().unwrap(); 2]);
+        }
+        assert!(shop.charges().await.is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_is_freed_only_once_the_commit_can_no_longer_happen() {
+    for shop in Shop::each().await {
+        let (status, late) = respond_in_doubt(shop.layer(), "409", Some(Outcome::NothingDone)).await;
+        assert_eq!((status, shop.store.lookup(&id("409")).await.unwrap()), (409, None));
+        commit_late(&shop, "409", late).await.unwrap_err();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_failure_the_retry_finds_the_late_commit() {
+    for shop in Shop::each().await {
+        for (key, outcome) in [("500", None), ("503", Some(Outcome::NothingDone))] {
+            let (status, late) = respond_in_doubt(shop.layer(), key, outcome).await;
+            commit_late(&shop, key, late).await.unwrap();
+            assert_eq!((status.to_string(), shop.post(key, charge).await), (key.to_owned(), 200));
+        }
+        assert_eq!(shop.charges().await, ["500", "503"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_arrives_before_the_response_replaces_it() {
+    for shop in Shop::each().await {
+        let refuse = async |shop: Shop, attempt: Attempt| {
+            commit_late(&shop, "k", lose_statement(&attempt).await).await.unwrap();
+            StatusCode::GONE
+        };
+        assert_eq!([shop.post("k", refuse).await, shop.post("k", charge).await], [503, 200]);
+        assert_eq!(shop.charges().await, ["k"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn while_the_commit_stays_unknown_the_client_is_asked_to_retry() {
+    for shop in Shop::each().await {
+        let (open, own) = (Arc::new(Mutex::new(None)), shop.clone());
+        let held = open.clone();
+        let once = Once::from(layer(shop.store.clone()).store_timeout(std::time::Duration::from_secs(3)));
+        let ran = once.key("tenant", "k").run(async move |attempt| {
+            let statement = lose_statement(&attempt).await;
+            let mut tx = own.begin("k").await.unwrap();
+            tx.execute(statement).await.unwrap();
+            *held.lock().unwrap() = Some(tx);
+            Ok::<_, ()>("paid another way".to_owned())
+        });
+        assert!(matches!(ran.await, Err(OnceError::Refused(Rejection::NotCommitted))));
+        drop(open);
+        assert_eq!(kept(&shop.store, "k").await, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_transaction_of_the_run_commits_once_the_other_can_no_longer() {
+    for shop in Shop::each().await {
+        let once = Once::transactional(shop.store.clone()).store_timeout(PATIENCE);
+        let (pool, late) = (shop.pool.clone(), Arc::new(Mutex::new(None)));
+        let sent = late.clone();
+        let ran = once.key("tenant", "k").run(async move |attempt| {
+            let statement = lose_statement(&attempt).await;
+            *sent.lock().unwrap() = Some(statement);
+            let mut extensions = Extensions::new();
+            extensions.insert(attempt);
+            pool.write(&extensions, "insert into charges values ('by card')").await
+        });
+        assert!(matches!(ran.await, Ok(Ran::Now(()))));
+        let late = late.lock().unwrap().take().unwrap();
+        commit_late(&shop, "k", late).await.unwrap_err();
+        assert_eq!(shop.charges().await, ["by card"]);
+    }
+}
+
+#[tokio::test]
+async fn a_receipt_that_overrides_an_error_is_logged() {
+    let shop = Shop::each().await.next().unwrap();
+    let (log, _guard) = Log::start();
+    shop.post("quiet", charge).await;
+    assert!(log.lines(&["although its work returned an error"]).is_empty());
+    let status = shop.post("k", async |shop, attempt| {
+        let work = async |receipt| shop.charge("k", receipt).await.and(Err(sqlx::Error::WorkerCrashed));
+        attempt.commit_once("charge", work).await.unwrap()
+    });
+    assert_eq!((status.await, log.lines(&["WARN", "although its work returned an error", "charge"]).len()), (200, 1));
+}

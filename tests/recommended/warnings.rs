@@ -1,0 +1,83 @@
+//! What remains dangerous is logged, with its cure and at a bounded rate.
+
+use tower_idempotency::KeySource;
+
+use super::app::*;
+use crate::support::log::Log;
+
+const OVER_STEPS: [&str; 3] = ["WARN", "stored over finished steps", "Outcome::Interrupted"];
+const DENIAL: [&str; 3] = ["WARN", "401 or 403 was stored", "scope_from"];
+const REPLACED: [&str; 3] = ["WARN", "replaced the scope function", "after the preset"];
+
+fn plain() -> IdempotencyLayer<MemoryStore> {
+    IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("anna".into()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_over_finished_steps_is_logged_once_a_minute() {
+    let ((log, _guard), layer) = (Log::start(), plain());
+    fate(&layer, false, 502).await;
+    fate(&layer, true, 201).await;
+    assert_eq!(log.lines(&OVER_STEPS).len(), 0);
+    for status in [500, 504, 409] {
+        fate(&layer, true, status).await;
+    }
+    assert_eq!(log.lines(&OVER_STEPS).len(), 1);
+    tokio::time::sleep(Duration::from_secs(61)).await;
+    fate(&layer, true, 410).await;
+    assert_eq!(log.lines(&OVER_STEPS).len(), 2);
+}
+
+#[tokio::test]
+async fn an_error_over_the_steps_of_an_earlier_attempt_is_logged() {
+    let (log, _guard) = Log::start();
+    let handler = async |attempt: Attempt| {
+        if attempt.is_rerun() {
+            return StatusCode::INTERNAL_SERVER_ERROR;
+        }
+        step(&attempt, "charge", &Runs::default()).await;
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    let app = Router::new().route("/", post(handler)).route_layer(plain());
+    for warnings in [0, 1] {
+        pay(&app, "k").await;
+        assert_eq!(log.lines(&OVER_STEPS).len(), warnings);
+    }
+}
+
+#[tokio::test]
+async fn a_stored_denial_is_logged() {
+    for status in [401, 403] {
+        let (log, _guard) = Log::start();
+        fate(&in_memory(), false, status).await;
+        assert_eq!(log.lines(&DENIAL).len(), 0, "it was not stored");
+        fate(&plain(), false, status).await;
+        assert_eq!(log.lines(&DENIAL).len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn an_error_that_the_handler_has_declared_final_is_not_logged() {
+    let (log, _guard) = Log::start();
+    let handler = async |attempt: Attempt| {
+        step(&attempt, "charge", &Runs::default()).await;
+        (StatusCode::FORBIDDEN, Outcome::Done)
+    };
+    assert_eq!(pay(&Router::new().route("/", post(handler)).route_layer(plain()), "k").await, (403, false));
+    assert_eq!((log.lines(&OVER_STEPS).len(), log.lines(&DENIAL).len()), (0, 0));
+}
+
+#[tokio::test]
+async fn a_scope_function_that_a_webhook_has_replaced_is_logged_once() {
+    let id = || KeySource::header("idempotency-key".parse().unwrap());
+    let before_the_subscriber = plain().webhook("anna", id(), |_, _| true);
+    let (log, _guard) = Log::start();
+    fate(&IdempotencyLayer::new(MemoryStore::new()).webhook("anna", id(), |_, _| true), false, 200).await;
+    assert_eq!(log.lines(&REPLACED).len(), 0);
+    for status in [200, 201] {
+        fate(&before_the_subscriber, false, status).await;
+        assert_eq!(log.lines(&REPLACED).len(), 1);
+    }
+    let _at_start_up = in_memory().webhook("anna", id(), |_, _| true);
+    assert_eq!(log.lines(&REPLACED).len(), 2);
+}
