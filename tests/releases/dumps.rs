@@ -4,6 +4,7 @@ use std::process::Command;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use redis::Commands;
+use tower_idempotency::StoredResponse;
 
 use crate::support::{mysql, postgres, redis_server, sql::SqlPool, sqlite};
 
@@ -98,11 +99,11 @@ impl Database {
         }
     }
 
-    /// Returns the stored bytes of each record in sorted lines, without times and the random token.
+    /// Returns the stored bytes of each record in sorted lines, without times, the random token and new headers of steps.
     pub(super) async fn records(&self) -> Vec<String> {
-        let mut lines = if let Self::Redis(server) = self {
+        let mut lines: Vec<_> = if let Self::Redis(server) = self {
             let line = |(key, _, value): (String, u64, Vec<u8>)| {
-                let value = value.escape_ascii().to_string();
+                let value = without_new_headers(&value).escape_ascii().to_string();
                 format!("{key} {}", value.replace(value.split(' ').nth(2).unwrap(), "token"))
             };
             entries(server).map(line).collect()
@@ -111,7 +112,13 @@ impl Database {
             let columns = format!(
                 "scope, idempotency_key, status, attempt, response_status, {hex}(request_hash), {hex}(response_body)"
             );
-            self.pool().await.column(&format!("select concat_ws(' ', {columns}) from idempotency_keys"), 0).await
+            let query = format!("select concat_ws(' ', {columns}) from idempotency_keys");
+            let line = |line: String| {
+                let (start, body) = line.split_at(line.rfind([' ', 'x']).unwrap() + 1);
+                let body = hex::encode(without_new_headers(&hex::decode(body).unwrap()));
+                format!("{start}{body}")
+            };
+            self.pool().await.column(&query, 0).await.into_iter().map(line).collect()
         };
         lines.sort();
         lines
@@ -150,4 +157,19 @@ fn statements(tool: &mut Command) -> String {
     assert!(output.status.success(), "{output:?}");
     let is_sql = |line: &&str| !line.is_empty() && !["--", "\\", "/*"].iter().any(|start| line.starts_with(start));
     str::from_utf8(&output.stdout).unwrap().lines().filter(is_sql).flat_map(|line| [line, "\n"]).collect()
+}
+
+/// Removes the two headers of steps that no release has written, and that all releases skip. The steps end the bytes.
+pub(super) fn without_new_headers(bytes: &[u8]) -> Vec<u8> {
+    const FIRST_NAME_AT: usize = 22;
+    let Some(name) = bytes.windows(13).position(|name| name == b"steps-version") else { return bytes.to_vec() };
+    let (before, steps) = bytes.split_at(name - FIRST_NAME_AT);
+    let steps = StoredResponse::from_encoded(steps.to_vec()).unwrap();
+    if steps.is_sealed() {
+        return bytes.to_vec();
+    }
+    let mut steps = steps.to_response().unwrap();
+    steps.headers_mut().remove("steps-within").unwrap();
+    steps.headers_mut().remove("steps-version").unwrap();
+    [before, StoredResponse::of(&steps).as_encoded()].concat()
 }

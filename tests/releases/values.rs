@@ -17,6 +17,7 @@ use tower_idempotency::{
     store::{Record, RecordId, State},
 };
 
+use super::dumps::without_new_headers;
 use super::program::read_golden;
 
 type Headers = &'static [(&'static str, &'static str)];
@@ -91,7 +92,7 @@ async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_rele
         work.clone().run(order).await.unwrap_err();
         let Record { fingerprint, steps, .. } = store.lookup(&id).await.unwrap().unwrap();
         lines.push(format!("{inputs:?} fingerprint {}", hex(fingerprint.as_bytes())));
-        lines.push(format!("{inputs:?} steps {}", steps.unwrap().as_encoded().escape_ascii()));
+        lines.push(format!("{inputs:?} steps {}", without_new_headers(steps.unwrap().as_encoded()).escape_ascii()));
 
         work.run(order).await.unwrap();
         let State::Completed(result) = store.lookup(&id).await.unwrap().unwrap().state else { panic!("no result") };
@@ -152,7 +153,11 @@ async fn stored_items_and_their_keys_are_those_of_6393538() {
     };
     work.run(refund).await.unwrap_err();
     let steps = store.lookup(&id).await.unwrap().unwrap().steps.unwrap();
-    let lines = [format!("{} {}", id.key().as_str(), steps.as_encoded().escape_ascii())];
+    let lines = [format!("{} {}", id.key().as_str(), without_new_headers(steps.as_encoded()).escape_ascii())];
+    let within = &hex::encode(<sha2::Sha256 as sha2::Digest>::digest("line \"é\""))[..16];
+    let added = steps.to_response().unwrap().into_parts().0.headers;
+    assert_eq!(added["steps-within"], format!("-,-,{within},-"));
+    assert_eq!(added["steps-version"], "0000000007");
     assert_golden(&lines, &read_golden("6393538", "items.txt"));
 }
 
