@@ -44,6 +44,7 @@ use self::{
     executions::{Execution, Executions},
     ownership::Ownership,
     policy::Policy,
+    transaction::Transaction,
 };
 pub(crate) use self::{
     claim::{Claimant, Recognize},
@@ -56,7 +57,7 @@ pub(crate) use self::{
 use crate::{
     reject::Rejection,
     response::StoredResponse,
-    store::{Committed, Fenced, RecordId, StoreError, StoreTransaction, Token},
+    store::{Committed, Fenced, RecordId, StoreError, Token},
     task::Catch,
 };
 
@@ -72,7 +73,7 @@ pub(crate) trait Work {
     fn run_unguarded(&mut self, attempt: Option<Attempt>) -> impl Future<Output = ()>;
 
     /// Does the work, and reports how it wants its run to end.
-    fn run(&mut self, attempt: Attempt, run: &Run) -> impl Future<Output = Report>;
+    fn run(&mut self, run: &Run) -> impl Future<Output = Report>;
 
     /// Drops whatever may still use the transaction, such as a body that is being produced, because the store is needed.
     fn let_go(&mut self) {}
@@ -84,7 +85,7 @@ pub(crate) struct Run {
     /// Exists until the last write. A drain waits for it.
     execution: Option<Execution>,
     /// The writes of the work in the database, until they are committed or rolled back.
-    transaction: Option<Box<dyn StoreTransaction>>,
+    transaction: Option<Box<Transaction>>,
 }
 
 /// What a caller gets.
@@ -117,10 +118,11 @@ impl Claimant {
     /// Claims the record, asks about earlier runs, does the work and ends its run. A panic of the work continues after that.
     // Each request allocates this future, so rare parts are boxed, here and in what it calls. See `guard`.
     pub(crate) async fn perform(&mut self, work: &mut impl Work) -> Performed {
-        let (outer, recognize) = work.identity();
-        let start = self.start(outer, &recognize).await;
-        drop(recognize);
         let mut run = 'ours: {
+            let start = {
+                let (outer, recognize) = work.identity();
+                self.start(outer, &recognize).await
+            };
             let attempt = match start {
                 Start::Run(run) => break 'ours run,
                 Start::Reply(reply) => return Performed::Reply(reply),
@@ -135,11 +137,11 @@ impl Claimant {
         {
             return performed;
         }
-        let Some(attempt) = run.attempt() else {
+        if run.prepare_transaction().is_err() {
             let _ = Box::pin(run.end(Report::nothing_done(), || ())).await;
             return Performed::Reply(Rejection::StoreUnavailable.into());
-        };
-        let report = match (Catch { future: run.supervise(work.run(attempt, &run)) }).await {
+        }
+        let report = match (Catch { future: run.supervise(work.run(&run)) }).await {
             Ok(Some(report)) => report,
             Ok(None) => {
                 Box::pin(run.abandon()).await;

@@ -98,8 +98,8 @@ where
         };
     }
 
-    async fn run(&mut self, attempt: Attempt, run: &Run) -> Report {
-        let body = match self.call(Some(attempt)).await.map(Response::into_parts) {
+    async fn run(&mut self, run: &Run) -> Report {
+        let body = match self.call(Some(run.attempt())).await.map(Response::into_parts) {
             Ok((head, body)) => {
                 self.stage = Stage::Responded(head, Produced::Dropped, Progress::default());
                 body

@@ -193,7 +193,8 @@ where
         self.result = Some(self.work.take().expect(ONCE)(attempt).await.map_err(OnceError::Failed));
     }
 
-    async fn run(&mut self, attempt: Attempt, _: &Run) -> Report {
+    async fn run(&mut self, run: &Run) -> Report {
+        let attempt = run.attempt();
         let id = attempt.id.clone();
         let (report, result) = match self.work.take().expect(ONCE)(attempt).await {
             Ok(result) => {

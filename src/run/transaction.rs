@@ -3,6 +3,7 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    thread,
 };
 
 use http::Extensions;
@@ -12,28 +13,44 @@ use crate::{
     observe::{self, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Committed, Fenced, Record, State, StoreError},
+    store::{Committed, Fenced, Record, State, StoreError, StoreTransaction},
 };
 
+/// The transaction of a run: the engine's side, and what the store has added for the work.
+pub(super) struct Transaction {
+    own: Box<dyn StoreTransaction>,
+    access: Extensions,
+}
+
 impl Run {
-    /// Returns what the work sees of this run. If the layer is transactional, this prepares the transaction, which
-    /// begins when the work first uses it. Returns `None` if the store panicked.
-    pub(super) fn attempt(&mut self) -> Option<Attempt> {
-        let (run, mut transaction) = (&self.ownership, Extensions::new());
-        let claim = run.claim();
+    /// Prepares the transaction if the layer is transactional. It begins when the work first uses it.
+    pub(super) fn prepare_transaction(&mut self) -> thread::Result<()> {
+        let run = &self.ownership;
         if let (Some(store), Some(monitor)) = (&run.engine.transactions, &run.monitor) {
-            transaction.insert(monitor.clone());
+            let mut access = Extensions::new();
+            access.insert(monitor.clone());
             // The store may fail in any way, and a panic here would block the key for its lease.
-            let prepare = || store.prepare(&run.id, claim.token, &mut transaction);
-            self.transaction = Some(catch_unwind(AssertUnwindSafe(prepare)).ok()?);
+            let own = catch_unwind(AssertUnwindSafe(|| store.prepare(&run.id, run.token(), &mut access)))?;
+            self.transaction = Some(Box::new(Transaction { own, access }));
         }
-        let (id, fingerprint) = (run.id.clone(), claim.fingerprint);
-        Some(Attempt { id, number: run.attempt, transaction, fingerprint, run: Some(Arc::clone(run)) })
+        Ok(())
+    }
+
+    /// Returns what the work sees of this run.
+    pub(crate) fn attempt(&self) -> Attempt {
+        let run = &self.ownership;
+        Attempt {
+            id: run.id.clone(),
+            number: run.attempt,
+            transaction: self.transaction.as_ref().map(|transaction| transaction.access.clone()).unwrap_or_default(),
+            fingerprint: run.state().claim.fingerprint,
+            run: Some(Arc::clone(run)),
+        }
     }
 
     /// Returns whether the work may have writes that wait for a commit.
     pub(crate) fn has_open_transaction(&self) -> bool {
-        self.transaction.as_ref().is_some_and(|transaction| !transaction.is_untouched())
+        self.transaction.as_ref().is_some_and(|transaction| !transaction.own.is_untouched())
     }
 
     /// Commits the writes of the work together with the completion. The transaction is dropped afterwards, because it may
@@ -42,10 +59,10 @@ impl Run {
         let Some(mut transaction) = self.transaction.take() else { return Ok(Committed::Untouched) };
         let (engine, retention) = (&self.ownership.engine, self.ownership.engine.policy.retention);
         let mut committed =
-            engine.with_write_timeout(Some(response), "commit", transaction.commit(response, retention)).await;
+            engine.with_write_timeout(Some(response), "commit", transaction.own.commit(response, retention)).await;
         if committed.as_ref().is_err_and(StoreError::is_rejected) {
             *response = StoredResponse::not_replayable(response.status());
-            committed = engine.with_timeout("commit", transaction.commit(response, retention)).await;
+            committed = engine.with_timeout("commit", transaction.own.commit(response, retention)).await;
         }
         drop(transaction);
         if let Ok(Committed::Applied) = committed {
@@ -82,7 +99,7 @@ impl Run {
     pub(super) async fn roll_back(&mut self) {
         if let Some(mut transaction) = self.transaction.take() {
             let rolled_back = Box::pin(async move {
-                transaction.rollback().await;
+                transaction.own.rollback().await;
                 Ok(())
             });
             // If this takes too long, the transaction is dropped, which also rolls it back.
