@@ -10,13 +10,15 @@ const ONCE: &str = "a transaction commits once";
 const TRUE: &str = "a stored response tells whether it committed";
 
 /// Each variant has a name, and the property that it has to break.
-pub(crate) const VARIANTS: [(&str, Receipts, Option<&str>); 8] = [
+pub(crate) const VARIANTS: [(&str, Receipts, Option<&str>); 10] = [
     ("receipts", Receipts::Whole, None),
     ("receipts, the name need not be new", Receipts::AnyName, Some(ONCE)),
     ("receipts, the token of the snapshot counts", Receipts::StaleToken, Some(TRUE)),
     ("receipts, the driver decides", Receipts::NoRead, Some(TRUE)),
     ("receipts, a run in doubt responds", Receipts::CompletesInDoubt, Some(TRUE)),
     ("receipts, a run in doubt frees the key", Receipts::FreesInDoubt, Some(ONCE)),
+    ("receipts, a run in doubt keeps its token", Receipts::ResolvesWithoutFence, Some(TRUE)),
+    ("receipts, a run in doubt does not read again", Receipts::ResolvesWithoutRead, Some(TRUE)),
     ("receipts, a completion removes them", Receipts::CompletionClears, Some(ONCE)),
     ("receipts, a run that declined takes its record back", Receipts::ReturnsDeclined, Some(TRUE)),
 ];
@@ -30,6 +32,8 @@ pub(crate) enum Receipts {
     NoRead,
     CompletesInDoubt,
     FreesInDoubt,
+    ResolvesWithoutFence,
+    ResolvesWithoutRead,
     CompletionClears,
     ReturnsDeclined,
 }
@@ -54,6 +58,8 @@ struct Run {
     statements: u8,
     /// How many transactions may still commit. Their snapshots show the token of this run, and no response.
     open: u8,
+    /// Whether it has found out that none of them will commit.
+    is_resolved: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -73,6 +79,7 @@ pub(crate) enum Action {
     Begin,
     Commit,
     Read,
+    Resolve,
     Complete,
     Release,
 }
@@ -86,10 +93,10 @@ impl Model for Receipts {
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Self::Action>) {
-        use Action::{Begin, Claim, Commit, Complete, Read, Release, TakeBack};
+        use Action::{Begin, Claim, Commit, Complete, Read, Release, Resolve, TakeBack};
 
         for number in 0..world.runs.len() {
-            actions.extend([Claim, TakeBack, Begin, Commit, Read, Complete, Release].map(|action| (number, action)));
+            actions.extend([Claim, TakeBack, Begin, Commit, Read, Resolve, Complete, Release].map(|action| (number, action)));
         }
     }
 
@@ -98,7 +105,7 @@ impl Model for Receipts {
         let run = &mut world.runs[number];
         let (has_token, is_open) = (world.owner == Some(number), world.response.is_none());
         let is_owner = has_token && is_open;
-        let is_sure = run.stage == Stage::Knows(true) || run.statements == 0;
+        let is_sure = run.stage == Stage::Knows(true) || run.statements == 0 || run.is_resolved;
         match (action, run.stage) {
             (Action::Claim, Stage::New) if is_open => {
                 (run.stage, run.is_shared) = (Stage::Working, world.owner.replace(number).is_some());
@@ -121,6 +128,13 @@ impl Model for Receipts {
             (Action::Read, Stage::Working) if is_owner => {
                 run.stage = Stage::Knows(if *self == Self::NoRead { run.statements > 0 } else { world.has_receipt });
             }
+            // The record gets a new token, so the open transactions fail. Then the run reads its receipts again.
+            (Action::Resolve, Stage::Knows(false)) if is_owner && !is_sure => {
+                if *self != Self::ResolvesWithoutFence {
+                    run.open = 0;
+                }
+                run.is_resolved = !world.has_receipt || *self == Self::ResolvesWithoutRead;
+            }
             (Action::Complete, Stage::Knows(has_committed))
                 if is_owner && (is_sure || *self == Self::CompletesInDoubt) =>
             {
@@ -142,6 +156,9 @@ impl Model for Receipts {
             Property::always(ONCE, |_, world: &World| world.commits <= 1),
             Property::always(TRUE, |_, world: &World| world.response.is_none_or(|says| says == (world.commits > 0))),
             Property::sometimes("a refusal is stored", |_, world: &World| world.response == Some(false)),
+            Property::sometimes("a refusal is stored after a statement", |_, world: &World| {
+                world.response == Some(false) && world.owner.is_some_and(|owner| world.runs[owner].statements > 0)
+            }),
             Property::sometimes("a run reports the commit of another", |_, world: &World| {
                 world.response == Some(true) && world.owner.is_some_and(|owner| world.runs[owner].statements == 0)
             }),
