@@ -11,8 +11,7 @@
 use std::{error::Error, net::SocketAddr, time::Duration};
 
 use axum::{extract, routing::post};
-use bytes::Bytes;
-use http::{HeaderValue, Response, header, request, response::Parts, uri::PathAndQuery};
+use http::{HeaderValue, Response, header, request, uri::PathAndQuery};
 use tokio::net::TcpListener;
 use tonic::{
     Code, Request, Status, client, server,
@@ -21,7 +20,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 use tower::service_fn;
-use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome, Rejection, Scope};
+use tower_idempotency::{IdempotencyLayer, MemoryStore, Scope};
 
 /// The method `rpc Charge(ChargeRequest) returns (ChargeReply)` of the service `payments.v1.Payments`.
 const CHARGE: &str = "/payments.v1.Payments/Charge";
@@ -48,12 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // Prints the layer's warnings.
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let layer = IdempotencyLayer::new(MemoryStore::new())
-        .recommended()
-        .require_key()
-        .scope_async(authenticate)
-        .rejection_response(refuse)
-        .outcome(outcome);
+    let layer = IdempotencyLayer::new(MemoryStore::new()).grpc().recommended().require_key().scope_async(authenticate);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = Server::builder().layer(layer.clone()).add_routes(routes()).serve_with_incoming_shutdown(
         TcpIncoming::from(listener),
@@ -96,36 +90,6 @@ async fn charge(request: Request<ChargeRequest>) -> Result<tonic::Response<Charg
     }
     println!("  server: charging {amount} {currency}");
     Ok(tonic::Response::new(ChargeReply { id: format!("ch_{}", uuid::Uuid::new_v4().simple()), amount }))
-}
-
-/// Turns each response of the layer into a gRPC status without a message, which gRPC sends as HTTP 200.
-fn refuse(rejection: &Rejection, response: &mut Response<Bytes>) {
-    let code = match rejection {
-        Rejection::KeyMissing | Rejection::KeyMalformed(_) | Rejection::Mismatch | Rejection::BodyIncomplete => {
-            Code::InvalidArgument
-        }
-        Rejection::UnknownCaller => Code::Unauthenticated,
-        Rejection::BodyTooLarge { .. } => Code::ResourceExhausted,
-        Rejection::InFlight => Code::Aborted,
-        Rejection::NotReplayable { .. } | Rejection::OutcomeUnknown => Code::FailedPrecondition,
-        Rejection::StoreUnavailable | Rejection::StoreFull | Rejection::TooManyRuns => Code::Unavailable,
-        Rejection::RecordDamaged => Code::DataLoss,
-        _ => Code::Unknown,
-    };
-    let mut status = Status::new(code, rejection.detail());
-    if let Some(seconds) = rejection.retry_after() {
-        // The hint that gRPC clients with a retry policy follow.
-        status.metadata_mut().insert("grpc-retry-pushback-ms", seconds.saturating_mul(1000).into());
-    }
-    *response = status.into_http();
-}
-
-/// Frees the key for "nothing was done, try again". gRPC's HTTP status is always 200, so the layer's own rule would store that.
-fn outcome(head: &Parts) -> Outcome {
-    match Status::from_header_map(&head.headers).map(|status| status.code()) {
-        Some(Code::Unavailable | Code::ResourceExhausted) => Outcome::NothingDone,
-        _ => Outcome::of(head),
-    }
 }
 
 /// The client's side: a charge, its retry, and three mistakes.

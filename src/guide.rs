@@ -3,7 +3,7 @@
 //! * Build: [options and behaviour](behaviour), [choosing a store](stores), [transactional mode](transactions),
 //!   [receipts in your own transaction](receipts),
 //!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
-//!   [webhooks and other senders](senders),
+//!   [HTML forms](forms), [webhooks, gRPC and other senders](senders),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
 //! * Other frameworks: [actix-web](actix).
 //! * Run: [running in production](production), [metrics, spans and events](observability),
@@ -33,6 +33,10 @@ pub mod comparison {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/costs.md")]
 pub mod costs {}
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/forms.md")]
+pub mod forms {}
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/gateways.md")]

@@ -136,6 +136,12 @@ pub(crate) enum Event<'a> {
     Unscoped,
     /// A preset has replaced the scope function of the layer.
     ScopeReplaced,
+    /// A webhook was refused for good: the name of the rejection, and its detail.
+    DeliveryRefused(&'static str, &'a str),
+    /// A verified webhook has no ID.
+    DeliveryWithoutId,
+    /// Webhooks arrive on several paths with one scope.
+    EndpointsShareScope,
     /// An error response was stored for a key with finished steps.
     ErrorStoredOverSteps(&'a RecordId, StatusCode),
     /// A 401 or 403 was stored.

@@ -21,6 +21,10 @@ mod comparison {}
 mod costs {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/forms.md")]
+mod forms {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/gateways.md")]
 mod gateways {}
 

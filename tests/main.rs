@@ -201,8 +201,9 @@ mod releases {
 /// The crash test, with which users try their handlers.
 mod crash_bench;
 
-/// The layer among what it is used with: routers of axum, the layers of tower-http, tonic, and OpenAPI documents.
+/// The layer among what it is used with: routers of axum, the layers of tower-http, forms, tonic, and OpenAPI documents.
 mod ecosystem {
+    mod forms;
     mod grpc;
     mod neighbours;
     mod openapi;

@@ -43,7 +43,7 @@ pub enum KeyError {
     BadParameters,
     /// The key is not a UUID, and [`uuid_only`](crate::KeySyntax::uuid_only) is set.
     NotUuid,
-    /// Two key headers, such as `Idempotency-Key` and `X-Idempotency-Key`, carry different keys.
+    /// Two key headers, such as `Idempotency-Key` and `X-Idempotency-Key`, or two fields carry different keys.
     Conflicting,
     /// The key is [read from the body](crate::KeySource::json), which is not JSON.
     NotJson,
@@ -53,6 +53,9 @@ pub enum KeyError {
     WrongType,
     /// The key consists of [several fields](crate::KeySource::json_fields), and only some are present.
     MissingField,
+    /// A [webhook](crate::IdempotencyLayer::webhook) has its ID in the first element of an array, and further elements have
+    /// IDs too. One key cannot stand for several events.
+    Batch,
 }
 
 impl fmt::Display for KeyError {
@@ -78,7 +81,8 @@ impl fmt::Display for KeyError {
             Self::WrongType => "a JSON value has the wrong type; the key must be a string or an integer",
             Self::MissingField => "a field of the key is missing",
             Self::NotUuid => "the key must be a UUID: 8-4-4-4-12 hexadecimal digits",
-            Self::Conflicting => "two headers carry different keys; send one header, or the same key in both",
+            Self::Conflicting => "two headers or fields carry different keys; send one, or the same key in both",
+            Self::Batch => "the delivery contains several events, and this endpoint accepts one at a time",
         })
     }
 }

@@ -8,13 +8,13 @@ use serde_json::{Deserializer, value::RawValue};
 use super::{IdempotencyKey, error::KeyError};
 
 /// A JSON pointer (RFC 6901), as its tokens without escapes.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct Pointer(Vec<String>);
 
 /// Returns the key that consists of these fields, or `None` if all are absent or null. Records are stored under it, so
 /// its format must not change.
 pub(crate) fn key_of(pointers: &[Pointer], document: &[u8]) -> Result<Option<IdempotencyKey>, KeyError> {
-    let document = serde_json::from_slice(document).map_err(|_| KeyError::NotJson)?;
+    let Some(document) = parse(document)? else { return Ok(None) };
     let mut fields = Vec::new();
     for pointer in pointers {
         fields.extend(pointer.find(document)?.map(field).transpose()?);
@@ -27,6 +27,54 @@ pub(crate) fn key_of(pointers: &[Pointer], document: &[u8]) -> Result<Option<Ide
     }
     let escaped = fields.iter().map(|field| field.as_str().replace('%', "%25").replace(':', "%3A"));
     IdempotencyKey::from_stored(&Vec::from_iter(escaped).join(":")).map(Some)
+}
+
+/// Returns the key on which these fields agree, or `None` if all are absent, null or empty.
+pub(crate) fn key_of_any(pointers: &[Pointer], document: &[u8]) -> Result<Option<IdempotencyKey>, KeyError> {
+    let Some(document) = parse(document)? else { return Ok(None) };
+    let mut found = None;
+    for pointer in pointers {
+        let Some(value) = pointer.find(document)?.filter(|value| value.get() != r#""""#) else { continue };
+        let key = field(value)?;
+        if found.is_some_and(|found| found != key) {
+            return Err(KeyError::Conflicting);
+        }
+        found = Some(key);
+    }
+    Ok(found)
+}
+
+/// Returns the text of each field, whatever its characters and its length, or `None` where it is absent or null.
+pub(crate) fn texts(pointers: &[Pointer], document: &[u8]) -> Result<Vec<Option<String>>, KeyError> {
+    let Some(document) = parse(document)? else { return Ok(Vec::new()) };
+    let text = |value: &RawValue| match value.get() {
+        text if text.starts_with(['{', '[']) => Err(KeyError::WrongType),
+        // Alone, it would be the same for half of all events.
+        "true" | "false" if pointers.len() == 1 => Err(KeyError::WrongType),
+        text => Ok(serde_json::from_str(text).unwrap_or_else(|_| text.to_owned())),
+    };
+    pointers.iter().map(|pointer| pointer.find(document)?.map(text).transpose()).collect()
+}
+
+/// Returns whether a pointer leads into the first element of an array whose second element has the same field.
+pub(crate) fn is_batch(pointers: &[Pointer], document: &[u8]) -> bool {
+    let has_second = |Pointer(tokens): &Pointer, at: usize| {
+        let mut second = Pointer(tokens.clone());
+        "1".clone_into(&mut second.0[at]);
+        !pointers.contains(&second)
+            && matches!(parse(document), Ok(Some(document)) if matches!(second.find(document), Ok(Some(_))))
+    };
+    // An index at the end selects a value, not an event.
+    pointers.iter().any(|pointer| (0..pointer.0.len() - 1).any(|at| pointer.0[at] == "0" && has_second(pointer, at)))
+}
+
+/// Returns `None` for an empty body.
+fn parse(document: &[u8]) -> Result<Option<&RawValue>, KeyError> {
+    if document.is_empty() {
+        Ok(None)
+    } else {
+        serde_json::from_slice(document).map(Some).map_err(|_| KeyError::NotJson)
+    }
 }
 
 /// Reads a string, or an integer with all its digits.

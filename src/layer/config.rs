@@ -19,7 +19,7 @@ use crate::{
         framing::{has, is_never_replayed},
         key_source::{KeySource, Place},
         outcome::Outcome,
-        preset::Preset,
+        preset::{Preset, webhook},
         scope::ScopeSource,
     },
     observe::{self, Event, Throttle},
@@ -30,6 +30,9 @@ use crate::{
 
 /// The maximum time for which a response is held back by default, until it is complete.
 const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
+
+/// The default for the largest body of a request.
+pub(super) const REQUEST_LIMIT: usize = 1024 * 1024;
 
 /// What the services of one layer share.
 #[derive(Debug, Clone)]
@@ -54,6 +57,7 @@ pub(crate) struct Warnings {
     pub(crate) failure: Throttle,
     pub(crate) in_flight: Throttle,
     pub(crate) only_status: Throttle,
+    pub(crate) webhook: webhook::Warnings,
 }
 
 impl Shared {
@@ -157,7 +161,7 @@ impl Default for Config {
             has_replaced_scope: false,
             fingerprint: Fingerprinter::new(),
             has_own_fingerprint: false,
-            request_limit: 1024 * 1024,
+            request_limit: REQUEST_LIMIT,
             response_time: None,
             stream_grace_period: Duration::from_secs(10 * 60),
             outcome: None,
@@ -176,7 +180,7 @@ impl Config {
         self.methods.iter().any(|guarded| guarded == method)
             && (self.require_key
                 || self.guard_keyless
-                || !self.is_key_in_header()
+                || self.identifies_by_body()
                 || self.key_headers.iter().any(has_header))
     }
 
@@ -193,10 +197,11 @@ impl Config {
     pub(crate) fn identify(&self, head: &request::Parts, body: &Bytes) -> Result<Option<RecordId>, Rejection> {
         self.preset.verify(head, body)?;
         let key = match &self.key_source {
-            Some(source) => (source.read.0)(head, body)?.map(|key| self.key_syntax.admit(key)).transpose(),
-            None => self.key(&head.headers),
+            Some(source) if self.preset.is_webhook() => source.event(self.key_syntax, head, body)?,
+            Some(source) => source.key(self.key_syntax, head, body)?,
+            None => self.key(&head.headers).map_err(Rejection::KeyMalformed)?,
         };
-        let Some(key) = key.map_err(Rejection::KeyMalformed)? else {
+        let Some(key) = key else {
             return if self.require_key { Err(Rejection::KeyMissing) } else { Ok(None) };
         };
         self.scoped(head, key).map(Some)
@@ -244,6 +249,7 @@ impl Config {
                 let max = self.key_syntax.max_length;
                 format!("The request was not executed because the key is longer than {max} characters.").into()
             }
+            (Rejection::KeyMalformed(KeyError::Batch), _) => rejection.detail(),
             (Rejection::KeyMalformed(_), Some(hint)) => format!("{} {hint}", rejection.detail()).into(),
             (Rejection::KeyMissing, Some(hint)) => hint.into(),
             _ => rejection.detail(),

@@ -12,6 +12,7 @@ mod hashing;
 mod json;
 mod multipart;
 
+pub(crate) use form::form_values;
 pub(crate) use hashing::{Credentials, Hashing, sent_uri};
 
 type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
@@ -172,6 +173,14 @@ impl Fingerprinter {
     /// Takes all requests for equal. Only for a layer with a scope.
     pub(crate) fn nothing() -> Self {
         Self { compares: Compares::Nothing, ..Self::default() }
+    }
+
+    /// Returns whether this is `semantic` alone, and `other` already accepts every retry that it accepts.
+    pub(crate) fn adds_no_leniency_to(&self, other: &Self) -> bool {
+        self.custom.is_none()
+            && self.headers.is_empty()
+            && self.compares == Compares::Meaning
+            && matches!(other.compares, Compares::MeaningOfBody | Compares::Nothing)
     }
 
     pub(crate) fn compares_bytes(&self) -> bool {

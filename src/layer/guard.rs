@@ -118,6 +118,7 @@ where
         };
         let id =
             if config.identifies_by_body() { config.identify(head, &data)?.inspect(observe::identified) } else { id };
+        shared.check_delivery(head, id.as_ref());
         let fingerprint = || hashing.finish(&config.fingerprint, head, &data);
         let claimant = match id {
             Some(id) => Some(Claimant::new(&shared.engine, id, fingerprint(), must_finish)),
@@ -175,6 +176,7 @@ fn refuse_for<R: HttpBody<Data = Bytes>>(
     is_head: bool,
     lease_secs: Option<u64>,
 ) -> GuardedResponse<R> {
+    shared.warn_of_refused_delivery(rejection);
     let mut response = shared.config.refuse(rejection, lease_secs);
     let has_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
     response.extensions_mut().insert(if has_run { Outcome::Interrupted } else { Outcome::NothingDone });

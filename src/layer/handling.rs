@@ -13,10 +13,10 @@ use crate::{
         capture::{Captured, Flow, capture, whole},
         config::Shared,
         framing::{frame, unmark},
-        outcome::{Outcome, meaning},
+        outcome::meaning,
     },
     response::StoredResponse,
-    run::{Attempt, Ending, Progress, Recognize, Report, Run, Work},
+    run::{Attempt, Progress, Recognize, Report, Run, Work},
     store::Token,
 };
 
@@ -116,29 +116,37 @@ where
         if shared.depends_on_progress(head) {
             *progress = Box::pin(run.progress()).await;
         }
-        let ending = match shared.outcome_of(head, *progress) {
-            Outcome::Done => None,
-            Outcome::NothingDone => Some(Ending::Release),
-            Outcome::Interrupted => Some(Ending::Abandon),
-        };
-        if let Some(ending) = ending {
+        if let Some(ending) = shared.outcome_of(head, *progress).unstored() {
             *produced = Produced::Body(Body::unmarked(body));
             return Report::new(ending, meaning(head, None));
         }
-        let report;
-        (report, *produced) = match capture(shared, head, body, self.is_head, run.has_open_transaction()).await {
-            Captured::Whole(stored, data, trailers) => {
-                let report = shared.report(head, trailers.as_deref(), stored);
-                (report, Produced::Body(Body::buffered(frame(head, data, self.is_head), trailers)))
-            }
-            // The handler's writes are committed first, because the client could not be told later that they were not.
-            Captured::Flowing(flow) => {
-                let report = shared.report(head, None, StoredResponse::not_replayable(head.status));
-                (Report { is_partial: true, ..report }, Produced::Flowing(flow))
-            }
-            Captured::Broken(body) => (Report::interrupted(), Produced::Body(body)),
+        let by_trailers = 'undecided: {
+            let report;
+            (report, *produced) = match capture(shared, head, body, self.is_head, run.has_open_transaction()).await {
+                // It is boxed, and awaited after the match, to keep the future of other requests small. See `guard`.
+                Captured::Whole(stored, data, trailers) if shared.depends_on_trailers(trailers.as_deref()) => {
+                    let is_head = self.is_head;
+                    break 'undecided Box::pin(async move {
+                        let unstored = shared.unstored_by_trailers(head, trailers.as_deref(), run).await;
+                        let report = unstored.unwrap_or_else(|| shared.report(head, trailers.as_deref(), stored));
+                        *produced = Produced::Body(Body::buffered(frame(head, data, is_head), trailers));
+                        report
+                    });
+                }
+                Captured::Whole(stored, data, trailers) => {
+                    let report = shared.report(head, trailers.as_deref(), stored);
+                    (report, Produced::Body(Body::buffered(frame(head, data, self.is_head), trailers)))
+                }
+                // The handler's writes are committed first, because the client could not be told later that they were not.
+                Captured::Flowing(flow) => {
+                    let report = shared.report(head, None, StoredResponse::not_replayable(head.status));
+                    (Report { is_partial: true, ..report }, Produced::Flowing(flow))
+                }
+                Captured::Broken(body) => (Report::interrupted(), Produced::Body(body)),
+            };
+            return report;
         };
-        report
+        by_trailers.await
     }
 
     fn let_go(&mut self) {

@@ -7,9 +7,10 @@ use http::{HeaderName, request::Parts};
 
 use crate::{
     key::{
-        IdempotencyKey, KeyError,
+        IdempotencyKey, KeyError, KeySyntax,
         json::{self, Pointer},
     },
+    layer::fingerprinter::form_values,
     reject::Rejection,
     run::Function,
 };
@@ -23,13 +24,22 @@ pub struct KeySource {
     pub(crate) place: Place,
 }
 
-/// What the layer knows about a source, for its refusals and for OpenAPI.
+/// What the layer knows about a source, for its refusals, for webhooks and for OpenAPI.
 #[derive(Debug, Clone)]
 pub(crate) enum Place {
     Header(HeaderName),
-    /// The list of the pointers.
-    Json(String),
+    /// The pointers, and their list as text.
+    Json(Arc<[Pointer]>, Fields, String),
+    /// The name of the field.
+    Form(String),
     Unknown,
+}
+
+/// What several JSON fields are to each other.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Fields {
+    Parts,
+    Spellings,
 }
 
 impl KeySource {
@@ -51,9 +61,9 @@ impl KeySource {
 
     /// Takes the field of a JSON body at this pointer (RFC 6901), such as `/idempotency_key`.
     ///
-    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, the request
-    /// has no key. The request gets 400 if the body is not JSON, the field has another type, or an object on the way to
-    /// it repeats a member. `Content-Type` is ignored.
+    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, or if the
+    /// body is empty, the request has no key. The request gets 400 if the body is not JSON, the field has another type, or
+    /// an object on the way to it repeats a member. `Content-Type` is ignored.
     ///
     /// # Panics
     ///
@@ -75,11 +85,51 @@ impl KeySource {
     #[must_use]
     #[track_caller]
     pub fn json_fields<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
-        let texts = Vec::from_iter(pointers);
-        let pointers: Vec<_> = texts.iter().map(|text| Pointer::parse(text)).collect::<Option<_>>().unwrap_or_default();
-        assert!(!pointers.is_empty(), "a key needs one or more JSON pointers such as \"/id\", not {texts:?}");
-        let source = Self::custom(move |_, body| json::key_of(&pointers, body).map_err(Rejection::KeyMalformed));
-        Self { place: Place::Json(texts.join(", ")), ..source }
+        Self::in_json(pointers, Fields::Parts)
+    }
+
+    /// Takes a field that has several spellings, each read as by [`json`](Self::json). A request with different keys in
+    /// two of them gets 400. An empty string is no key, because in proto3 it means that the field is not set.
+    ///
+    /// ```
+    /// use tower_idempotency::KeySource;
+    ///
+    /// // Parsers of proto3 JSON accept both names.
+    /// let source = KeySource::json_any(["/request_id", "/requestId"]);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// Panics if the list is empty or a pointer is malformed.
+    #[must_use]
+    #[track_caller]
+    pub fn json_any<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::in_json(pointers, Fields::Spellings)
+    }
+
+    /// Takes the field of a form with this name, from a body that is URL-encoded or `multipart/form-data`.
+    /// [`IdempotencyLayer::form`](crate::IdempotencyLayer::form) adds what a browser needs besides.
+    ///
+    /// A body without `Content-Type` counts as URL-encoded. If the field is absent, or the body is not a well-formed form,
+    /// the request has no key. It gets 400 if the field is empty, or is repeated with another value.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is empty.
+    #[must_use]
+    #[track_caller]
+    pub fn form(field: &str) -> Self {
+        assert!(!field.is_empty(), "a key needs the name of its field");
+        let name = field.to_owned();
+        let source = Self::custom(move |head, body| {
+            let key = match &form_values(&head.headers, body, &name)[..] {
+                [] => return Ok(None),
+                [first, more @ ..] if more.iter().any(|other| other != first) => Err(KeyError::Conflicting),
+                [first, ..] => IdempotencyKey::from_stored(&String::from_utf8_lossy(first)),
+            };
+            key.map(Some).map_err(Rejection::KeyMalformed)
+        });
+        Self { place: Place::Form(field.to_owned()), ..source }
     }
 
     /// Calls a function with the head and the whole body. It returns the key, `None` for a request without one, or a
@@ -102,11 +152,34 @@ impl KeySource {
         Self { read: Function(Arc::new(function)), place: Place::Unknown }
     }
 
+    #[track_caller]
+    fn in_json<'a>(pointers: impl IntoIterator<Item = &'a str>, fields: Fields) -> Self {
+        let texts = Vec::from_iter(pointers);
+        let pointers: Arc<[_]> =
+            texts.iter().map(|text| Pointer::parse(text)).collect::<Option<_>>().unwrap_or_default();
+        assert!(!pointers.is_empty(), "a key needs one or more JSON pointers such as \"/id\", not {texts:?}");
+        let list = texts.join(if fields == Fields::Parts { ", " } else { " or " });
+        let place = Place::Json(Arc::clone(&pointers), fields, list);
+        let read = if fields == Fields::Parts { json::key_of } else { json::key_of_any };
+        Self { place, ..Self::custom(move |_, body| read(&pointers, body).map_err(Rejection::KeyMalformed)) }
+    }
+
+    /// Returns the key of a request, if it has one and the syntax allows it.
+    pub(crate) fn key(
+        &self,
+        syntax: KeySyntax,
+        head: &Parts,
+        body: &Bytes,
+    ) -> Result<Option<IdempotencyKey>, Rejection> {
+        (self.read.0)(head, body)?.map(|key| syntax.admit(key)).transpose().map_err(Rejection::KeyMalformed)
+    }
+
     /// Returns a sentence that tells a client where the key belongs.
     pub(crate) fn hint(&self) -> Option<String> {
         match &self.place {
             Place::Header(name) => Some(format!("Send the key in the header {name}.")),
-            Place::Json(pointers) => Some(format!("Send the key in the JSON body, at {pointers}.")),
+            Place::Json(.., pointers) => Some(format!("Send the key in the JSON body, at {pointers}.")),
+            Place::Form(name) => Some(format!("Send the key in the form field {name}.")),
             Place::Unknown => None,
         }
     }

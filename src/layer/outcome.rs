@@ -1,13 +1,13 @@
 //! What a response says about its request.
 
-use http::{HeaderMap, HeaderName, StatusCode, response};
+use http::{HeaderMap, StatusCode, response};
 
 use crate::{
     deprecated::names::marked_outcome,
-    layer::{config::Shared, framing::has},
+    layer::{config::Shared, preset::grpc},
     observe::Event,
     response::StoredResponse,
-    run::{Ending, Meaning, Progress, Report},
+    run::{Ending, Meaning, Progress, Report, Run},
     store::RecordId,
 };
 
@@ -86,6 +86,15 @@ impl Outcome {
         response.extensions.get::<LayerDefault>().map_or_else(|| Self::of_status(response.status), |default| default.0)
     }
 
+    /// Returns how a run ends if its response is not stored.
+    pub(super) fn unstored(self) -> Option<Ending> {
+        match self {
+            Self::Done => None,
+            Self::NothingDone => Some(Ending::Release),
+            Self::Interrupted => Some(Ending::Abandon),
+        }
+    }
+
     fn of_status(status: StatusCode) -> Self {
         match status {
             StatusCode::TEMPORARY_REDIRECT
@@ -105,17 +114,48 @@ struct LayerDefault(Outcome);
 impl Shared {
     /// Returns whether the outcome of a response, or a warning about it, depends on what its key has begun.
     pub(super) fn depends_on_progress(&self, head: &response::Parts) -> bool {
-        head.status.as_u16() >= 400
+        let status = self.config.preset.status(head);
+        status.as_u16() >= 400
             && stated(head).is_none()
-            && (self.engine.policy.is_recommended || Outcome::of_status(head.status) == Outcome::Done)
+            && (self.engine.policy.is_recommended || Outcome::of_status(status) == Outcome::Done)
+    }
+
+    /// Returns whether the trailers of a response may change its outcome.
+    pub(super) fn depends_on_trailers(&self, trailers: Option<&HeaderMap>) -> bool {
+        self.config.preset.is_grpc() && trailers.is_some_and(grpc::is_error)
+    }
+
+    /// Returns the report for a response that its trailers keep from being stored, or `None` if it is to be stored.
+    pub(super) async fn unstored_by_trailers(
+        &self,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        run: &Run,
+    ) -> Option<Report> {
+        let mut whole = head.clone();
+        whole.headers.extend(trailers?.clone());
+        let progress = run.progress().await;
+        // Only the handler knows what it did before it began to respond, so the default never frees the key.
+        let status = grpc::status(head, trailers);
+        let default = match self.default_outcome(status, progress) {
+            Outcome::NothingDone if is_correctable(status) => Outcome::Done,
+            Outcome::NothingDone => Outcome::Interrupted,
+            outcome => outcome,
+        };
+        let ending = self.outcome_with(&mut whole, default).unstored()?;
+        Some(Report::new(ending, meaning(head, trailers)))
     }
 
     /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
     pub(super) fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
+        let default = self.default_outcome(self.config.preset.status(head), progress);
+        self.outcome_with(head, default)
+    }
+
+    fn outcome_with(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
         if let Some(outcome) = stated(head) {
             return outcome;
         }
-        let default = self.default_outcome(head.status, progress);
         let Some(function) = &self.config.outcome else { return default };
         if default == Outcome::of_status(head.status) {
             return (function.0)(head);
@@ -132,9 +172,15 @@ impl Shared {
             _ if is_recommended && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
             // Only the handler can know that it did nothing.
             Outcome::Done if !self.config.preset.is_final(status) => Outcome::Interrupted,
+            // Handlers pass on the `UNAVAILABLE` of a call that may have arrived.
+            _ if self.config.preset.is_grpc() && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,
             // A preset says which errors its senders expect again.
-            Outcome::Done if is_recommended && self.config.preset.is_none() && is_correctable(status) => {
-                if progress.in_this_run { Outcome::Done } else { Outcome::NothingDone }
+            Outcome::Done if is_recommended && self.config.preset.allows_corrections() && is_correctable(status) => {
+                if progress.in_this_run {
+                    Outcome::Done
+                } else {
+                    Outcome::NothingDone
+                }
             }
             outcome => outcome,
         }
@@ -158,39 +204,33 @@ impl Shared {
 
     /// Warns of a stored response that its handler probably did not mean to be final.
     pub(super) fn warn_of_stored(&self, id: &RecordId, head: &response::Parts, progress: Progress) {
-        if head.status.as_u16() < 400 || stated(head).is_some() {
+        let status = self.config.preset.status(head);
+        if status.as_u16() < 400 || stated(head).is_some() {
             return;
         }
         if progress.has_finished_steps {
-            self.warnings.error_over_steps.emit(&Event::ErrorStoredOverSteps(id, head.status));
-        } else if self.engine.policy.is_recommended && is_failure(head.status) {
-            self.warnings.failure.emit(&Event::FailureStored(id, head.status));
+            self.warnings.error_over_steps.emit(&Event::ErrorStoredOverSteps(id, status));
+        } else if self.engine.policy.is_recommended && is_failure(status) {
+            self.warnings.failure.emit(&Event::FailureStored(id, status));
         }
-        if matches!(head.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            self.warnings.denial.emit(&Event::DenialStored(id, head.status));
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            self.warnings.denial.emit(&Event::DenialStored(id, status));
         }
     }
 }
 
 /// Returns what a client concludes from a response.
 pub(super) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> Meaning {
-    let is_grpc_error = is_grpc_error(&head.headers) || trailers.is_some_and(is_grpc_error);
-    if (head.status.is_success() || head.status.is_redirection()) && !is_grpc_error {
+    let status = grpc::status(head, trailers);
+    if status.is_success() || status.is_redirection() {
         Meaning::Success
     } else if head.extensions.get() == Some(&Outcome::Done) {
         Meaning::Verdict
-    } else if is_failure(head.status) || Outcome::of_status(head.status) != Outcome::Done {
+    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done {
         Meaning::Failure
     } else {
         Meaning::Refusal
     }
-}
-
-/// Returns whether a gRPC response is an error. Its status is still 200, and the error is in the trailers, or in the
-/// headers if there is no message.
-fn is_grpc_error(fields: &HeaderMap) -> bool {
-    static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-    has(fields, &GRPC_STATUS) && fields[&GRPC_STATUS] != "0"
 }
 
 /// Returns the outcome that the handler has added to its response.

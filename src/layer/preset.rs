@@ -1,10 +1,18 @@
 //! The rules of the presets that no other option can express.
 
+mod form;
+pub(super) mod grpc;
+pub(super) mod webhook;
+
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts, response};
 use serde_json::json;
 
-use crate::{key, reject::Rejection, run::Function};
+use crate::{
+    key::{self, Scope},
+    reject::Rejection,
+    run::Function,
+};
 
 type Verify = dyn Fn(&Parts, &Bytes) -> bool + Send + Sync;
 
@@ -12,8 +20,11 @@ type Verify = dyn Fn(&Parts, &Bytes) -> bool + Send + Sync;
 #[derive(Debug, Clone)]
 pub(crate) enum Preset {
     None,
-    Webhook(Function<Verify>),
+    /// The check of the signature, and the scope unless the user sets another.
+    Webhook(Function<Verify>, Scope),
     AgenticCommerce,
+    Grpc,
+    Form,
 }
 
 /// The key of a request, if its response has to repeat it.
@@ -27,19 +38,33 @@ impl Preset {
     /// Returns whether the sender stops at this status. After any other, its retry has to run.
     pub(crate) fn is_final(&self, status: StatusCode) -> bool {
         match self {
-            Self::None => true,
-            Self::Webhook(_) => status.is_success(),
+            Self::None | Self::Grpc | Self::Form => true,
+            Self::Webhook(..) => status.is_success(),
             Self::AgenticCommerce => !status.is_server_error(),
         }
     }
 
+    /// Returns whether the sender may correct a refused request and keep its key.
+    pub(crate) fn allows_corrections(&self) -> bool {
+        matches!(self, Self::None | Self::Grpc | Self::Form)
+    }
+
+    /// Returns the HTTP status that says what a response says.
+    pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
+        if self.is_grpc() { grpc::status(head, None) } else { head.status }
+    }
+
+    pub(crate) fn is_grpc(&self) -> bool {
+        matches!(self, Self::Grpc)
+    }
+
     pub(crate) fn is_webhook(&self) -> bool {
-        matches!(self, Self::Webhook(_))
+        matches!(self, Self::Webhook(..))
     }
 
     pub(crate) fn verify(&self, head: &Parts, body: &Bytes) -> Result<(), Rejection> {
         match self {
-            Self::Webhook(verify) if !(verify.0)(head, body) => Err(Rejection::BadSignature),
+            Self::Webhook(verify, _) if !(verify.0)(head, body) => Err(Rejection::BadSignature),
             _ => Ok(()),
         }
     }
@@ -52,10 +77,12 @@ impl Preset {
     pub(crate) fn edit(&self, rejection: &Rejection, detail: &str, response: &mut Response<Bytes>) {
         match (self, rejection) {
             // The event is booked, and its sender reads only the status.
-            (Self::Webhook(_), Rejection::NotReplayable { status }) if status.is_success() => {
+            (Self::Webhook(..), Rejection::NotReplayable { status }) if status.is_success() => {
                 *response = Response::default();
             }
             (Self::AgenticCommerce, _) => flat_error(rejection, detail, response),
+            (Self::Grpc, _) => grpc::refuse(rejection, detail, response),
+            (Self::Form, _) => form::refuse(rejection, response),
             _ => {}
         }
     }

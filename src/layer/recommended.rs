@@ -28,7 +28,7 @@ impl<S> IdempotencyLayer<S> {
     ///   memory or a request without a key.
     ///
     /// Your own settings take precedence, whether you make them before or after this call. So do the rules of
-    /// [`webhook`](Self::webhook) and [`agentic_commerce`](Self::agentic_commerce), and an [`Outcome`](crate::Outcome)
+    /// presets such as [`webhook`](Self::webhook), and an [`Outcome`](crate::Outcome)
     /// in a response.
     ///
     /// ```
@@ -69,7 +69,8 @@ impl Shared {
         assert!(
             self.config.scope.is_some() || !self.engine.policy.is_recommended,
             "`IdempotencyLayer::recommended` needs a scope, which keeps the keys of your callers apart. Set it with \
-             `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`. If all callers share their keys, say so \
+             `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`, and for a `form` with `scope_cookie`. \
+             If all callers share their keys, say so \
              with `.scope(|_| Some(\"everyone\".into()))`"
         );
     }

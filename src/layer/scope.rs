@@ -6,13 +6,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Extensions, Method, Response, request::Parts};
+use http::{Extensions, Method, Response, header, request::Parts};
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt;
 
 use crate::{
+    fingerprint::Digest,
     key::Scope,
-    layer::{IdempotencyLayer, config::Config, framing::frame, outcome::Outcome, upload::discard},
+    layer::{IdempotencyLayer, config::Config, framing::frame, outcome::Outcome, preset::grpc, upload::discard},
     observe,
     reject::Rejection,
     run::Function,
@@ -54,6 +55,23 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     pub fn scope(self, scope: impl Fn(&Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
         self.scope_source(ScopeSource::Head(Function(Arc::new(scope))))
+    }
+
+    /// Sets the owner of a key to the browser that has the cookie with this name, so it also works for guests. A request
+    /// without the cookie is refused with 401. Default: no scope.
+    ///
+    /// Set the cookie to a random value, such as a UUID, when you show a [form](Self::form). Anyone who knows the value
+    /// counts as that browser. Do not use the cookie of a session: it changes at login, and under a new scope the same key
+    /// runs again. The scope is `cookie/` and the SHA-256 digest of the value in hexadecimal digits.
+    #[must_use]
+    pub fn scope_cookie(self, name: &str) -> Self {
+        let start = format!("{name}=");
+        self.scope(move |head| {
+            let lines = head.headers.get_all(header::COOKIE).iter();
+            let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+            let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(start.as_bytes()))?;
+            (!value.is_empty()).then(|| Scope::new(format!("cookie/{}", Digest::of(value).digits(64))))
+        })
     }
 
     /// Sets the owner of a key as [`scope`](Self::scope) does, with an async function that authenticates the caller.
@@ -146,7 +164,12 @@ pub(super) async fn authenticate<B: HttpBody<Data = Bytes>>(
             head.extensions.extend(extensions);
             return Ok(body);
         }
-        Err(refusal) => refusal.into_parts(),
+        Err(mut refusal) => {
+            if config.preset.is_grpc() {
+                grpc::refuse_caller(&mut refusal);
+            }
+            refusal.into_parts()
+        }
     };
     observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
     discard(head, pin!(body), config.request_limit).await;

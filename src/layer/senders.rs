@@ -1,14 +1,15 @@
-//! The options for senders with rules of their own: keys in the body, webhooks and other protocols.
+//! The options for senders with rules of their own: keys in the body, webhooks, forms and other protocols.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Method, request};
+use http::{Method, header, request};
 
 use crate::{
     key::{self, Scope},
     layer::{
         IdempotencyLayer,
+        config::REQUEST_LIMIT,
         fingerprinter::Fingerprinter,
         key_source::{KeySource, Place},
         preset::Preset,
@@ -18,6 +19,7 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MIB: usize = 1024 * 1024;
 
 /// Senders with rules of their own. The [guide](crate::guide::senders) has examples.
 impl<S> IdempotencyLayer<S> {
@@ -46,15 +48,20 @@ impl<S> IdempotencyLayer<S> {
     /// the raw body, and returns whether the signature is valid. It runs first, so a forged delivery gets
     /// [400](crate::Rejection::BadSignature) and can neither use up an ID nor read a response.
     ///
-    /// * POST, PUT, PATCH and DELETE are guarded and need an ID. **Other methods pass unverified.**
-    /// * Deliveries with the same scope and ID are the same event, whatever their path, headers and body. So no other
-    ///   layer on the store may use this scope.
+    /// * POST, PUT, PATCH and DELETE are guarded. **Other methods pass unverified.**
+    /// * Deliveries with the same scope and ID are the same event, whatever their path, headers and body. So the ID has
+    ///   to name the event, not its object, and no other layer on the store may use this scope. If one route serves
+    ///   several tenants, set a [`scope`](Self::scope) afterwards. For a batch of events, use [`Once`](crate::Once).
+    /// * An ID may have any length and any characters. A verified delivery without one, such as a handshake, reaches the
+    ///   handler unguarded, unless you set [`require_key`](Self::require_key) or [`guard_keyless`](Self::guard_keyless).
     /// * Only 2xx is final. After any other response, the next delivery runs.
     /// * A duplicate of a finished event gets 2xx. While the event is running, a duplicate waits for up to 10 s, unless
     ///   you have set a [`wait`](Self::wait). Then it gets 409, because the run may still fail.
-    /// * The [`retention`](Self::retention) is raised to 35 days.
+    /// * The [`retention`](Self::retention) is raised to 35 days, and the default
+    ///   [`request_limit`](Self::request_limit) to 2 MiB.
     ///
-    /// Options that you set afterwards take precedence.
+    /// Options that you set afterwards take precedence, except [`Fingerprinter::semantic`] alone, which would refuse more
+    /// redeliveries.
     ///
     /// # Panics
     ///
@@ -70,7 +77,9 @@ impl<S> IdempotencyLayer<S> {
         let scope = scope.into();
         assert!(!scope.is_empty(), "a webhook needs a scope that names its sender and endpoint");
         self.engine_mut().policy.wait.get_or_insert(Duration::from_secs(10));
-        self.preset(Preset::Webhook(Function(Arc::new(verify))), 35 * DAY, move |_| Some(scope.clone()))
+        self.preset(Preset::Webhook(Function(Arc::new(verify)), scope.clone()))
+            .own_records(35 * DAY, move |_| Some(scope.clone()))
+            .default_request_limit(2 * MIB)
             .methods([Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
             .key_source(id)
             .fingerprint(Fingerprinter::nothing())
@@ -87,7 +96,8 @@ impl<S> IdempotencyLayer<S> {
     ///   because the first run may have charged. Respond with [`Outcome::NothingDone`](crate::Outcome::NothingDone) to free the key for any body.
     /// * The [`retention`](Self::retention) is raised to 24 h.
     ///
-    /// Options that you set afterwards take precedence.
+    /// Options that you set afterwards take precedence, except [`Fingerprinter::semantic`] alone, which would refuse more
+    /// retries.
     ///
     /// # Panics
     ///
@@ -95,25 +105,84 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn agentic_commerce(self, caller: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
-        self.preset(Preset::AgenticCommerce, DAY, caller)
+        self.preset(Preset::AgenticCommerce)
+            .own_records(DAY, caller)
+            .require_key()
             .methods([Method::POST])
             .key_source(KeySource::header(key::HEADERS[0].clone()))
             .fingerprint(Fingerprinter::new().semantic_body())
     }
 
+    /// Sets the layer up for a gRPC server, such as tonic. The key is the metadata entry `idempotency-key`. Default: no
+    /// preset.
+    ///
+    /// * Refusals are gRPC statuses, also those of a [`scope_async`](Self::scope_async) function. If a retry can help,
+    ///   the code is `UNAVAILABLE`, with a pause for the client's retry policy.
+    /// * The handler's code counts as [its HTTP status would](crate::guide::senders#grpc), also with
+    ///   [`recommended`](Self::recommended). So `UNAVAILABLE` and `RESOURCE_EXHAUSTED` are not stored.
+    /// * If an error is in the trailers, an [`outcome`](Self::outcome) function is called a second time, with the trailers
+    ///   among the headers.
+    /// * The default [`request_limit`](Self::request_limit) is raised to a message of 4 MiB, as in gRPC.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the layer already has a preset.
+    #[must_use]
     #[track_caller]
-    fn preset(
+    pub fn grpc(self) -> Self {
+        // Five bytes precede each message.
+        self.preset(Preset::Grpc).default_request_limit(4 * MIB + 5)
+    }
+
+    /// Sets the layer up for HTML forms that have their key in the hidden field with this name. It includes
+    /// [`recommended`](Self::recommended), so it needs a scope, such as [`scope_cookie`](Self::scope_cookie). See the
+    /// [guide](crate::guide::forms). Default: no preset.
+    ///
+    /// * Each POST needs the field, in a body that is [URL-encoded or multipart](KeySource::form).
+    /// * The second request of a double click waits, and gets the first response **with its cookies**. So put the layer
+    ///   outside of your session middleware, and never let two visitors share a scope.
+    /// * A form that you show again with 400 or 422, before any step, can be corrected under the same key.
+    /// * Refusals are pages for people to read.
+    /// * The default [`request_limit`](Self::request_limit) is raised to 2 MiB.
+    ///
+    /// Options that you set afterwards take precedence.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is empty, or if the layer already has a preset. Without a scope, the layer panics when you add
+    /// it to a router or wrap a service in it.
+    #[must_use]
+    #[track_caller]
+    pub fn form(self, field: &str) -> Self {
+        self.preset(Preset::Form)
+            .recommended()
+            .key_source(KeySource::form(field))
+            .require_key()
+            .default_request_limit(2 * MIB)
+            .set(|config| config.not_replayed.retain(|name| name != header::SET_COOKIE))
+    }
+
+    #[track_caller]
+    fn preset(self, preset: Preset) -> Self {
+        assert!(self.shared.config.preset.is_none(), "a layer can have only one preset");
+        self.set(|config| config.preset = preset)
+    }
+
+    /// Changes the limit unless the user has.
+    fn default_request_limit(self, bytes: usize) -> Self {
+        if self.shared.config.request_limit == REQUEST_LIMIT { self.request_limit(bytes) } else { self }
+    }
+
+    /// For a preset that says whose keys these are, which responses are stored, and for how long.
+    fn own_records(
         self,
-        preset: Preset,
         least_retention: Duration,
         scope: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static,
     ) -> Self {
-        assert!(self.shared.config.preset.is_none(), "a layer can have only one preset");
         let retention = self.shared.engine.policy.retention.max(least_retention);
         let has_scope = self.shared.config.scope.is_some();
-        let layer = self.scope(scope).retention(retention).require_key();
-        let layer =
-            layer.set(|config| (config.preset, config.outcome, config.has_replaced_scope) = (preset, None, has_scope));
+        let layer = self.scope(scope).retention(retention);
+        let layer = layer.set(|config| (config.outcome, config.has_replaced_scope) = (None, has_scope));
         // If the subscriber is installed later, the first request warns.
         if has_scope && observe::is_heard() {
             layer.shared.warn_of_replaced_scope();

@@ -92,6 +92,10 @@ where
         match end {
             _ if run.has_ended() => {}
             Ok(()) => {
+                let unstored = match shared.depends_on_trailers(flow.trailers.as_deref()) {
+                    true => shared.unstored_by_trailers(&head, flow.trailers.as_deref(), &run).await,
+                    false => None,
+                };
                 let keep = shared.config.is_replayed(&head.headers);
                 let whole = flow.record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
                 if whole.is_none() {
@@ -99,7 +103,7 @@ where
                 }
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
                 let report = Report::new(Ending::Complete(stored), meaning(&head, flow.trailers.as_deref()));
-                if run.end(report, || ()).await.is_err() {
+                if run.end(unstored.unwrap_or(report), || ()).await.is_err() {
                     // A key has only one response, and a retry gets it.
                     end = Err("this response is not the one of its key".into());
                 }

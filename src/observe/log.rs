@@ -100,6 +100,22 @@ pub(super) fn emit(event: &Event<'_>) {
             "a preset (`webhook` or `agentic_commerce`) has replaced the scope function that was set before it, so that \
              function neither separates nor checks callers. Set it after the preset, or give this route a layer of its own"
         ),
+        Event::DeliveryRefused(name, detail) => warn!(
+            target: TARGET,
+            { idempotency.outcome = name, reason = detail },
+            "a webhook was refused, and its sender cannot correct it, so the event may be lost. For a large one, raise \
+             `request_limit`. For a batch, use `Once`. Otherwise check the layer's key source, scope and fingerprint"
+        ),
+        Event::DeliveryWithoutId => warn!(
+            target: TARGET,
+            "a verified webhook has no ID, so each of its deliveries runs. That is right for a handshake. Otherwise correct \
+             the key source, and set `require_key` to refuse such deliveries"
+        ),
+        Event::EndpointsShareScope => warn!(
+            target: TARGET,
+            "webhooks arrive on several paths that share one scope, so an event that is sent to two of them runs only \
+             for the first. If the paths stand for different receivers, set a `scope` after `webhook`"
+        ),
         Event::ErrorStoredOverSteps(id, status) => {
             let hash = id.key_hash();
             warn!(

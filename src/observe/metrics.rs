@@ -85,6 +85,9 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::ReceiptOverError(..)
         | Event::TransactionMisused(_)
         | Event::ScopeReplaced
+        | Event::DeliveryRefused(..)
+        | Event::DeliveryWithoutId
+        | Event::EndpointsShareScope
         | Event::ErrorStoredOverSteps(..)
         | Event::DenialStored(..)
         | Event::Mismatch

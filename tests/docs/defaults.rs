@@ -95,7 +95,7 @@ fn every_documented_default_is_the_real_one() {
             ("max_steps", steps) => &format!("{steps},"),
             (_, "no preset") if defaults.contains(" preset: None") => continue,
             // It sets the field of `scope`.
-            ("scope_async", "none") if defaults.contains(" scope: None") => continue,
+            ("scope_async" | "scope_cookie", "none") if defaults.contains(" scope: None") => continue,
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
             // `http::stream_ends` measures it.

@@ -1,5 +1,7 @@
 //! tonic, client and server: replays with metadata and status, deadlines, and streams.
 
+mod preset;
+
 use std::{net::SocketAddr, time::Duration};
 
 use axum::{Router, extract, routing::post};
@@ -56,10 +58,13 @@ async fn serve(charges: &Charges, layer: IdempotencyLayer<MemoryStore>) -> Socke
     let streaming = post(async |request: extract::Request| {
         server::Grpc::new(codec()).server_streaming(service_fn(watch), request).await
     });
-    let routes = Routes::from(Router::new().route(CHARGE, unary).route(WATCH, streaming));
+    listen(Router::new().route(CHARGE, unary).route(WATCH, streaming), layer).await
+}
+
+async fn listen(methods: Router, layer: IdempotencyLayer<MemoryStore>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = Server::builder().layer(layer).add_routes(routes);
+    let server = Server::builder().layer(layer).add_routes(Routes::from(methods));
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
     address
 }

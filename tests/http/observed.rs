@@ -1,6 +1,7 @@
 //! What operators see: each request once, by what it came to, and never a key, a scope or a body.
 
 mod around;
+mod deliveries;
 mod drivers;
 mod endings;
 mod exporter;

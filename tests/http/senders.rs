@@ -1,16 +1,22 @@
 //! Requests as senders make them: keys in the body, webhooks, retries that are built anew, and other protocols.
 
 mod agentic_commerce;
+mod deliveries;
 mod iceberg;
 mod key_source;
+mod pairs;
 mod semantic;
 mod status;
 mod webhooks;
+
+#[path = "../../checks/senders/src/recipes/lambda.rs"]
+mod lambda;
 
 /// The examples of `docs/senders.md`.
 mod recipes {
     pub(super) mod iceberg;
     pub(super) mod status;
+    pub(super) mod teams;
 }
 
 use std::{sync::Arc, time::Duration};
@@ -85,7 +91,7 @@ impl Shop {
 
     fn send(&self, method: &str, path: &str, lines: &[Line], body: &str) -> impl Future<Output = Answer> + use<> {
         let request = Request::builder().method(method).uri(self.server.uri(path));
-        let request = lines.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = lines.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         let response = Http::each()[0].send(request.body(body.to_owned().into()).unwrap());
         async { response.await.unwrap() }
     }

@@ -3,6 +3,7 @@
 mod bodies;
 mod disconnects;
 mod example;
+mod forms;
 mod handlers;
 #[rustfmt::skip]
 #[allow(opaque_hidden_inferred_bound, reason = "it names the types of the extractors")]

@@ -1,8 +1,12 @@
-//! Reads a query or an `application/x-www-form-urlencoded` body.
+//! Reads the fields of a query or a form.
 //!
 //! Fields stay bytes. A parser that returns text replaces invalid UTF-8, which would make `%FE` and `%FF` equal.
 
 use std::borrow::Cow;
+
+use http::HeaderMap;
+
+use super::multipart::{self, MediaType, Split};
 
 pub(super) struct Field<'a> {
     pub(super) name: Cow<'a, [u8]>,
@@ -10,6 +14,22 @@ pub(super) struct Field<'a> {
     pub(super) value: Option<Cow<'a, [u8]>>,
     /// The length of the name before its first `[]`. The order of `a[][x]` and `a[][y]` says which belong together.
     stem: usize,
+}
+
+/// Returns the values of the fields with this name. A body that is not a form has none.
+pub(crate) fn form_values<'a>(headers: &HeaderMap, body: &'a [u8], name: &str) -> Vec<Cow<'a, [u8]>> {
+    match MediaType::of(headers).as_ref().map(|media_type| &*media_type.essence) {
+        None | Some("application/x-www-form-urlencoded") => {
+            let fields = body.split(|byte| *byte == b'&').map(field).filter(|field| field.name == name.as_bytes());
+            fields.map(|field| field.value.unwrap_or_default()).collect()
+        }
+        Some("multipart/form-data") => {
+            let split = multipart::boundary(headers).and_then(|boundary| Split::new(body, &boundary.value));
+            let parts = split.into_iter().flat_map(|split| split.parts);
+            parts.filter_map(|part| multipart::content_if_named(part, name)).map(Cow::Borrowed).collect()
+        }
+        Some(_) => Vec::new(),
+    }
 }
 
 /// Returns the decoded fields, sorted by the stems of their names. Fields with the same stem keep their order.

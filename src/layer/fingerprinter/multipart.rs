@@ -175,6 +175,16 @@ impl<'a> Split<'a> {
     }
 }
 
+/// Returns the content of a part if it is the field of a form with this name (RFC 7578, section 4.2).
+pub(super) fn content_if_named<'a>(part: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let end = part.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let headers = String::from_utf8_lossy(&part[..end]);
+    let mut lines = headers.lines().filter_map(|line| line.split_once(':'));
+    let (_, disposition) = lines.find(|(header, _)| header.eq_ignore_ascii_case("content-disposition"))?;
+    let is_name = |parameter: &Parameter<'_>| parameter.name.eq_ignore_ascii_case("name") && parameter.value == name;
+    parameters(disposition)?.iter().any(is_name).then(|| &part[end + 4..])
+}
+
 /// Returns the text before and after the first delimiter.
 fn split_at<'a>(text: &'a [u8], delimiter: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let at = text.windows(delimiter.len()).position(|window| window[0] == b'-' && window == delimiter)?;

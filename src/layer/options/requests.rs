@@ -124,6 +124,11 @@ impl<S> IdempotencyLayer<S> {
     /// body, and the credentials while no scope is set; see [`Fingerprinter`].
     #[must_use]
     pub fn fingerprint(self, fingerprinter: Fingerprinter) -> Self {
+        // Code that asks for equal retries, such as the recipe for Lambda, must not make a preset refuse them.
+        let config = &self.shared.config;
+        if !config.preset.is_none() && fingerprinter.adds_no_leniency_to(&config.fingerprint) {
+            return self;
+        }
         self.set(|config| (config.fingerprint, config.has_own_fingerprint) = (fingerprinter, true))
     }
 

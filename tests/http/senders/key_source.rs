@@ -37,7 +37,7 @@ async fn a_bad_body_gets_400_with_the_cause_and_leaves_no_record() {
     let shop = Shop::open(layer_on(&store).key_source(KeySource::json_fields(["/type", "/data/id"]))).await;
     let with = |id: &str| format!(r#"{{"type":"paid","data":{{"id":{id}}}}}"#);
     for (body, cause) in [
-        (String::new(), "not valid JSON"),
+        (" ".to_owned(), "not valid JSON"),
         ("id=1".to_owned(), "not valid JSON"),
         (with("1") + "x", "not valid JSON"),
         ("[".repeat(100_000), "not valid JSON"),
@@ -63,12 +63,60 @@ async fn a_bad_body_gets_400_with_the_cause_and_leaves_no_record() {
 async fn a_body_without_a_key_passes_through_unless_one_is_required() {
     let layer = layer().key_source(KeySource::json("/request_id"));
     let (optional, required) = (Shop::open(layer.clone()).await, Shop::open(layer.require_key()).await);
-    for (run, body) in [(1, "{}"), (2, "{}"), (3, r#"{"request_id":null}"#)] {
+    for (run, body) in [(1, "{}"), (2, "{}"), (3, r#"{"request_id":null}"#), (4, "")] {
         assert_eq!(json(&optional.post(&[], body).await), serde_json::json!({ "run": run, "body": body }));
         let refused = required.post(&[KEY], body).await;
         assert!(refused.problem() == "key-missing" && refused.text().contains("/request_id"), "{refused:?}");
     }
     assert_eq!(required.send("GET", "/pay", &[], "").await.status, 201);
+}
+
+#[tokio::test]
+async fn a_key_is_found_under_each_of_its_spellings() {
+    let shop = Shop::open(layer().key_source(KeySource::json_any(["/request_id", "/requestId"]))).await;
+    for (body, key) in [
+        (r#"{"request_id":"a"}"#, "a"),
+        (r#"{"requestId":"b"}"#, "b"),
+        (r#"{"requestId":"c","request_id":"c"}"#, "c"),
+        (r#"{"requestId":"d","request_id":""}"#, "d"),
+    ] {
+        assert_eq!(json(&shop.post(&[], body).await)["key"], key);
+        assert!(shop.post(&[], body).await.is_replay());
+    }
+    assert_eq!(shop.post(&[], r#"{"requestId":"a"}"#).await.problem(), "key-reused");
+    assert_eq!(shop.post(&[], r#"{"requestId":"e","request_id":"f"}"#).await.problem(), "key-malformed");
+    for (run, body) in (5..).zip(["", "{}", r#"{"request_id":""}"#]) {
+        assert_eq!(json(&shop.post(&[], body).await), serde_json::json!({ "run": run, "body": body }));
+    }
+}
+
+#[tokio::test]
+async fn a_key_is_found_in_a_form_of_either_encoding() {
+    const FORM: &str = "application/x-www-form-urlencoded; charset=UTF-8";
+    const PARTS: &str = "multipart/form-data; boundary=B";
+    let part =
+        |name: &str, content: &str| format!("--B\r\ncontent-Disposition: form-data; {name}\r\n\r\n{content}\r\n");
+    let file = part(r#"name="photo"; filename="Müller; name=key""#, &part("name=key", "no").replace("--B", "--C"));
+    let shop = Shop::open(layer().key_source(KeySource::form("key")).require_key()).await;
+    for (kind, body, expected) in [
+        (FORM, "monkey=no&k%65y=a+%62&note=key%3Dno".to_owned(), Ok("a b")),
+        (FORM, "key=c&key=c".to_owned(), Ok("c")),
+        (PARTS, file.clone() + &part(r#"name="key""#, "d+%62") + "--B--\r\n", Ok("d+%62")),
+        (FORM, "key=e&key=f".to_owned(), Err("key-malformed")),
+        (FORM, "key=".to_owned(), Err("key-malformed")),
+        (FORM, "key=%FF".to_owned(), Err("key-malformed")),
+        (FORM, String::new(), Err("key-missing")),
+        (PARTS, file + "--B--", Err("key-missing")),
+        (PARTS, part("name=key", "unfinished"), Err("key-missing")),
+        (JSON.1, r#""&key=g&""#.to_owned(), Err("key-missing")),
+    ] {
+        let response = shop.post(&[(JSON.0, kind)], &body).await;
+        match expected {
+            Ok(key) => assert_eq!([&json(&response)["key"], &json(&response)["body"]], [key, &body]),
+            Err(problem) => assert_eq!(response.problem(), problem, "{body}"),
+        }
+    }
+    assert_eq!(shop.runs.total(), 3);
 }
 
 /// The key and the refusals of OASIS Repeatable Requests.

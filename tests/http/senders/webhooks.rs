@@ -40,7 +40,6 @@ async fn an_unsigned_delivery_neither_uses_up_an_id_nor_reads_its_response() {
         for (method, lines) in [("POST", &[ID][..]), ("POST", &[]), ("PUT", &[ID])] {
             assert_eq!(shop.send(method, "/pay", lines, "").await.problem(), "bad-signature");
         }
-        assert_eq!(shop.post(&[SIGNED], "").await.problem(), "key-missing");
         assert_eq!((store.len().await, shop.runs.total()), (records, 0));
         assert_eq!(json(&shop.post(&[ID, SIGNED], "").await)["attempt"], 1);
     }

@@ -1,11 +1,12 @@
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::json;
-use tower_idempotency::{IdempotencyLayer, KeySyntax, Outcome};
+use tower_idempotency::{IdempotencyLayer, KeySyntax, OnAbandoned, Outcome};
 
 pub fn iceberg<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
     layer
         .methods([Method::POST, Method::DELETE])
         .key_syntax(KeySyntax::new().uuid_only())
+        .on_abandoned(OnAbandoned::Refuse)
         .outcome(
             |response| if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(response) },
         )

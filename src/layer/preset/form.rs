@@ -1,0 +1,73 @@
+//! The refusals of the preset for forms, as pages for the person who has submitted the form.
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, header};
+
+use crate::reject::Rejection;
+
+/// Turns the response for a rejection into a page.
+pub(super) fn refuse(rejection: &Rejection, response: &mut Response<Bytes>) {
+    let (title, advice) = words(rejection);
+    let (name, advice) = (rejection.name(), advice.replace('&', "&amp;").replace('<', "&lt;"));
+    *response.body_mut() = format!(
+        r#"<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="color-scheme" content="light dark">
+<title>{title}</title>
+<body style="font-family: system-ui, sans-serif; line-height: 1.5; max-width: 36rem; margin: 3rem auto; padding: 0 1rem">
+<h1>{title}</h1>
+<p>{advice}</p>
+<p><small>Error code: {name}</small></p>
+</body>
+</html>
+"#
+    )
+    .into();
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+}
+
+/// Returns the title and the advice. Reloading sends the same key, so it is always safe. A new form has a new key, so the
+/// advice never suggests one while the first may have taken effect.
+fn words(rejection: &Rejection) -> (&'static str, &'static str) {
+    const NOT_SENT: &str = "The form was not submitted";
+    const SENT: &str = "This form was already submitted";
+    match rejection {
+        Rejection::KeyMissing | Rejection::KeyMalformed(_) | Rejection::BadSignature => {
+            (NOT_SENT, "The form is out of date. Go back, reload the page, and fill it in again.")
+        }
+        Rejection::UnknownCaller => {
+            (NOT_SENT, "This site did not recognize you. Allow its cookies or sign in, and open the form again.")
+        }
+        Rejection::BodyTooLarge { .. } => {
+            (NOT_SENT, "It is too large. Go back, and choose smaller files or less text.")
+        }
+        Rejection::BodyIncomplete => (NOT_SENT, "The upload was interrupted. Reload this page to send it again."),
+        Rejection::StoreRejected => (NOT_SENT, "This site has a fault. Please contact us."),
+        Rejection::Custom { detail, .. } => (NOT_SENT, detail),
+        Rejection::Mismatch => (
+            SENT,
+            "Your changes were not applied. Check what became of the first submission. To make another one, open the form \
+             again.",
+        ),
+        Rejection::NotReplayable { .. } => {
+            (SENT, "Its result cannot be shown again. Check it before you fill in a new form.")
+        }
+        Rejection::InFlight => (
+            "The form is still being processed",
+            "Reload this page in a moment to see the result. It will not be processed twice.",
+        ),
+        Rejection::StoreUnavailable
+        | Rejection::StoreFull
+        | Rejection::TooManyRuns
+        | Rejection::NotCommitted
+        | Rejection::TimedOut => (
+            "The form cannot be processed right now",
+            "Reload this page in a moment to try again. Do not fill in a new form, because this one may have arrived.",
+        ),
+        Rejection::OutcomeUnknown | Rejection::RecordDamaged => {
+            ("This form may have been processed", "Please contact us before you fill in a new one.")
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The IDs of deliveries, and the warnings about them. A sender cannot correct what it has signed.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use http::request::Parts;
+use sha2::{Digest, Sha256};
+
+use super::Preset;
+use crate::{
+    fingerprint::hex,
+    key::{IdempotencyKey, KeyError, KeySyntax, json},
+    layer::{
+        config::Shared,
+        fingerprinter::{form_values, sent_uri},
+        key_source::{Fields, KeySource, Place},
+    },
+    observe::{Event, Throttle},
+    reject::Rejection,
+    store::RecordId,
+};
+
+/// What a layer has logged about deliveries.
+#[derive(Debug, Default)]
+pub(crate) struct Warnings {
+    refused: Throttle,
+    /// Anyone can cause this warning, so it must not hide the others.
+    too_large: Throttle,
+    without_id: Throttle,
+    second_path: Throttle,
+    first_path: OnceLock<String>,
+}
+
+impl KeySource {
+    /// Returns the key of a verified delivery. An ID that is not a valid key is replaced by its digest.
+    pub(crate) fn event(
+        &self,
+        syntax: KeySyntax,
+        head: &Parts,
+        body: &Bytes,
+    ) -> Result<Option<IdempotencyKey>, Rejection> {
+        use KeyError::{Blank, ControlCharacter, Empty, MissingField, NotAscii, TooLong, WrongType};
+
+        if matches!(&self.place, Place::Json(pointers, ..) if json::is_batch(pointers, body)) {
+            return Err(Rejection::KeyMalformed(KeyError::Batch));
+        }
+        match self.key(syntax, head, body) {
+            Err(Rejection::KeyMalformed(
+                Blank | ControlCharacter | Empty | MissingField | NotAscii | TooLong | WrongType,
+            )) if !syntax.uuid_only => Ok(digest(&self.parts(head, body)?, body)),
+            key => key,
+        }
+    }
+
+    /// Returns the parts of an ID as they were sent, with `None` for those that are missing.
+    fn parts(&self, head: &Parts, body: &Bytes) -> Result<Vec<Option<Vec<u8>>>, Rejection> {
+        Ok(match &self.place {
+            Place::Header(name) => vec![head.headers.get(name).map(|value| value.as_bytes().to_vec())],
+            Place::Form(name) => vec![form_values(&head.headers, body, name).first().map(|value| value.to_vec())],
+            Place::Json(pointers, fields, _) => {
+                let texts = json::texts(pointers, body).map_err(Rejection::KeyMalformed)?.into_iter();
+                let mut parts = texts.map(|text| text.map(String::into_bytes));
+                match fields {
+                    Fields::Parts => parts.collect(),
+                    Fields::Spellings => vec![parts.find(|part| !is_blank(part.as_deref())).flatten()],
+                }
+            }
+            Place::Unknown => vec![(self.read.0)(head, body)?.map(|key| key.as_str().into())],
+        })
+    }
+}
+
+impl Shared {
+    /// Warns if a verified delivery suggests a mistake in the set-up.
+    pub(crate) fn check_delivery(&self, head: &Parts, id: Option<&RecordId>) {
+        let (Preset::Webhook(_, own), warnings) = (&self.config.preset, &self.warnings.webhook) else { return };
+        let Some(id) = id else { return warnings.without_id.emit(&Event::DeliveryWithoutId) };
+        let path = sent_uri(head).path();
+        if id.scope() == own && warnings.first_path.get_or_init(|| path.to_owned()) != path {
+            warnings.second_path.emit(&Event::EndpointsShareScope);
+        }
+    }
+
+    /// Warns if a delivery is refused for a reason that its redeliveries will meet too.
+    pub(crate) fn warn_of_refused_delivery(&self, rejection: &Rejection) {
+        let throttle = match rejection {
+            _ if !self.config.preset.is_webhook() => return,
+            Rejection::BodyTooLarge { .. } => &self.warnings.webhook.too_large,
+            Rejection::KeyMissing
+            | Rejection::KeyMalformed(_)
+            | Rejection::UnknownCaller
+            | Rejection::Mismatch
+            | Rejection::OutcomeUnknown
+            | Rejection::Custom { .. } => &self.warnings.webhook.refused,
+            _ => return,
+        };
+        throttle.emit(&Event::DeliveryRefused(rejection.name(), &rejection.detail()));
+    }
+}
+
+/// Returns the key for these parts, or `None` if they say nothing. Records are stored under it, so its format must not
+/// change.
+fn digest(parts: &[Option<Vec<u8>>], body: &[u8]) -> Option<IdempotencyKey> {
+    if parts.iter().all(|part| is_blank(part.as_deref())) {
+        return None;
+    }
+    let mut hash = Sha256::new();
+    for part in parts {
+        // The other parts may not tell two events apart, so the body stands in for one that is missing.
+        let bytes = part.as_deref().unwrap_or(body);
+        hash.update((bytes.len() as u64).to_be_bytes());
+        hash.update(bytes);
+    }
+    Some(IdempotencyKey::new(&format!("sha256-{}", hex(&hash.finalize()))).expect("it is short and printable"))
+}
+
+fn is_blank(part: Option<&[u8]>) -> bool {
+    part.is_none_or(|part| part.trim_ascii().is_empty())
+}
