@@ -51,7 +51,8 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// # Panics
     ///
-    /// Without a scope, the layer panics when you add it to a router or wrap a service in it.
+    /// Without a scope, the layer panics when it wraps a service. A router does that when you add the layer, or,
+    /// for the layer of a single method, when it gets its state or its first connection.
     #[must_use]
     pub fn recommended(mut self) -> Self {
         self.engine_mut().recommend();

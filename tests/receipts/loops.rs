@@ -169,3 +169,22 @@ async fn joined_receipts_take_about_as_much_room_as_a_sequence_and_the_next_atte
         assert_eq!(shop.charges().await.len(), 80);
     }
 }
+
+#[tokio::test]
+async fn a_clash_of_steps_that_never_finished_does_not_block_a_corrected_handler() {
+    let (once, refunded) = (Once::new(MemoryStore::new()), Refunded::default());
+    let clashing = deliver(&once, async |attempt| {
+        let hanging = || attempt.step("book", |_| std::future::pending());
+        futures_util::future::try_join(hanging(), hanging()).await.map(|((), ())| ())
+    });
+    assert!(!clashing.await);
+    for is_last in [false, true] {
+        let refunded = refunded.clone();
+        let corrected = deliver(&once, async move |attempt| {
+            book(attempt, "book".to_owned(), 1, refunded).await.map_err(StepError::Failed)?;
+            if is_last { Ok(()) } else { Err(StepError::Failed("crash".to_owned())) }
+        });
+        assert_eq!(corrected.await, is_last);
+    }
+    assert_eq!(*refunded.lock().unwrap(), [1]);
+}

@@ -150,6 +150,8 @@ impl Journal {
 
     pub(super) fn begin(&mut self, name: &str) {
         let step = self.step(name);
+        // A clash in an earlier attempt concerned a result that was never saved.
+        step.stored.is_void &= step.has_run;
         (step.stage, step.has_run) = (Stage::Running, true);
     }
 
