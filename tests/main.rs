@@ -100,10 +100,23 @@ mod recommended {
 
 /// The real engine on paused time, with generated handlers and faults.
 mod simulation {
+    pub(crate) mod client;
+    mod handler;
+    pub(crate) mod ledger;
+    pub(crate) mod program;
+    pub(crate) mod report;
+    pub(crate) mod world;
+
     mod histories;
-    mod ledger;
     mod network;
-    mod program;
+    mod transactions;
+}
+
+/// The handlers and the ledger of the simulation, on real databases.
+mod generated {
+    mod database;
+    mod dialect;
+    mod histories;
 }
 
 /// The kit for authors of a store: it catches wrong stores, and each of ours passes it.

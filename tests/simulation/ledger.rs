@@ -9,81 +9,152 @@ use fastrand::Rng;
 use tokio::time::Instant;
 use tower_idempotency::StoredResponse;
 
+use super::{client::Answer, handler::Failure, world::Trouble};
+
+const ONE_RESPONSE: &str = "a final response is what every later retry gets";
+const ALL_WRITES: &str = "a reported success has each of its writes exactly once";
+const NO_WRITES: &str = "a run that reports a rollback has left no write";
+const NO_MISTAKE: &str = "a mistake in the handler never turns into a success";
+
 /// The ledger of a history. Clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Ledger(Arc<Mutex<Entries>>);
+pub(crate) struct Ledger(Arc<Mutex<Entries>>);
 
-#[derive(Debug)]
-pub(super) struct Entries {
-    pub(super) rng: Rng,
+#[derive(Debug, Default)]
+pub(crate) struct Entries {
     /// Whether the faults have stopped.
-    pub(super) is_healed: bool,
+    pub(crate) is_healed: bool,
     pub(super) refuses_reruns: bool,
-    /// Whether anything has happened outside of the database.
-    pub(super) has_effect: bool,
+    /// Whether anything has happened outside of the transaction of a run.
+    pub(crate) has_effect: bool,
     /// Whether a process has died, the engine has failed a step, or a run has ended without saying that it did nothing.
     pub(super) may_be_unknown: bool,
-    /// The steps that the engine has reported as finished.
-    pub(super) finished: BTreeSet<String>,
+    /// Whether a call that is a mistake has returned `Ok`.
+    pub(super) has_passed_mistake: bool,
+    /// The steps that the engine has reported as finished, each with its key.
+    pub(super) finished: BTreeMap<String, String>,
     /// The committed writes.
-    pub(super) rows: Vec<String>,
-    /// The committed receipts, by the hash of their name.
-    pub(super) receipts: BTreeMap<String, StoredResponse>,
-    /// The names of their transactions.
-    pub(super) committed: BTreeSet<String>,
+    pub(crate) rows: Vec<Row>,
+    /// The receipts in the simulated database, by their key and the hash of their name.
+    pub(super) receipts: BTreeMap<String, BTreeMap<String, StoredResponse>>,
+    /// The runs whose response the store has failed to confirm. The client gets it all the same.
+    pub(super) unconfirmed: BTreeSet<usize>,
+    /// A run's number is its position.
+    pub(crate) runs: Vec<RunEntry>,
     /// The first promise that was broken. The history ends there.
     pub(super) broken: Option<&'static str>,
     pub(super) history: Vec<String>,
+    /// The ingredients, troubles and reactions that have occurred.
+    pub(super) occurred: BTreeSet<String>,
+    seed: u64,
+    /// One for each place, so the order of joined futures does not change their luck.
+    dice: BTreeMap<String, Rng>,
     calls: usize,
-    runs: usize,
-    success: Option<String>,
-    start: Instant,
+    /// The run whose response is final.
+    settled: Option<usize>,
+    first_answer: Option<usize>,
+    start: Option<Instant>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Row {
+    pub(crate) name: String,
+    /// The run in whose transaction it was written, or `None` for a transaction with a receipt.
+    pub(crate) run: Option<usize>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RunEntry {
+    pub(super) is_nested: bool,
+    /// What the handler has returned. A success names the rows that it believes to exist.
+    pub(super) ending: Option<Result<Vec<String>, Failure>>,
+    /// The rows that its transaction has accepted.
+    pub(crate) written: Vec<String>,
+    /// The rows whose `commit_once` has failed, so the handler believes that they do not exist.
+    pub(super) denied: BTreeSet<String>,
+    pub(crate) transaction: Fate,
+    /// Whether the engine has a reason to replace its response by a request for a retry.
+    pub(crate) is_in_doubt: bool,
+    /// Whether one of its steps, receipts or writes has succeeded.
+    pub(super) has_progress: bool,
+    /// Whether the set-up says that its response is an interruption.
+    pub(super) is_interrupted: bool,
+}
+
+/// What has become of the transaction of a run, from best to worst.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fate {
+    #[default]
+    Sound,
+    /// The handler has used it where it must not.
+    Misused,
+    /// It is open, and the database will refuse to commit it.
+    Doomed,
+    /// The server or the driver has ended it.
+    Ended,
 }
 
 impl Ledger {
-    pub(super) fn new(rng: Rng, refuses_reruns: bool) -> Self {
-        Self(Arc::new(Mutex::new(Entries {
-            rng,
-            is_healed: false,
-            refuses_reruns,
-            has_effect: false,
-            may_be_unknown: false,
-            finished: BTreeSet::new(),
-            rows: Vec::new(),
-            receipts: BTreeMap::new(),
-            committed: BTreeSet::new(),
-            broken: None,
-            history: Vec::new(),
-            calls: 0,
-            runs: 0,
-            success: None,
-            start: Instant::now(),
-        })))
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(Entries { seed, start: Some(Instant::now()), ..Entries::default() })))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Entries> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().unwrap()
     }
 
     /// Returns a number below `sides`. Low numbers are harmless, and it is 0 once the faults have stopped.
-    pub(super) fn roll(&self, sides: u64) -> u64 {
+    pub(crate) fn roll(&self, place: &str, sides: u64) -> u64 {
         let mut entries = self.lock();
-        if entries.is_healed { 0 } else { entries.rng.u64(..sides) }
+        if entries.is_healed { 0 } else { entries.dice(place).u64(..sides) }
     }
 
-    pub(super) fn note(&self, event: String) {
+    /// Returns one of these troubles in a third of all calls.
+    pub(crate) fn trouble(&self, place: &str, troubles: &[Trouble]) -> Option<Trouble> {
+        let count = troubles.len() as u64;
+        self.roll(place, 3 * count).checked_sub(2 * count).map(|index| troubles[index as usize])
+    }
+
+    pub(crate) fn note(&self, event: String) {
         self.lock().note(event);
+    }
+
+    /// Notes an ingredient, a trouble or a reaction.
+    pub(crate) fn occurs(&self, what: impl Into<String>) {
+        self.lock().occurred.insert(what.into());
+    }
+
+    pub(crate) fn befalls(&self, run: usize, fate: Fate) {
+        let mut entries = self.lock();
+        entries.note(format!("the transaction of run {run} is {fate:?}"));
+        entries.may_be_unknown = true;
+        entries.runs[run].transaction = fate.max(entries.runs[run].transaction);
+    }
+}
+
+impl RunEntry {
+    /// Returns whether the handler has asked for a commit.
+    fn commits(&self) -> bool {
+        matches!(self.ending, Some(Ok(_) | Err(Failure::DeclinedAndDone)))
     }
 }
 
 impl Entries {
+    pub(super) fn dice(&mut self, place: &str) -> &mut Rng {
+        if !self.dice.contains_key(place) {
+            let seed = place.bytes().fold(!self.seed, |seed, byte| Rng::with_seed(seed).u64(..) ^ u64::from(byte));
+            self.dice.insert(place.to_owned(), Rng::with_seed(seed).fork());
+        }
+        self.dice.get_mut(place).unwrap()
+    }
+
     fn note(&mut self, event: String) {
         if self.broken.is_none() {
-            self.history.push(format!("{:>6} ms  {event}", self.start.elapsed().as_millis()));
+            self.history.push(format!("{:>6} ms  {event}", self.start.unwrap().elapsed().as_millis()));
         }
     }
 
-    pub(super) fn require(&mut self, holds: bool, promise: &'static str) {
+    pub(crate) fn require(&mut self, holds: bool, promise: &'static str) {
         if !holds {
             self.broken.get_or_insert(promise);
         }
@@ -97,26 +168,104 @@ impl Entries {
     }
 
     /// Returns the number of the run.
-    pub(super) fn run_begins(&mut self, instance: usize, attempt: u32) -> usize {
-        self.runs += 1;
-        self.note(format!("run {} begins on instance {instance} as attempt {attempt}", self.runs));
-        self.require(!(self.has_effect && self.refuses_reruns), "Refuse never reruns");
-        self.require(!(self.has_effect && attempt == 1), "a second run is always told");
-        self.runs
+    pub(super) fn run_begins(&mut self, key: &str, attempt: u32, is_nested: bool) -> usize {
+        let run = self.runs.len();
+        self.runs.push(RunEntry { is_nested, ..RunEntry::default() });
+        self.note(format!("run {run} begins as attempt {attempt} of the key {key}"));
+        if !is_nested {
+            self.require(!(self.has_effect && self.refuses_reruns), "Refuse never reruns");
+            self.require(!(self.has_effect && attempt == 1), "a second run is always told");
+        }
+        run
     }
 
     pub(super) fn step_begins(&mut self, run: usize, name: &str) {
         self.note(format!("run {run} begins step {name}"));
-        self.require(!self.finished.contains(name), "a finished step never runs again");
+        self.require(!self.finished.contains_key(name), "a finished step never runs again");
     }
 
-    /// Judges a success, which names its run and then the rows that it claims to have written.
-    pub(super) fn success(&mut self, answer: &str) {
-        self.note(format!("a client gets {answer:?}, and the rows are {:?}", self.rows));
-        let is_written = answer.split(',').skip(1).all(|row| self.rows.iter().any(|other| other == row));
-        self.require(is_written, "a reported success has all its writes");
-        self.require(BTreeSet::from_iter(&self.rows).len() == self.rows.len(), "a write commits once");
-        let is_same = self.success.get_or_insert_with(|| answer.to_owned()) == answer;
-        self.require(is_same || !self.refuses_reruns, "without reruns, a key has one response");
+    pub(super) fn has_row(&self, name: &str) -> bool {
+        self.rows.iter().any(|row| row.name == name)
+    }
+
+    /// Judges what a client gets. A response that looks final and was not stored shows when a retry gets another one.
+    pub(crate) fn answer(&mut self, answer: Answer) {
+        let rows: Vec<_> = self.rows.iter().map(|row| &row.name).collect();
+        self.note(format!("a client gets {answer:?}, and the rows are {rows:?}"));
+        if let Answer::ResponseOf(run) = answer {
+            let is_same = *self.first_answer.get_or_insert(run) == run;
+            self.require(is_same || !self.refuses_reruns, "without reruns, a key has one response");
+            if self.unconfirmed.contains(&run) { self.judge_response(run) } else { self.settle(run) }
+        }
+        self.judge_rows();
+    }
+
+    /// Also judges what holds only if the store is reliable and one client retries. `first_run` is the number that a run
+    /// of this delivery has.
+    pub(crate) fn reliable_answer(&mut self, answer: Answer, first_run: usize, stores_errors: bool) {
+        let settled = self.settled;
+        self.answer(answer);
+        self.require(settled.is_none_or(|run| answer == Answer::ResponseOf(run)), ONE_RESPONSE);
+        let Some(run) = self.runs.get(first_run) else { return };
+        let is_due = match run.ending {
+            Some(Ok(_)) => run.transaction == Fate::Sound,
+            Some(Err(Failure::DeclinedAndDone)) => stores_errors && run.transaction == Fate::Sound,
+            Some(Err(Failure::Declined)) => stores_errors && matches!(run.transaction, Fate::Sound | Fate::Doomed),
+            _ => false,
+        };
+        let is_sent = answer == Answer::ResponseOf(first_run);
+        self.require(is_sent || !is_due || run.is_in_doubt, "a response is sent unless something is in doubt");
+    }
+
+    /// Judges a response that is final, because it is in the store or a client was told so.
+    pub(super) fn settle(&mut self, run: usize) {
+        let is_same = *self.settled.get_or_insert(run) == run;
+        self.require(is_same, ONE_RESPONSE);
+        self.judge_response(run);
+        let is_denied = self.runs[run].denied.iter().any(|name| self.has_row(name));
+        self.require(!is_denied, "a final response never denies a commit");
+    }
+
+    fn judge_response(&mut self, run: usize) {
+        let run = &self.runs[run];
+        let claimed = run.ending.iter().flatten().flatten();
+        let is_written = !run.commits() || claimed.chain(&run.written).all(|name| self.has_row(name));
+        let rules = [
+            (is_written, ALL_WRITES),
+            (!(self.has_passed_mistake && run.commits()), NO_MISTAKE),
+            (run.ending != Some(Err(Failure::Ours)), "our failure is never the final response"),
+            (run.transaction != Fate::Ended, "a run whose transaction has ended is interrupted"),
+            (!(run.transaction == Fate::Doomed && run.commits()), "a refused commit is never a success"),
+            (!run.is_interrupted, "an interruption is never the final response"),
+        ];
+        for (holds, promise) in rules {
+            self.require(holds, promise);
+        }
+    }
+
+    fn judge_rows(&mut self) {
+        let names: BTreeSet<_> = self.rows.iter().map(|row| &row.name).collect();
+        self.require(names.len() == self.rows.len(), "a write commits once");
+        let is_wanted = |row: &Row| {
+            let run = row.run.map(|run| &self.runs[run]);
+            run.is_none_or(|run| run.commits() && run.transaction == Fate::Sound && run.written.contains(&row.name))
+        };
+        self.require(self.rows.iter().all(is_wanted), NO_WRITES);
+    }
+
+    /// Judges the end of a history, when nothing is on its way any more and the faults have stopped.
+    pub(crate) fn close(&mut self, last: Answer, has_mistake: bool) {
+        if let Some(run) = self.settled {
+            self.settle(run);
+            self.require(last == Answer::ResponseOf(run), ONE_RESPONSE);
+        }
+        self.judge_rows();
+        let mut writers = self.rows.iter().filter_map(|row| row.run).filter(|run| !self.runs[*run].is_nested);
+        let is_reported = writers.all(|run| last == Answer::ResponseOf(run));
+        self.require(is_reported, NO_WRITES);
+        self.require(!self.has_passed_mistake, NO_MISTAKE);
+        self.require(last != Answer::TryAgain || has_mistake, "once faults stop, every key finishes");
+        let has_reason = self.refuses_reruns && (self.has_effect || self.may_be_unknown);
+        self.require(last != Answer::OutcomeUnknown || has_reason, "a key waits for an operator only with a reason");
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     future::pending,
-    mem,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -11,24 +10,23 @@ use std::{
 };
 
 use async_trait::async_trait;
-use http::Extensions;
 use tokio::time::{Instant, sleep};
 use tower_idempotency::{MemoryStore, StoredResponse, store::*};
 
-use super::{
-    ledger::Ledger,
-    program::{Failure, OUR_FAILURE},
-};
+use super::ledger::Ledger;
 
 /// The time limit of a store call, in milliseconds.
 pub(super) const STORE_TIMEOUT: u64 = 400;
+
+pub(super) const LATE_COPY: &str = "a write of steps arrives after its caller has seen it fail";
+pub(super) const RESOLUTION: &str = "a commit in doubt is resolved";
 
 /// The record, token, hash of the name and content of a receipt.
 type Statement = (RecordId, Token, String, StoredResponse);
 
 #[derive(Debug, Clone)]
 pub(super) struct Link {
-    pub(super) instance: usize,
+    instance: usize,
     pub(super) ledger: Ledger,
     store: Arc<MemoryStore>,
     /// The parameter of a statement is its position here.
@@ -53,9 +51,13 @@ impl Link {
         self.is_dead.load(SeqCst)
     }
 
+    pub(super) fn roll(&self, sides: u64) -> u64 {
+        self.ledger.roll("network", sides)
+    }
+
     /// A moment at which the instance may crash or be cut off. A dead instance never gets past it.
-    pub(super) async fn hazard(&self) {
-        match self.ledger.roll(100) {
+    pub(super) async fn may_break(&self) {
+        match self.roll(100) {
             _ if self.is_dead() => {}
             ..96 => {}
             96 => {
@@ -64,7 +66,7 @@ impl Link {
                 self.ledger.note(format!("instance {} crashes", self.instance));
             }
             _ => {
-                let time = Duration::from_millis(self.ledger.roll(3000));
+                let time = Duration::from_millis(self.roll(3000));
                 *self.cut_until.lock().unwrap() = Instant::now() + time;
                 self.ledger.note(format!("instance {} is cut off for {time:?}", self.instance));
             }
@@ -74,7 +76,7 @@ impl Link {
         }
     }
 
-    async fn send<T, F>(
+    pub(super) async fn send<T, F>(
         &self,
         what: &'static str,
         id: &RecordId,
@@ -84,15 +86,17 @@ impl Link {
         T: Send + 'static,
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        self.hazard().await;
+        self.may_break().await;
         if self.ledger.lock().is_spinning() {
             pending::<()>().await;
         }
-        let delay = self.ledger.roll(3 * STORE_TIMEOUT);
-        let (before, after, has_reply) = match self.ledger.roll(100) {
+        let delay = self.roll(3 * STORE_TIMEOUT);
+        let luck = self.roll(100);
+        let (before, after, has_reply) = match luck {
             _ if Instant::now() < *self.cut_until.lock().unwrap() => return Err(StoreError::unavailable("cut off")),
-            ..84 => (0, 0, true),
-            84..88 => return Err(StoreError::unavailable("the call was lost")),
+            ..82 => (0, 0, true),
+            82..85 => (delay, 0, false),
+            85..88 => return Err(StoreError::unavailable("the call was lost")),
             88..92 => (0, 0, false),
             92..95 => (delay, 0, true),
             95..98 => (0, delay, true),
@@ -104,57 +108,52 @@ impl Link {
             pause(before).await;
             let reply = call.await;
             if !matches!(what, "lookup" | "renew") {
-                link.ledger.note(format!("instance {}: {what}, sent {before} ms ago", link.instance));
+                let key = id.key().as_str();
+                link.ledger.note(format!("instance {}: {what} for {key}, sent {before} ms ago", link.instance));
                 link.audit(&id).await;
             }
             pause(after).await;
             reply
         });
+        if (82..85).contains(&luck) {
+            // The caller learns of this at once, so its next call overtakes this one.
+            if what == "save steps" {
+                self.ledger.occurs(LATE_COPY);
+            }
+            return Err(StoreError::unavailable("the connection broke while the call was on its way"));
+        }
         let reply = reply.await.unwrap();
         if has_reply && !self.is_dead() { reply } else { Err(StoreError::unavailable("the reply was lost")) }
     }
 
-    /// Commits a transaction of the application, which consists of the statement of a receipt.
-    pub(super) async fn commit(&self, name: &str, statement: ReceiptStatement) -> Result<(), StoreError> {
-        let (id, token, name_hash, receipt) =
-            self.statements.lock().unwrap()[statement.parameter.parse::<usize>().unwrap()].clone();
-        let (ledger, name) = (self.ledger.clone(), name.to_owned());
-        let commit = async move |store: Arc<MemoryStore>, id| {
-            let is_owner = is_owner(&store, &id, token).await;
-            let mut ledger = ledger.lock();
-            if !is_owner || ledger.receipts.contains_key(&name_hash) {
-                return Err(StoreError::rejected("the statement fails"));
-            }
-            ledger.receipts.insert(name_hash, receipt);
-            ledger.has_effect = true;
-            let is_new = ledger.committed.insert(name);
-            ledger.require(is_new, "a receipt commits once");
-            Ok(())
-        };
-        self.send("commit a receipt", &id, commit).await
+    /// Returns what a statement adds, or `None` if the engine has refused to make it.
+    pub(super) fn statement(&self, statement: &ReceiptStatement) -> Option<Statement> {
+        Some(self.statements.lock().unwrap()[statement.parameter.parse::<usize>().ok()?].clone())
     }
 
     /// Judges the record after a write.
     async fn audit(&self, id: &RecordId) {
-        let record = self.store.lookup(id).await.unwrap();
+        let (record, key) = (self.store.lookup(id).await.unwrap(), id.key().as_str());
         let mut ledger = self.ledger.lock();
         if let Some(State::Completed(response)) = record.as_ref().map(|record| &record.state) {
-            let body = response.to_response().unwrap().into_body();
-            let is_denied = ledger.committed.iter().any(|name| body == format!("{:?}", Failure::uncommitted(name)));
-            ledger.require(!is_denied, "a stored response never denies a commit");
-            let is_ours = body == OUR_FAILURE;
-            return ledger.require(!is_ours, "our failure is never stored as the answer");
+            return run_of(response).into_iter().for_each(|run| ledger.settle(run));
         }
-        let is_freed = record.is_none() && !ledger.receipts.is_empty();
+        let is_freed = record.is_none() && ledger.receipts.get(key).is_some_and(|receipts| !receipts.is_empty());
         ledger.require(!is_freed, "a record with a receipt is never freed");
         let steps = record.map_or(Vec::new(), |record| record.decode_steps().unwrap());
-        let is_kept = |name: &String| steps.iter().any(|step| step.name() == name && step.is_finished());
-        let are_kept = ledger.finished.difference(&ledger.committed).all(is_kept);
+        let is_kept =
+            |name: &String| ledger.has_row(name) || steps.iter().any(|step| step.name() == name && step.is_finished());
+        let are_kept = ledger.finished.iter().all(|(name, owner)| owner != key || is_kept(name));
         ledger.require(are_kept, "finished steps only accumulate");
     }
 }
 
-async fn is_owner(store: &MemoryStore, id: &RecordId, token: Token) -> bool {
+/// Returns the run that has made a response, unless it is a nested one.
+fn run_of(response: &StoredResponse) -> Option<usize> {
+    str::from_utf8(response.to_response()?.body()).ok()?.parse().ok()
+}
+
+pub(super) async fn is_owner(store: &MemoryStore, id: &RecordId, token: Token) -> bool {
     store
         .lookup(id)
         .await
@@ -194,8 +193,12 @@ impl Store for Link {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        let response = response.clone();
-        self.send("complete", id, async move |store, id| store.complete(&id, token, &response, retention).await).await
+        let (run, response) = (run_of(response), response.clone());
+        let is_first = run.is_some_and(|run| self.ledger.lock().unconfirmed.insert(run));
+        let complete = async move |store: Arc<MemoryStore>, id| store.complete(&id, token, &response, retention).await;
+        let fenced = self.send("complete", id, complete).await?;
+        self.ledger.lock().unconfirmed.retain(|other| !is_first || Some(*other) != run);
+        Ok(fenced)
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
@@ -229,62 +232,32 @@ impl Store for Link {
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
         let ledger = self.ledger.clone();
         let read = async move |store: Arc<MemoryStore>, id| {
-            Ok(is_owner(&store, &id, token).await.then(|| ledger.lock().receipts.values().cloned().collect()))
+            let is_owner = is_owner(&store, &id, token).await;
+            let receipts = ledger.lock().receipts.get(id.key().as_str()).cloned().unwrap_or_default();
+            Ok(is_owner.then(|| receipts.into_values().collect()))
         };
         self.send("lookup", id, read).await
     }
-}
 
-/// The transaction of a run, for the handler and for the engine.
-#[derive(Debug, Clone)]
-pub(super) struct Transaction {
-    link: Link,
-    id: RecordId,
-    token: Token,
-    rows: Arc<Mutex<Vec<String>>>,
-    monitor: TransactionMonitor,
-}
-
-impl Transaction {
-    pub(super) fn write(&self, row: &str) {
-        self.monitor.record_use();
-        self.rows.lock().unwrap().push(row.to_owned());
-    }
-}
-
-impl TransactionalStore for Link {
-    fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        let transaction = Transaction {
-            link: self.clone(),
-            id: id.clone(),
-            token,
-            rows: Arc::default(),
-            monitor: TransactionMonitor::of(extensions),
+    async fn find_receipt(
+        &self,
+        id: &RecordId,
+        token: Token,
+        name_hash: &str,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        let (ledger, name_hash) = (self.ledger.clone(), name_hash.to_owned());
+        let read = async move |store: Arc<MemoryStore>, id| {
+            let is_owner = is_owner(&store, &id, token).await;
+            let receipt = ledger.lock().receipts.get(id.key().as_str()).and_then(|all| all.get(&name_hash).cloned());
+            Ok(is_owner.then(|| receipt.into_iter().collect()))
         };
-        extensions.insert(transaction.clone());
-        Box::new(transaction)
-    }
-}
-
-#[async_trait]
-impl StoreTransaction for Transaction {
-    async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
-        let rows = mem::take(&mut *self.rows.lock().unwrap());
-        if rows.is_empty() {
-            return Ok(Committed::Untouched);
-        }
-        let (token, response, ledger) = (self.token, response.clone(), self.link.ledger.clone());
-        let commit = async move |store: Arc<MemoryStore>, id| {
-            if store.complete(&id, token, &response, retention).await? == Fenced::Lost {
-                return Ok(Committed::Lost);
-            }
-            ledger.lock().rows.extend(rows);
-            Ok(Committed::Applied)
-        };
-        self.link.send("commit", &self.id, commit).await
+        self.send("lookup", id, read).await
     }
 
-    async fn rollback(&mut self) {
-        self.rows.lock().unwrap().clear();
+    /// This is atomic here, because the calls of the memory store never wait.
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        let claim = claim.clone();
+        self.ledger.occurs(RESOLUTION);
+        self.send("replace the token", id, async move |store, id| store.replace_token(&id, &claim).await).await
     }
 }

@@ -1,22 +1,24 @@
-//! Generated handlers. The program is the same in each attempt, and its luck is not.
+//! Generates handlers, and prints them. A program is the same in each attempt, and its luck is not.
 
-use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use std::{fmt, sync::Arc};
 
 use fastrand::Rng;
-use futures_util::future::{BoxFuture, join, try_join};
-use tokio::time::timeout;
-use tower_idempotency::{Attempt, StepError};
 
-use super::network::{Link, Transaction, pause};
+/// What the place where a program runs allows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shape {
+    /// Whether time is paused, so a program can sleep and drop its futures at the same moment in each repetition.
+    pub(crate) has_clock: bool,
+    /// Whether the transaction of a run blocks the store, so a correct handler begins it after its steps.
+    pub(crate) writes_last: bool,
+}
 
-/// What a catch-all error type makes of a failure of the engine.
-pub(super) const OUR_FAILURE: &str = "internal error";
+#[derive(Debug)]
+pub(crate) struct Program {
+    pub(crate) has_transaction: bool,
+    pub(crate) has_mistake: bool,
+    pub(super) root: Node,
+}
 
 #[derive(Debug)]
 pub(super) enum Node {
@@ -25,14 +27,18 @@ pub(super) enum Node {
     /// A call of a gateway outside of any step.
     Effect,
     Sleep,
-    /// A transaction of the application with a receipt, which may be tried twice.
-    Commit(String),
+    /// A transaction of the application with a receipt, and how often it is tried within its closure.
+    Commit(String, u8),
     /// A write in the transaction of the run.
-    Write(String),
-    /// A step around other nodes, which may write.
-    Around(String, Box<Node>),
+    Write(Line),
+    /// Writes on one borrowed connection, which go on after a failure.
+    Batch(Vec<Line>),
+    /// A step or an item around other nodes, which may write.
+    Around(Enclosure, String, Box<Node>),
     /// A loop over the items that are still open, in any order.
     Items(String),
+    /// The same with a receipt for each item.
+    CommitItems(String),
     /// A step that is left out if it is known to be done.
     Skippable(String),
     /// A step whose result chooses the path.
@@ -40,214 +46,219 @@ pub(super) enum Node {
     Sequence(Vec<Node>),
     Join(Box<[Node; 2]>),
     TryJoin(Box<[Node; 2]>),
-    /// A step that is tried twice, each time with a time limit.
-    Timeout(String),
+    /// A node that is tried twice, each time with a time limit.
+    Timeout(Box<Node>),
+    /// Work under another key, through `Once`.
+    Nested(String, Arc<Program>),
+    /// A node whose failure is not simply propagated.
+    React(Reaction, String, Box<Node>),
+    Mistake(Mistake, String),
+}
+
+#[derive(Debug)]
+pub(crate) struct Line {
+    pub(crate) row: String,
+    pub(crate) has_savepoint: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Enclosure {
+    Step,
+    Item,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reaction {
+    Ignore,
+    Retry,
+    /// Refunds, and responds with a final error.
+    Compensate,
+    PayAnotherWay,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Mistake {
+    /// Two calls with one name, each in an enclosure of its own or in none.
+    NameTwice { within: Option<Enclosure>, is_receipt: bool },
+    /// Uses the transaction of the run within `commit_once`.
+    WriteInReceipt,
+    /// Uses it within a nested `Once`, or within a step of that.
+    WriteInOnce { has_transaction: bool, has_step: bool },
+}
+
+impl Program {
+    pub(crate) fn generate(rng: &mut Rng, shape: Shape) -> Self {
+        let has_transaction = rng.u8(..5) < 3;
+        let mut generator = Generator { rng, shape, has_transaction };
+        let (mut nodes, before_writes) = generator.body("");
+        let has_mistake = generator.rng.u8(..6) == 0;
+        if has_mistake {
+            let mistake = generator.mistake();
+            nodes.insert(rng.usize(..=before_writes), mistake);
+        }
+        Self { has_transaction, has_mistake, root: Node::Sequence(nodes) }
+    }
+}
+
+/// Each node is named after its path, so the length of a name is its depth.
+struct Generator<'a> {
+    rng: &'a mut Rng,
+    shape: Shape,
+    has_transaction: bool,
+}
+
+impl Generator<'_> {
+    /// Returns the nodes of a handler, and how many of them come before the final writes.
+    fn body(&mut self, name: &str) -> (Vec<Node>, usize) {
+        let length = self.rng.usize(1..if name.is_empty() { 4 } else { 3 });
+        let mut nodes: Vec<_> = (0..length).map(|index| self.node(format!("{name}{index}"))).collect();
+        let writes = if self.has_transaction { self.rng.usize(..3) } else { 0 };
+        for index in length..length + writes {
+            let name = format!("{name}{index}");
+            nodes.push(if index == length && self.rng.u8(..3) == 0 {
+                Node::Around(self.enclosure(), name.clone(), Box::new(self.write(format!("{name}0"))))
+            } else {
+                self.write(name)
+            });
+        }
+        (nodes, length)
+    }
+
+    fn node(&mut self, name: String) -> Node {
+        let Shape { has_clock, writes_last } = self.shape;
+        let kind = self.rng.u8(..if name.len() < 3 { 18 } else { 12 });
+        let pair = |this: &mut Self| Box::new([0, 1].map(|index| this.node(format!("{name}{index}"))));
+        match kind {
+            0 => Node::Effect,
+            1 if has_clock => Node::Sleep,
+            2 | 3 if self.has_transaction && !writes_last => self.write(name),
+            1..=7 => {
+                let call = self.call(name.clone());
+                self.react(name, call)
+            }
+            8 => Node::Items(name),
+            9 => Node::CommitItems(name),
+            10 if has_clock => Node::Timeout(Box::new(self.call(name))),
+            10 | 11 => Node::Skippable(name),
+            12 => Node::Around(self.enclosure(), name.clone(), Box::new(self.node(format!("{name}0")))),
+            13 => Node::Branch(name.clone(), pair(self)),
+            14 if has_clock => Node::TryJoin(pair(self)),
+            14 | 15 => Node::Join(pair(self)),
+            16 => Node::Sequence(Vec::from(*pair(self))),
+            _ => {
+                let has_transaction = self.rng.bool();
+                let (nodes, _) = Generator { rng: self.rng, shape: self.shape, has_transaction }.body(&name);
+                let program = Program { has_transaction, has_mistake: false, root: Node::Sequence(nodes) };
+                let nested = Node::Nested(name.clone(), Arc::new(program));
+                if self.rng.u8(..3) == 0 { Node::React(Reaction::Retry, name, Box::new(nested)) } else { nested }
+            }
+        }
+    }
+
+    fn call(&mut self, name: String) -> Node {
+        match self.rng.u8(..6) {
+            0 | 1 => Node::Step(name),
+            2 => Node::Commit(name, 2),
+            _ => Node::Commit(name, 1),
+        }
+    }
+
+    fn write(&mut self, name: String) -> Node {
+        let is_batch = self.rng.u8(..3) == 0;
+        let mut line = |row| Line { row, has_savepoint: self.rng.u8(..5) < 2 };
+        if is_batch {
+            return Node::Batch(["a", "b", "c", "d"].map(|letter| line(format!("{name}{letter}"))).into());
+        }
+        let write = Node::Write(line(name.clone()));
+        self.react(name, write)
+    }
+
+    /// Only single calls get a reaction. A handler that ignores the failure of a sequence would begin the rest of it
+    /// after later steps, which the engine takes for a renamed step.
+    fn react(&mut self, name: String, node: Node) -> Node {
+        let reactions = [Reaction::Ignore, Reaction::Retry, Reaction::Compensate, Reaction::PayAnotherWay];
+        match reactions.get(self.rng.usize(..6)) {
+            Some(reaction) => Node::React(*reaction, name, Box::new(node)),
+            None => node,
+        }
+    }
+
+    fn enclosure(&mut self) -> Enclosure {
+        if self.rng.bool() { Enclosure::Step } else { Enclosure::Item }
+    }
+
+    fn mistake(&mut self) -> Node {
+        let mistake = match self.rng.u8(..5) {
+            0 | 1 if self.has_transaction => Mistake::WriteInReceipt,
+            2 | 3 if self.has_transaction => {
+                Mistake::WriteInOnce { has_transaction: self.rng.bool(), has_step: self.rng.bool() }
+            }
+            _ => {
+                let within = (self.rng.u8(..4) > 0).then(|| self.enclosure());
+                Mistake::NameTwice { within, is_receipt: self.rng.bool() }
+            }
+        };
+        let node = Node::Mistake(mistake, "m".to_owned());
+        if self.rng.u8(..4) == 0 { Node::React(Reaction::Ignore, "m".to_owned(), Box::new(node)) } else { node }
+    }
 }
 
 impl Node {
-    pub(super) fn generate(rng: &mut Rng, name: String, has_transaction: bool) -> Self {
-        let kind = match name.len() {
-            0 => 13,
-            1 | 2 => rng.u8(..14),
-            _ => rng.u8(..9),
+    /// Returns whether this may use the transaction of its run.
+    pub(super) fn may_write(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::Batch(_))
+            || !matches!(self, Self::Nested(..)) && self.children().iter().any(Self::may_write)
+    }
+
+    fn children(&self) -> &[Self] {
+        match self {
+            Self::Around(.., node) | Self::Timeout(node) | Self::React(.., node) => std::slice::from_ref(node),
+            Self::Branch(_, pair) | Self::Join(pair) | Self::TryJoin(pair) => &**pair,
+            Self::Sequence(nodes) => nodes,
+            Self::Nested(_, program) => program.root.children(),
+            _ => &[],
+        }
+    }
+
+    fn print(&self, f: &mut fmt::Formatter<'_>, depth: usize) -> fmt::Result {
+        let text = match self {
+            Self::Step(name) => format!("step {name}"),
+            Self::Effect => "call a gateway outside of a step".to_owned(),
+            Self::Sleep => "sleep".to_owned(),
+            Self::Commit(name, 1) => format!("commit_once {name}"),
+            Self::Commit(name, tries) => format!("commit_once {name}, with {tries} tries in its closure"),
+            Self::Write(line) => format!("write {line}"),
+            Self::Batch(lines) => {
+                let lines: Vec<_> = lines.iter().map(Line::to_string).collect();
+                format!("on one connection, ignoring failures, write {}", lines.join(", "))
+            }
+            Self::Around(enclosure, name, _) => format!("within {enclosure:?} {name}:"),
+            Self::Items(name) => format!("item for each of {name}a to {name}c that is open"),
+            Self::CommitItems(name) => format!("commit_item for each of {name}a to {name}c that is open"),
+            Self::Skippable(name) => format!("step {name}, skipped if it is done"),
+            Self::Branch(name, _) => format!("step {name} chooses one of:"),
+            Self::Sequence(_) => "in sequence:".to_owned(),
+            Self::Join(_) => "join:".to_owned(),
+            Self::TryJoin(_) => "try_join:".to_owned(),
+            Self::Timeout(_) => "try twice, with a timeout:".to_owned(),
+            Self::Nested(key, program) if program.has_transaction => format!("within a transactional Once {key}:"),
+            Self::Nested(key, _) => format!("within a Once {key}:"),
+            Self::React(reaction, ..) => format!("{reaction:?} if this fails:"),
+            Self::Mistake(mistake, name) => format!("mistake {name}: {mistake:?}"),
         };
-        let length = rng.u8(1..5);
-        let has_receipt = rng.bool();
-        let mut child = |index: u8| Self::generate(rng, format!("{name}{index}"), has_transaction);
-        match kind {
-            0 => Self::Effect,
-            1 => Self::Sleep,
-            2 | 3 if has_transaction => Self::Write(name),
-            2..=5 if has_receipt => Self::Commit(name),
-            2..=5 => Self::Step(name),
-            6 => Self::Items(name),
-            7 => Self::Skippable(name),
-            8 => Self::Timeout(name),
-            9 => Self::Around(name.clone(), Box::new(child(0))),
-            10 => Self::Branch(name.clone(), Box::new([0, 1].map(child))),
-            11 => Self::Join(Box::new([0, 1].map(child))),
-            12 => Self::TryJoin(Box::new([0, 1].map(child))),
-            _ => Self::Sequence((0..length).map(child).collect()),
-        }
+        writeln!(f, "{:1$}{text}", "", 4 * depth)?;
+        self.children().iter().try_for_each(|node| node.print(f, depth + 1))
     }
 }
 
-/// How a run ends without a success.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
-    /// It did nothing outside of its steps, and says so.
-    NothingDone,
-    Interrupted,
-    /// A final error of the application.
-    Declined,
-    /// An error of the service in place of a response.
-    Error,
-    Panic,
-    /// A step has reported a failure of the engine.
-    Ours,
-    /// A final error, which says that the transaction with this number has not committed.
-    Uncommitted(u32),
-}
-
-impl Failure {
-    pub(super) fn uncommitted(name: &str) -> Self {
-        Self::Uncommitted(format!("1{name}").parse().unwrap())
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.row, if self.has_savepoint { " in a savepoint" } else { "" })
     }
 }
 
-/// The rows that a part of the program believes it has written.
-type Rows = Result<Vec<String>, Failure>;
-
-struct Run {
-    number: usize,
-    link: Link,
-    attempt: Attempt,
-    transaction: Option<Transaction>,
-    has_bare_effect: AtomicBool,
-    /// The steps that have called a gateway and not finished.
-    open: Mutex<Vec<String>>,
-}
-
-/// Runs a program. A success names the run and its rows.
-pub(super) async fn run(program: &Node, link: Link, attempt: Attempt) -> Result<String, Failure> {
-    let ledger = link.ledger.clone();
-    let number = ledger.lock().run_begins(link.instance, attempt.number());
-    let transaction = attempt.transaction().ok();
-    let run = Run { number, link, attempt, transaction, has_bare_effect: false.into(), open: Mutex::default() };
-    let mut result = run.node(program).await.and_then(|rows| match ledger.roll(16) {
-        ..6 => Ok([vec![format!("run {number}")], rows].concat().join(",")),
-        6..9 => Err(Failure::NothingDone),
-        9..13 => Err(Failure::Interrupted),
-        13 => Err(Failure::Declined),
-        14 => Err(Failure::Error),
-        _ => Err(Failure::Panic),
-    });
-    if result == Err(Failure::NothingDone) && run.has_bare_effect.load(SeqCst) {
-        result = Err(Failure::Interrupted);
-    }
-    run.link.hazard().await;
-    ledger.lock().may_be_unknown |= result != Err(Failure::NothingDone);
-    ledger.note(format!("run {number} ends with {result:?}, dropped steps: {:?}", run.open.lock().unwrap()));
-    if result == Err(Failure::Panic) {
-        // Unlike `panic!`, this prints nothing.
-        std::panic::resume_unwind(Box::new(()));
-    }
-    result
-}
-
-impl Run {
-    fn node<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Rows> {
-        let ledger = &self.link.ledger;
-        Box::pin(async move {
-            self.link.hazard().await;
-            let mut rows = Vec::new();
-            match node {
-                Node::Skippable(name) if ledger.lock().finished.contains(name) => self.attempt.skip_step(name),
-                Node::Step(name) | Node::Skippable(name) => drop(self.step(name).await?),
-                Node::Commit(name) => {
-                    let limit = Duration::from_millis(300);
-                    if ledger.roll(3) < 2 || !matches!(timeout(limit, self.commit(name)).await, Ok(Ok(()))) {
-                        self.commit(name).await?;
-                    }
-                }
-                Node::Effect => {
-                    self.has_bare_effect.store(true, SeqCst);
-                    ledger.lock().has_effect = true;
-                }
-                Node::Sleep => pause(ledger.roll(3000)).await,
-                Node::Write(row) => {
-                    self.transaction.as_ref().unwrap().write(row);
-                    rows.push(row.clone());
-                }
-                Node::Around(name, inner) => {
-                    let step = self.attempt.step(name, |_| {
-                        ledger.lock().step_begins(self.number, name);
-                        ledger.lock().may_be_unknown = true;
-                        self.node(inner)
-                    });
-                    rows = match step.await {
-                        Ok(rows) if !rows.is_empty() => rows,
-                        result => self.finished(name, result)?,
-                    };
-                }
-                Node::Items(name) => {
-                    let mut items = ["a", "b", "c"].map(|item| format!("{name}{item}"));
-                    ledger.lock().rng.shuffle(&mut items);
-                    for item in &items {
-                        if !ledger.lock().finished.contains(item) {
-                            self.finished(item, self.attempt.item(item, |_| self.gateway(item)).await)?;
-                        }
-                    }
-                }
-                Node::Branch(name, paths) => rows = self.node(&paths[self.step(name).await?]).await?,
-                Node::Sequence(nodes) => {
-                    for node in nodes {
-                        rows.extend(self.node(node).await?);
-                    }
-                }
-                Node::Join(both) => {
-                    let (left, right) = join(self.node(&both[0]), self.node(&both[1])).await;
-                    rows = [left?, right?].concat();
-                }
-                Node::TryJoin(both) => {
-                    let (left, right) = try_join(self.node(&both[0]), self.node(&both[1])).await?;
-                    rows = [left, right].concat();
-                }
-                Node::Timeout(name) => {
-                    let limited = || timeout(Duration::from_millis(150), self.step(name));
-                    if !matches!(limited().await, Ok(Ok(_))) {
-                        limited().await.unwrap_or(Err(Failure::NothingDone))?;
-                    }
-                }
-            }
-            Ok(rows)
-        })
-    }
-
-    async fn step(&self, name: &str) -> Result<usize, Failure> {
-        self.finished(name, self.attempt.step(name, |_| self.gateway(name)).await)
-    }
-
-    async fn commit(&self, name: &str) -> Result<(), Failure> {
-        let ledger = &self.link.ledger;
-        let result = self.attempt.commit_once(name, |receipt| async move {
-            ledger.lock().may_be_unknown = true;
-            pause(ledger.roll(if ledger.roll(6) == 5 { 3000 } else { 200 })).await;
-            let failure = if ledger.roll(2) == 0 { Failure::NothingDone } else { Failure::uncommitted(name) };
-            match ledger.roll(12) {
-                ..10 => self.link.commit(name, receipt.statement(&())).await.map_err(|_| failure),
-                10 => Err(failure),
-                // It forgets to commit.
-                _ => Ok(()),
-            }
-        });
-        self.finished(name, result.await)?;
-        let is_committed = ledger.lock().committed.contains(name);
-        ledger.lock().require(is_committed, "a reported success has all its writes");
-        Ok(())
-    }
-
-    /// Returns 0 or 1, which may differ from call to call.
-    async fn gateway(&self, name: &str) -> Result<usize, Failure> {
-        let ledger = &self.link.ledger;
-        self.link.hazard().await;
-        ledger.lock().step_begins(self.number, name);
-        if ledger.roll(8) == 7 {
-            return Err(Failure::NothingDone);
-        }
-        ledger.lock().has_effect = true;
-        self.open.lock().unwrap().push(name.to_owned());
-        pause(ledger.roll(if ledger.roll(6) == 5 { 3000 } else { 200 })).await;
-        self.open.lock().unwrap().retain(|other| other != name);
-        Ok(ledger.roll(2) as usize)
-    }
-
-    fn finished<T>(&self, name: &str, result: Result<T, StepError<Failure>>) -> Result<T, Failure> {
-        self.link.ledger.note(format!("run {}, step {name}: {:?}", self.number, result.as_ref().map(drop)));
-        self.link.ledger.lock().may_be_unknown |= !matches!(result, Ok(_) | Err(StepError::Failed(_)));
-        if result.is_ok() {
-            self.link.ledger.lock().finished.insert(name.to_owned());
-        }
-        result.map_err(|error| if let StepError::Failed(failure) = error { failure } else { Failure::Ours })
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.root.children().iter().try_for_each(|node| node.print(f, 1))
     }
 }

@@ -1,0 +1,141 @@
+//! The single calls of a generated handler: steps, items, receipts and writes.
+
+use std::slice;
+
+use tower_idempotency::{Receipt, StepError};
+
+use super::{Enclosure, Failure, Line, Rows, Run, items};
+
+impl Run {
+    pub(super) async fn around(
+        &self,
+        enclosure: Option<Enclosure>,
+        name: &str,
+        may_write: bool,
+        inner: impl Future<Output = Rows>,
+    ) -> Rows {
+        let Some(enclosure) = enclosure else { return inner.await };
+        let work = |_| {
+            self.ledger.lock().step_begins(self.number, name);
+            self.ledger.lock().may_be_unknown = true;
+            inner
+        };
+        let result = match enclosure {
+            Enclosure::Step => self.attempt.step(name, work).await,
+            Enclosure::Item => self.attempt.item(name, work).await,
+        };
+        match result {
+            // It counts only with the commit.
+            Ok(rows) if may_write => {
+                self.ledger.occurs(format!("write within {enclosure:?}"));
+                Ok(rows)
+            }
+            result => self.reported(name, result),
+        }
+    }
+
+    pub(super) async fn write(&self, line: &Line) -> Rows {
+        let rows = self.batch(slice::from_ref(line)).await;
+        if rows.is_empty() { Err(self.failure(&line.row)) } else { Ok(rows) }
+    }
+
+    pub(super) async fn batch(&self, lines: &[Line]) -> Vec<String> {
+        let written = self.world.write(self.number, &self.attempt, lines).await;
+        let mut rows = Vec::new();
+        for (line, is_written) in lines.iter().zip(written) {
+            self.ledger.note(format!("run {} writes {line}: {is_written}", self.number));
+            if is_written {
+                self.ledger.occurs(if line.has_savepoint { "savepoint" } else { "write" });
+                rows.push(line.row.clone());
+            }
+        }
+        let run = &mut self.ledger.lock().runs[self.number];
+        run.written.extend(rows.clone());
+        run.has_progress |= !rows.is_empty();
+        rows
+    }
+
+    /// The closure of a receipt.
+    pub(super) async fn transact(&self, row: &str, tries: u8, receipt: Receipt<()>) -> Result<(), Failure> {
+        self.ledger.lock().may_be_unknown = true;
+        for index in 0..tries {
+            if index > 0 {
+                self.ledger.occurs("retry within a receipt");
+            }
+            self.world.work().await;
+            if self.world.commit(self.number, row, &receipt).await {
+                return Ok(());
+            }
+        }
+        Err(self.failure(row))
+    }
+
+    /// Awaits the call of a receipt.
+    pub(super) async fn committed(
+        &self,
+        name: &str,
+        call: impl Future<Output = Result<(), StepError<Failure>>>,
+    ) -> Rows {
+        self.ledger.lock().runs[self.number].denied.remove(name);
+        let result = call.await;
+        if matches!(result, Err(StepError::Failed(_))) {
+            self.ledger.lock().runs[self.number].denied.insert(name.to_owned());
+        }
+        self.reported(name, result).map(|()| vec![name.to_owned()])
+    }
+
+    pub(super) async fn step(&self, name: &str) -> Result<usize, Failure> {
+        self.ledger.occurs("step");
+        self.reported(name, self.attempt.step(name, |_| self.gateway(name)).await)
+    }
+
+    pub(super) async fn item(&self, name: &str) -> Result<(), Failure> {
+        self.ledger.occurs("item");
+        self.reported(name, self.attempt.item(name, |_| self.gateway(name)).await).map(drop)
+    }
+
+    pub(super) fn open_items(&self, name: &str) -> Vec<String> {
+        let (mut ledger, mut items) = (self.ledger.lock(), items(name));
+        ledger.dice(name).shuffle(&mut items);
+        items.into_iter().filter(|item| !ledger.finished.contains_key(item)).collect()
+    }
+
+    /// Returns 0 or 1, which may differ from call to call.
+    pub(super) async fn gateway(&self, name: &str) -> Result<usize, Failure> {
+        self.world.hazard().await;
+        self.ledger.lock().step_begins(self.number, name);
+        if self.ledger.roll(name, 8) == 7 {
+            return Err(self.failure(name));
+        }
+        self.ledger.lock().has_effect = true;
+        self.world.work().await;
+        Ok(self.ledger.roll(name, 2) as usize)
+    }
+
+    /// Returns what the error type of the application makes of a failed call.
+    fn failure(&self, place: &str) -> Failure {
+        match self.ledger.roll(place, 8) {
+            ..4 => Failure::NothingDone,
+            4 | 5 => Failure::Declined,
+            6 => Failure::DeclinedAndDone,
+            _ => Failure::Unexpected,
+        }
+    }
+
+    pub(super) fn reported<T>(&self, name: &str, result: Result<T, StepError<Failure>>) -> Result<T, Failure> {
+        self.ledger.note(format!("run {}, step {name}: {:?}", self.number, result.as_ref().map(drop)));
+        let mut ledger = self.ledger.lock();
+        match result {
+            Ok(value) => {
+                ledger.finished.insert(name.to_owned(), self.attempt.key().as_str().to_owned());
+                ledger.runs[self.number].has_progress = true;
+                Ok(value)
+            }
+            Err(StepError::Failed(failure)) => Err(failure),
+            Err(_) => {
+                (ledger.may_be_unknown, ledger.runs[self.number].is_in_doubt) = (true, true);
+                Err(Failure::Ours)
+            }
+        }
+    }
+}

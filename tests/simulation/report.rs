@@ -1,0 +1,55 @@
+//! Chooses the seeds of a test, and sums up their histories.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    ops::Range,
+};
+
+use super::{client::Setup, handler::INGREDIENTS, ledger::Ledger};
+
+const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
+
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    histories: usize,
+    /// For each broken promise, the length, seed and text of the histories that break it.
+    broken: BTreeMap<&'static str, Vec<(usize, u64, String)>>,
+    occurred: BTreeSet<String>,
+}
+
+/// Returns so many seeds, or the one that the environment names.
+pub(crate) fn seeds(count: usize) -> Range<u64> {
+    env::var(SEED).map(|seed| seed.parse().unwrap()).map_or(0..count as u64, |seed| seed..seed + 1)
+}
+
+impl Report {
+    pub(crate) fn add(&mut self, seed: u64, setup: &Setup, ledger: &Ledger) {
+        let mut ledger = ledger.lock();
+        self.histories += 1;
+        self.occurred.append(&mut ledger.occurred);
+        let Some(promise) = ledger.broken else { return };
+        let length = ledger.history.len();
+        let start = if env::var_os(SEED).is_some() { 0 } else { length.saturating_sub(40) };
+        let text = format!("{setup}{}", ledger.history[start..].join("\n"));
+        self.broken.entry(promise).or_default().push((length, seed, text));
+    }
+
+    /// Fails if a promise was broken, or if an ingredient or one of these troubles has never occurred.
+    pub(crate) fn conclude(mut self, troubles: impl IntoIterator<Item = String>) {
+        for (promise, histories) in &mut self.broken {
+            histories.sort();
+            let (count, (_, seed, text)) = (histories.len(), &histories[0]);
+            let seeds: Vec<_> = histories.iter().map(|(_, seed, _)| seed).take(10).collect();
+            println!("\n{count} of {} histories break \"{promise}\", such as {seeds:?}.", self.histories);
+            println!("{SEED}={seed} repeats the shortest: {text}");
+        }
+        let expected = INGREDIENTS.into_iter().chain(["Layer", "RecommendedLayer", "Once"]).map(str::to_owned);
+        let is_missing = |what: &String| env::var_os(SEED).is_none() && !self.occurred.contains(what);
+        let (broken, missing) = (self.broken.keys(), Vec::from_iter(expected.chain(troubles).filter(is_missing)));
+        assert!(
+            self.broken.is_empty() && missing.is_empty(),
+            "broken promises: {broken:?}; no history has {missing:?}"
+        );
+    }
+}
