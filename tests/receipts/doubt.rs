@@ -84,6 +84,27 @@ async fn after_a_failure_the_retry_finds_the_late_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_arrives_after_the_step_around_it_has_finished_does_not_block_the_key() {
+    async fn order(attempt: Attempt) -> Result<(), ReceiptStatement> {
+        let mut late = None;
+        let pay = attempt.step("pay", async |_| {
+            late = Some(lose_statement(&attempt).await);
+            Ok::<_, ()>(())
+        });
+        pay.await.unwrap();
+        late.map_or(Ok(()), Err)?;
+        attempt.step("mail", async |_| Ok::<_, ()>(())).await.unwrap();
+        Ok(())
+    }
+    for shop in Shop::each().await {
+        let key = Once::from(shop.layer()).key("orders", "k");
+        let Err(OnceError::Failed(late)) = key.clone().run(order).await else { panic!("the first attempt fails") };
+        commit_late(&shop, "k", late).await.unwrap();
+        assert_eq!(key.run(order).await.unwrap(), Ran::Now(()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_arrives_before_the_response_replaces_it() {
     for shop in Shop::each().await {
         let refuse = async |shop: Shop, attempt: Attempt| {

@@ -7,11 +7,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     error::{Failure, StepError},
-    journal::{Called, Journal, Next},
+    journal::{Called, Journal, Next, name_hash},
     saving::unconfirmed,
 };
 use crate::{
-    fingerprint::Digest,
     observe::{self, Event},
     run::{Attempt, Encoded, Ownership, ownership::Stage},
     store::{
@@ -125,7 +124,7 @@ impl<'a> Call<'a> {
 
     /// Lets the steps within the work know that this one encloses them.
     pub(super) fn enclose<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        let (run, name_hash) = (Arc::clone(self.run), Digest::of(self.name.as_bytes()).digits(16));
+        let (run, name_hash) = (Arc::clone(self.run), name_hash(self.name));
         let outer = ENCLOSING.try_with(Arc::clone).ok();
         ENCLOSING.scope(Arc::new(Enclosing { run, name_hash, is_item: self.called.is_item, outer }), work)
     }

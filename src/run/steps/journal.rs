@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::error::Failure;
-use crate::{run::ending::Effects, store::StoredStep};
+use crate::{fingerprint::Digest, run::ending::Effects, store::StoredStep};
 
 mod receipts;
 mod stored;
@@ -113,8 +113,11 @@ impl Journal {
                 return Err(Failure::TooMany(max_steps));
             }
             // A new step begins after those that have finished, unless one of them has another name now.
-            if let Some((_, missing)) = self.missing.first().filter(|_| !call.is_item) {
-                return Ok(Next::WaitFor(self.steps[*missing].stored.name.clone()));
+            while let Some(&(_, missing)) = self.missing.first().filter(|_| !call.is_item) {
+                if !self.is_passed(missing) {
+                    return Ok(Next::WaitFor(self.steps[missing].stored.name.clone()));
+                }
+                self.missing.pop_first();
             }
         }
         let index = self.position(name);
@@ -247,6 +250,19 @@ impl Journal {
         }
     }
 
+    /// Returns whether this attempt has passed a finished step that encloses this one. Their order does not always show
+    /// it, because a commit can arrive after the step around it has finished.
+    fn is_passed(&self, mut index: usize) -> bool {
+        let encloses = |outer: &Step, inner: &Step| name_hash(&outer.stored.name) == inner.stored.within;
+        while let Some(outer) = self.steps[..index].iter().rposition(|outer| encloses(outer, &self.steps[index])) {
+            if self.steps[outer].stored.is_finished() && self.steps[outer].stage != Stage::Unseen {
+                return true;
+            }
+            index = outer;
+        }
+        false
+    }
+
     fn set_result(&mut self, index: usize, order: usize, result: Option<String>) {
         let stored = &mut self.steps[index].stored;
         self.finished += usize::from(!stored.is_finished());
@@ -274,6 +290,11 @@ impl Journal {
     fn find(&self, name: &str) -> Option<&Step> {
         self.positions.get(name).map(|index| &self.steps[*index])
     }
+}
+
+/// Returns how the steps within a step identify it.
+pub(super) fn name_hash(name: &str) -> String {
+    Digest::of(name.as_bytes()).digits(16)
 }
 
 fn duplicate(name: &str, place: &str) -> Failure {
