@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    cell::Cell,
     fmt,
     future::{Future, poll_fn},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -38,13 +39,15 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 pub struct RunToEndFuture<T: 'static> {
     future: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
     must_finish: MustFinish,
+    /// The flag itself, unless it is shared.
+    own_flag: bool,
     runtime: Handle,
 }
 
 impl<T: 'static> RunToEndFuture<T> {
     /// Creates the future. It sets `must_finish` itself while it runs.
     pub(crate) fn new(future: impl Future<Output = T> + Send + 'static, must_finish: MustFinish) -> Self {
-        Self { future: Some(Box::pin(future)), must_finish, runtime: Handle::current() }
+        Self { future: Some(Box::pin(future)), must_finish, own_flag: false, runtime: Handle::current() }
     }
 }
 
@@ -53,14 +56,15 @@ impl<T: 'static> RunToEndFuture<T> {
 /// Unlike a task of its own, it needs no other thread to wake up, which takes as long as a statement.
 #[allow(dead_code, reason = "some stores need it")]
 pub(crate) fn to_end<T>(future: impl Future<Output = T> + Send + 'static) -> RunToEndFuture<T> {
-    RunToEndFuture::new(future, MustFinish(Arc::new(AtomicBool::new(true))))
+    RunToEndFuture::new(future, MustFinish(Some(Arc::new(AtomicBool::new(true)))))
 }
 
 impl<T: 'static> Future for RunToEndFuture<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        poll_in_slot(&mut self.future, cx)
+        let Self { future, must_finish, own_flag, .. } = &mut *self;
+        must_finish.lend(own_flag, || poll_in_slot(future, cx))
     }
 }
 
@@ -76,7 +80,7 @@ pub(crate) fn poll_in_slot<F: Future + Unpin>(slot: &mut Option<F>, cx: &mut Con
 
 impl<T: 'static> Drop for RunToEndFuture<T> {
     fn drop(&mut self) {
-        if let Some(rest) = self.must_finish.rest_of(self.future.take()) {
+        if let Some(rest) = self.must_finish.rest_with(self.own_flag, self.future.take()) {
             self.runtime.spawn(rest);
         }
     }
@@ -88,27 +92,66 @@ impl<T: 'static> fmt::Debug for RunToEndFuture<T> {
     }
 }
 
-/// Whether a future has to finish even if it is dropped. `Run` sets this before each claim.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct MustFinish(Arc<AtomicBool>);
+/// Whether a future has to finish even if it is dropped. A `Claimant` sets this before each claim.
+#[derive(Debug, Clone)]
+pub(crate) struct MustFinish(Option<Arc<AtomicBool>>);
+
+tokio::task_local! {
+    /// The flag of the [`RunToEndFuture`] that is being polled, if it has its own.
+    static OWN_FLAG: Cell<bool>;
+}
+
+/// A flag that several futures and tasks can share.
+impl Default for MustFinish {
+    fn default() -> Self {
+        Self(Some(Arc::default()))
+    }
+}
 
 impl MustFinish {
+    /// Stands for a flag within the [`RunToEndFuture`] that polls the setter, which saves each request an allocation.
+    pub(crate) const OWN: Self = Self(None);
+
     pub(crate) fn set(&self, must_finish: bool) {
-        self.0.store(must_finish, Ordering::Release);
+        match &self.0 {
+            Some(shared) => shared.store(must_finish, Ordering::Release),
+            None => OWN_FLAG.with(|own| own.set(must_finish)),
+        }
     }
 
     /// Returns the task that continues a dropped future, if it has to finish.
+    #[cfg(feature = "actix-web")]
     pub(crate) fn rest_of<F: Future + Unpin>(&self, future: Option<F>) -> Option<impl Future<Output = ()> + use<F>> {
-        let (mut future, must_finish) = (future.filter(|_| self.get())?, self.clone());
+        self.rest_with(false, future)
+    }
+
+    fn rest_with<F: Future + Unpin>(
+        &self,
+        mut own: bool,
+        future: Option<F>,
+    ) -> Option<impl Future<Output = ()> + use<F>> {
+        let (mut future, must_finish) = (future.filter(|_| self.get(own))?, self.clone());
         // Nothing waits for the output, so the task ends as soon as the future no longer has to finish.
-        Some(poll_fn(move |cx| match Pin::new(&mut future).poll(cx) {
-            Poll::Pending if must_finish.get() => Poll::Pending,
+        Some(poll_fn(move |cx| match must_finish.lend(&mut own, || Pin::new(&mut future).poll(cx)) {
+            Poll::Pending if must_finish.get(own) => Poll::Pending,
             Poll::Pending | Poll::Ready(_) => Poll::Ready(()),
         }))
     }
 
-    fn get(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+    /// Lets a future set its own flag while it is polled.
+    fn lend<T>(&self, own: &mut bool, poll: impl FnOnce() -> T) -> T {
+        if self.0.is_some() {
+            return poll();
+        }
+        OWN_FLAG.sync_scope(Cell::new(*own), || {
+            let output = poll();
+            *own = OWN_FLAG.with(Cell::get);
+            output
+        })
+    }
+
+    fn get(&self, own: bool) -> bool {
+        self.0.as_ref().map_or(own, |shared| shared.load(Ordering::Acquire))
     }
 }
 

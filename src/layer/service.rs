@@ -82,7 +82,7 @@ where
         let ready = mem::replace(&mut self.inner, clone);
         let (mut head, body) = request.into_parts();
         // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
-        let must_finish = head.extensions.remove::<MustFinish>().unwrap_or_default();
+        let must_finish = head.extensions.remove::<MustFinish>().unwrap_or(MustFinish::OWN);
         let echo = config.preset.echo(&head.headers);
         let guarded = guard(Arc::clone(&self.shared), ready, Box::new(head), body, must_finish.clone());
         ResponseFuture {
