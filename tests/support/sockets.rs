@@ -124,7 +124,7 @@ impl Answer {
             "not-replayable" | "outcome-unknown" => (409, false),
             "store-unavailable" | "store-full" | "too-many-runs" | "not-committed" | "timed-out"
             | "transaction-failed" => (503, true),
-            "record-damaged" | "no-transaction" | "unguarded" => (500, false),
+            "record-damaged" | "store-rejected" | "no-transaction" | "unguarded" => (500, false),
             _ => panic!("an unknown problem: {self:?}"),
         };
         assert_eq!((self.status.as_u16(), &document["status"]), (status, &status.into()), "{self:?}");
