@@ -128,6 +128,8 @@ pub(crate) enum Event<'a> {
     StepsChanged(&'a RecordId, &'a str),
     /// The receipt with this name has committed, although its work returned an error.
     ReceiptOverError(&'a RecordId, &'a str),
+    /// An attempt has succeeded without meeting the step with this name, which an earlier one has finished.
+    StepLeftOut(&'a RecordId, &'a str),
     /// A transaction was used where its rollback would not undo what depends on it.
     TransactionMisused(&'a RecordId),
     /// A purge removed this many records.

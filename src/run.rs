@@ -40,7 +40,7 @@ pub use self::{
 };
 use self::{
     claim::Start,
-    ending::ClientGets,
+    ending::{ClientGets, Effects},
     executions::{Execution, Executions},
     ownership::Ownership,
     policy::Policy,
@@ -181,7 +181,15 @@ impl Run {
             Box::pin(self.ownership.resolve_commits()).await;
         }
         let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.ending, Ending::Release));
-        let (mut ending, client_gets) = self.ownership.decide(report);
+        // Writes that contradict a finished step can still be rolled back. Only the recommended set-up does that.
+        let contradicts = self.ownership.attempt > 1
+            && report.commits
+            && !is_partial
+            && self.ownership.has_changed_path()
+            && self.ownership.engine.policy.is_recommended
+            && self.has_open_transaction();
+        let known = if contradicts { Effects::CommitInDoubt } else { Effects::None };
+        let (mut ending, client_gets) = self.ownership.decide(report, known);
         if let Ending::Complete(response) = &mut ending {
             if self.transaction.is_some() {
                 match Box::pin(self.commit(response)).await {

@@ -23,6 +23,9 @@ impl<S> IdempotencyLayer<S> {
     ///   To remember this across a crash, the first step of a key costs one more write.
     /// * Until a run has begun one of them, 400, 401, 403, 413, 415 and 422 are not stored. In the first attempt they
     ///   free the key, so a corrected request runs. After a step they are final.
+    /// * If an attempt succeeds without a step that an earlier one has finished, such as a refund, its transaction does not
+    ///   commit, and the client gets [`NotCommitted`](crate::Rejection::NotCommitted). See
+    ///   [`skip_step`](crate::Attempt::skip_step).
     /// * A task [purges](crate::Purge) expired records. It ends when the layer, its clones and its services are dropped.
     /// * What can still cost a response or a second run is [logged](crate::guide::observability), such as a store in
     ///   memory or a request without a key.

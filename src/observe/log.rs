@@ -70,6 +70,13 @@ pub(super) fn emit(event: &Event<'_>) {
                  the pool, your writes are missing"
             );
         }
+        Event::StepLeftOut(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "an earlier attempt has finished a step that this one has left out, so the two took different paths, such as \
+             a refund and a booking. Check this key. Make such a decision within a step and return it as `Ok`, or call \
+             `Attempt::skip_step` if the step may be left out"
+        ),
         Event::TransactionMisused(id) => {
             let hash = id.key_hash();
             warn!(target: TARGET, { idempotency.key_hash = hash }, "a run cannot complete: {}", TransactionMonitor::MISUSE);

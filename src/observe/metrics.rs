@@ -83,6 +83,7 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::ResultNotStored(_)
         | Event::StepsChanged(..)
         | Event::ReceiptOverError(..)
+        | Event::StepLeftOut(..)
         | Event::TransactionMisused(_)
         | Event::ScopeReplaced
         | Event::DeliveryRefused(..)

@@ -185,7 +185,7 @@ mod tests {
     use crate::{
         fingerprint::Fingerprint,
         key::{IdempotencyKey, Scope},
-        run::{Engine, Report, ownership::Tenure},
+        run::{Engine, Report, ending::Effects, ownership::Tenure},
         store::Claim,
     };
 
@@ -202,7 +202,7 @@ mod tests {
         let (mut running, mut next) = (executions.enter(), executions.enter());
         assert!(matches!(running.register(&first), Registered::NeedsRenewer(_)));
         assert!(matches!(next.register(&second), Registered::AlreadyRunning(live) if live.token() == first.token()));
-        first.decide(Report::nothing_done());
+        first.decide(Report::nothing_done(), Effects::None);
         assert!(matches!(next.register(&second), Registered::NeedsRenewer(_)));
         drop(running);
         assert!(executions.find(&second.id, second.token()).is_some(), "the end of the first leaves it alone");

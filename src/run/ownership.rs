@@ -17,6 +17,7 @@ use super::{
     steps::Journal,
 };
 use crate::{
+    observe::{self, Event},
     store::{Claim, RecordId, StoreError, Token, TransactionMonitor},
     task::RuntimeId,
 };
@@ -150,8 +151,15 @@ impl Ownership {
         (is_foreign || self.has_misused_transaction()).then(|| StoreError::rejected(TransactionMonitor::MISUSE))
     }
 
-    /// Decides how the run ends. Unless it completes, no step can begin afterwards.
-    pub(super) fn decide(&self, report: Report) -> (Ending, ClientGets) {
+    /// Returns whether the work has taken another path than an earlier attempt, and logs that. For example, that attempt
+    /// has refunded a charge, and this one books it.
+    pub(super) fn has_changed_path(&self) -> bool {
+        let left_out = self.state().journal.as_ref().and_then(|journal| journal.left_out());
+        left_out.inspect(|name| observe::emit(&Event::StepLeftOut(&self.id, name))).is_some()
+    }
+
+    /// Decides how the run ends. Unless it completes, no step can begin afterwards. `known` is what the caller has noticed.
+    pub(super) fn decide(&self, report: Report, known: Effects) -> (Ending, ClientGets) {
         let mut state = self.state();
         let of_steps = state.journal.as_ref().map_or(Effects::None, |journal| journal.effects());
         let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
@@ -160,7 +168,7 @@ impl Ownership {
             Some(monitor) if monitor.has_failed() => Effects::Failed,
             _ => Effects::None,
         };
-        let decided = ending::decide(report, of_steps.max(of_others).max(of_transaction), self.attempt);
+        let decided = ending::decide(report, known.max(of_steps).max(of_others).max(of_transaction), self.attempt);
         match decided.0 {
             Ending::Complete(_) => {}
             // Another run of the key may begin as soon as the store allows it.

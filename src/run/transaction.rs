@@ -8,7 +8,7 @@ use std::{
 
 use http::Extensions;
 
-use super::{Attempt, Ending, Reply, Report, Run};
+use super::{Attempt, Ending, Reply, Report, Run, ending::Effects};
 use crate::{
     observe::{self, Outcome},
     reject::Rejection,
@@ -76,7 +76,7 @@ impl Run {
     pub(super) async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
         // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
         // may have taken effect elsewhere.
-        self.ownership.decide(Report::interrupted());
+        self.ownership.decide(Report::interrupted(), Effects::None);
         let superseding = match self.write_last(Ending::Abandon, false).await {
             Fenced::Applied => None,
             Fenced::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {

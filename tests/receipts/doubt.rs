@@ -167,3 +167,32 @@ async fn a_receipt_that_overrides_an_error_is_logged() {
     });
     assert_eq!((status.await, log.lines(&["WARN", "although its work returned an error", "charge"]).len()), (200, 1));
 }
+
+/// The recipe of docs/receipts.md, and the same handler without its outer step. The seat is free from the second attempt on.
+#[tokio::test]
+async fn a_refund_stays_final_if_a_step_keeps_the_decision_and_is_logged_otherwise() {
+    let shop = Shop::each().await.next().unwrap();
+    let (log, _guard) = Log::start();
+    for (key, retry, warnings) in [("decided", 410, 0), ("undecided", 201, 1)] {
+        let handler = move |shop: Shop, attempt: Attempt| async move {
+            let book = async {
+                if attempt.is_rerun() {
+                    charge(shop, attempt.clone()).await;
+                } else {
+                    drop(lose_statement(&attempt).await);
+                }
+                Ok::<_, ()>(attempt.is_rerun())
+            };
+            let is_booked =
+                if key == "decided" { attempt.step("decide", |_| book).await.ok() } else { book.await.ok() };
+            if is_booked.unwrap() {
+                return StatusCode::CREATED;
+            }
+            attempt.step("refund", async |_| Ok::<_, ()>(())).await.unwrap();
+            if attempt.is_rerun() { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE }
+        };
+        assert_eq!([shop.post(key, handler).await, shop.post(key, handler).await], [503, retry]);
+        assert_eq!(log.lines(&["WARN", "left out", "refund"]).len(), warnings);
+    }
+    assert_eq!(shop.charges().await, ["undecided"]);
+}

@@ -176,3 +176,31 @@ async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
         assert!(answer.text().contains("are not undone") && !answer.text().contains("Nothing"), "{}", answer.text());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_booking_does_not_commit_over_the_refund_of_an_earlier_attempt_unless_it_is_skipped() {
+    for home in Home::each().await {
+        let (store, pool) = (home.store(2).await, home.pool(1).await);
+        pool.run("create table orders (id int)").await;
+        let own = pool.clone();
+        let handler = async move |attempt: Attempt, request: Request| {
+            let extensions = request.extensions().clone();
+            step(&attempt, "charge", &Runs::default()).await;
+            match attempt.number() {
+                1 => {
+                    step(&attempt, "refund", &Runs::default()).await;
+                    return StatusCode::INTERNAL_SERVER_ERROR;
+                }
+                2 => {}
+                _ => attempt.skip_step("refund"),
+            }
+            own.write(&extensions, "insert into orders values (1)").await.unwrap();
+            StatusCode::CREATED
+        };
+        let layer = recommended(IdempotencyLayer::transactional(store), &Sessions::default());
+        let app = Router::new().route("/", post(handler)).route_layer(layer);
+        for (status, orders) in [(500, 0), (503, 0), (201, 1)] {
+            assert_eq!((pay(&app, "k").await.0, pool.number("select count(*) from orders").await), (status, orders));
+        }
+    }
+}

@@ -216,6 +216,12 @@ impl Journal {
         self.steps.iter().map(of_step).fold(of_run, Effects::max)
     }
 
+    /// Returns a step that an earlier attempt has finished, and that this one has neither met nor skipped.
+    pub(in crate::run) fn left_out(&self) -> Option<String> {
+        let (_, index) = self.missing.iter().find(|(_, index)| !self.is_passed(*index))?;
+        Some(self.steps[*index].stored.name.clone())
+    }
+
     pub(in crate::run) fn finished(&self) -> usize {
         self.finished
     }
