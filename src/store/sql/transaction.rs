@@ -131,6 +131,7 @@ impl<DB: Database> SqlTransaction<DB> {
     ///
     /// Fails if no connection is available, if the run has ended, or if the server or the driver is known to have ended
     /// its transaction.
+    /// It also fails within a receipt or a nested run, and from then on, because a retry could skip those after a rollback.
     ///
     /// # Cancel safety
     ///
@@ -142,6 +143,10 @@ impl<DB: Database> SqlTransaction<DB> {
         }
         if self.run.is_lost() {
             return Err(ended_early().into());
+        }
+        self.run.monitor.record_access();
+        if self.run.monitor.is_misused() {
+            return Err(sqlx::Error::InvalidArgument(TransactionMonitor::MISUSE.to_owned()).into());
         }
         if slot.is_none() {
             // Otherwise a connection could return to its pool with an open transaction, or with the settings for one.
