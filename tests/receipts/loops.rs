@@ -27,7 +27,10 @@ where
 }
 
 async fn book(attempt: Attempt, name: String, line: u32, refunded: Refunded) -> Result<(), String> {
-    let booked = attempt.step(&name, async |_| Ok::<_, String>(refunded.lock().unwrap().push(line)));
+    let booked = attempt.step(&name, async |_| {
+        refunded.lock().unwrap().push(line);
+        Ok::<_, String>(())
+    });
     booked.await.map_err(|error| error.to_string())
 }
 

@@ -16,9 +16,10 @@ use tower_idempotency::{
 use super::app::*;
 
 type Layer = IdempotencyLayer<MemoryStore>;
+type Options = fn(Layer) -> Layer;
 
 /// Returns two layers, with the options before and after `recommended`.
-fn both_orders(options: fn(Layer) -> Layer) -> [Layer; 2] {
+fn both_orders(options: Options) -> [Layer; 2] {
     let new = || IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("anna".into()));
     [options(new()).recommended(), options(new().recommended())]
 }
@@ -37,7 +38,7 @@ fn without_a_scope_it_fails_at_start_up_and_names_the_cures() {
 
 #[tokio::test(start_paused = true)]
 async fn a_duplicate_waits_for_longer_than_the_lease_unless_a_wait_is_set() {
-    let cases: [(fn(Layer) -> Layer, u64); 3] = [
+    let cases: [(Options, u64); 3] = [
         (|layer| layer, 35),
         (|layer| layer.lease(Duration::from_secs(60)), 65),
         (|layer| layer.wait(Duration::from_secs(2)), 2),
@@ -68,7 +69,7 @@ async fn a_duplicate_outlasts_a_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn only_so_many_duplicates_wait_and_their_places_come_back() {
-    let cases: [(fn(Layer) -> Layer, usize); 2] = [(|layer| layer, 1000), (|layer| layer.max_waiters(3), 3)];
+    let cases: [(Options, usize); 2] = [(|layer| layer, 1000), (|layer| layer.max_waiters(3), 3)];
     for (options, most) in cases {
         for layer in both_orders(options) {
             let app = Router::new().route("/", post(async || sleep(Duration::from_secs(1)).await)).route_layer(layer);
