@@ -129,7 +129,7 @@ pub(super) fn emit(event: &Event<'_>) {
                 target: TARGET,
                 { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
                 "an error response was stored over finished steps, so no retry will finish their work. To let a retry \
-                 continue, use `IdempotencyLayer::recommended` and respond with 5xx, or add `Outcome::Interrupted` to the \
+                 continue, respond with 5xx in a `recommended` layer, or add `Outcome::Interrupted` to the \
                  response. If the error is final, add `Outcome::Done`"
             );
         }
@@ -138,9 +138,8 @@ pub(super) fn emit(event: &Event<'_>) {
             warn!(
                 target: TARGET,
                 { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
-                "a 401 or 403 was stored, so a retry with valid credentials gets it too. Use \
-                 `IdempotencyLayer::recommended`, and check the caller in the scope function (`scope_from`) or before the \
-                 first step. If the refusal is final, add `Outcome::Done` to the response"
+                "a 401 or 403 was stored, so a retry with valid credentials gets it too. Check the caller in the \
+                 scope function (`scope_from`), or before the first step in a `recommended` layer. If the refusal is final, add `Outcome::Done` to the response"
             );
         }
         Event::ForgetfulStore => warn!(
