@@ -139,7 +139,8 @@ pub(super) fn emit(event: &Event<'_>) {
                 target: TARGET,
                 { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
                 "a 401 or 403 was stored, so a retry with valid credentials gets it too. Check the caller in the \
-                 scope function (`scope_from`), or before the first step in a `recommended` layer. If the refusal is final, add `Outcome::Done` to the response"
+                 scope function (`scope_from`), or before the first step in a `recommended` layer. If the refusal is final, \
+                 add `Outcome::Done` to the response"
             );
         }
         Event::ForgetfulStore => warn!(
