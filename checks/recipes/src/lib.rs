@@ -2,15 +2,7 @@
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/recipes.md"))]
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/work.md"))]
 
-use std::{
-    collections::HashMap,
-    env,
-    error::Error,
-    fs, io,
-    process,
-    sync::Mutex,
-    time::Duration,
-};
+use std::{collections::HashMap, env, error::Error, fs, io, process, sync::Mutex, time::Duration};
 
 use axum::{
     Router,
