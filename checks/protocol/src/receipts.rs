@@ -96,7 +96,9 @@ impl Model for Receipts {
         use Action::{Begin, Claim, Commit, Complete, Read, Release, Resolve, TakeBack};
 
         for number in 0..world.runs.len() {
-            actions.extend([Claim, TakeBack, Begin, Commit, Read, Resolve, Complete, Release].map(|action| (number, action)));
+            actions.extend(
+                [Claim, TakeBack, Begin, Commit, Read, Resolve, Complete, Release].map(|action| (number, action)),
+            );
         }
     }
 
