@@ -6,8 +6,8 @@
 //!   [HTML forms](forms), [webhooks, gRPC and other senders](senders),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
 //! * Other frameworks: [actix-web](actix).
-//! * Run: [running in production](production), [metrics, spans and events](observability),
-//!   [migrating keys](migrating), [upgrading this crate](upgrading).
+//! * Run: [running in production](production), [operating a service](operating),
+//!   [metrics, spans and events](observability), [migrating keys](migrating), [upgrading this crate](upgrading).
 //! * Evaluate: [what is guaranteed](guarantees), [what is tested](tested), [what it costs](costs),
 //!   [design questions](questions), [alternatives](comparison).
 
@@ -57,6 +57,10 @@ pub mod migrating {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/observability.md")]
 pub mod observability {}
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/operating.md")]
+pub mod operating {}
 
 // Its example is a part of `examples/postgres.rs`.
 #[doc = include_str!("guide/links.md")]

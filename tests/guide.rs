@@ -45,6 +45,10 @@ mod migrating {}
 mod observability {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/operating.md")]
+mod operating {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/questions.md")]
 mod questions {}
 

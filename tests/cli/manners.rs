@@ -329,7 +329,7 @@ async fn the_session_in_the_guide_is_what_happens() {
     let mut path = OsString::from(program);
     path.push(":");
     path.push(env::var_os("PATH").unwrap());
-    let page = fs::read_to_string(root().join("docs/production.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operating.md")).unwrap();
     let steps = session(&page);
     assert!(steps.len() > 3, "{steps:?}");
     let mut before = String::new();
