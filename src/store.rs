@@ -240,6 +240,13 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         receipts::take_over_own_record(self, id, claim).await
     }
+
+    /// Returns the store that lists the records of this one, which is how half-done work is found. Default: `None`.
+    ///
+    /// If your store implements [`Inspect`], return `Some(self)`. A wrapper forwards the call.
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        None
+    }
 }
 
 #[doc(hidden)]
@@ -316,6 +323,10 @@ macro_rules! forward {
 
             async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
                 (**self).replace_token(id, claim).await
+            }
+
+            fn as_inspect(&self) -> Option<&dyn Inspect> {
+                (**self).as_inspect()
             }
         }
     )*};

@@ -181,6 +181,10 @@ impl<S: Store> Store for CachedStore<S> {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         self.store.replace_token(id, claim).await
     }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        self.store.as_inspect()
+    }
 }
 
 #[async_trait]

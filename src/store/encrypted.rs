@@ -265,6 +265,10 @@ impl<S: Store> Store for EncryptedStore<S> {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         self.store.replace_token(id, claim).await
     }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        self.store.as_inspect()
+    }
 }
 
 #[async_trait]

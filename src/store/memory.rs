@@ -298,6 +298,10 @@ impl Store for MemoryStore {
         }
         Ok(purged)
     }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
+    }
 }
 
 /// Lists one shard after the other. The cursor contains a shard and the hash from which to continue.

@@ -292,6 +292,10 @@ impl<S: Store> Store for Faulty<S> {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         self.plans.run(Operation::Claim, self.inner.replace_token(id, claim)).await
     }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        self.inner.as_inspect()
+    }
 }
 
 #[async_trait]

@@ -124,6 +124,10 @@ impl Store for MySqlStore {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         self.table.replace_token(id, claim).await
     }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
+    }
 }
 
 #[async_trait]

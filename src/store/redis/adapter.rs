@@ -19,7 +19,7 @@ use super::{
 use crate::{
     response::StoredResponse,
     store::{
-        Claim, Claimed, Fenced, Lease, Record, RecordId, Store, StoreError, Token,
+        Claim, Claimed, Fenced, Inspect, Lease, Record, RecordId, Store, StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
         error::Retry,
         home::Home,
@@ -73,6 +73,10 @@ impl<C: RedisConnection> Store for RedisStore<C> {
     /// Removes nothing, because Redis removes expired records by itself.
     async fn purge(&self, _limit: usize) -> Result<usize, StoreError> {
         Ok(0)
+    }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
     }
 }
 

@@ -133,6 +133,10 @@ impl Store for SqliteStore {
         let task = self.table.home.spawn(async move { table.replace_token(&id, &claim).await });
         task.await.map_err(StoreError::unavailable)?
     }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
+    }
 }
 
 #[async_trait]

@@ -9,8 +9,8 @@ use super::process::{ENDED, Process};
 use crate::{
     response::StoredResponse,
     store::{
-        Claim, Claimed, Committed, Fenced, Lease, ReceiptStatement, Record, RecordId, State, Store, StoreError,
-        StoreTransaction, Token, TransactionalStore, steps::decode,
+        Claim, Claimed, Committed, Fenced, Inspect, Lease, ReceiptStatement, Record, RecordId, State, Store,
+        StoreError, StoreTransaction, Token, TransactionalStore, steps::decode,
     },
 };
 
@@ -141,6 +141,11 @@ impl<S: Store> Store for Watched<S> {
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         self.process.add_claim(Arc::downgrade(&self.store) as _, id.clone(), claim.token);
         self.process.write("the new token".into(), self.store.replace_token(id, claim)).await
+    }
+
+    /// A search in the background would change the order of the calls that a trial repeats.
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        None
     }
 }
 
