@@ -35,6 +35,9 @@ pub(crate) mod sql;
 pub(crate) mod sqlite;
 pub(crate) mod steps;
 mod transaction;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+#[doc(hidden)]
+pub mod url;
 
 pub use error::StoreError;
 pub use inspect::{Cursor, Filter, Inspect, Page, Phase, Stats, Summary};

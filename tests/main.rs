@@ -151,6 +151,8 @@ mod stores {
         mod rejections;
         mod rows;
         mod tables;
+        mod urls;
+        mod visibility;
     }
     mod sqlite;
     mod sqlite_files;

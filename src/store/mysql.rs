@@ -9,7 +9,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use sqlx::{MySql, MySqlPool};
+use sqlx::{MySql, MySqlPool, mysql::MySqlConnectOptions};
 
 use crate::store::{
     StoreError,
@@ -21,6 +21,7 @@ use crate::store::{
         receipts::try_reading,
         server::{Isolation, open_pool},
     },
+    url::Address,
 };
 
 mod adapter;
@@ -84,8 +85,8 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 ///
 /// The text of the statements contains scopes, keys and responses as hexadecimal digits, so the store turns off sqlx's
 /// statement log on its own connections. If it is on for your pool, the store sends these values separately there, in a
-/// prepared statement. That takes one more round trip for the transaction of a handler. The server's general log and
-/// slow query log contain the values in any case.
+/// prepared statement. That takes one more round trip for the transaction of a handler. The server's general log contains
+/// the values in any case, and its slow query log and process list do unless you set [`hide_values`](Self::hide_values).
 ///
 /// # Batches
 ///
@@ -185,6 +186,7 @@ impl MySqlStore {
             schema: None,
             table: TABLE.to_owned(),
             statement_time: Duration::from_secs(5),
+            hides_values: false,
             resolved: Arc::default(),
             purge_cursor: Arc::default(),
             connections: Connections::shared(&pool, DEFAULT_LIMIT),
@@ -201,7 +203,28 @@ impl MySqlStore {
     ///
     /// Fails if the URL is invalid, or if the server cannot be reached or refuses the connection.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
-        Ok(Self::new(open_pool(url).await?))
+        Ok(Self::new(open_pool(Self::options(url)?).await?))
+    }
+
+    /// Reads a URL as [`connect`](Self::connect) does, for a pool of your own.
+    ///
+    /// It accepts the URLs of hosting providers, JDBC and Prisma. One that asks for TLS in any spelling, such as `ssl=true`,
+    /// requires TLS, whereas sqlx would ignore that parameter. What sqlx cannot do is logged as a warning.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid. The error quotes nothing of it.
+    pub fn options(url: &str) -> Result<MySqlConnectOptions, StoreError> {
+        Address::options(url)
+    }
+
+    /// Keeps keys and responses out of the text of statements, which the server shows in its slow log and its list of
+    /// sessions. Default: the text contains them.
+    ///
+    /// Each call then takes one more round trip, with a prepared statement. The general log still shows its value.
+    #[must_use]
+    pub fn hide_values(self) -> Self {
+        self.change(|own| own.hides_values = true)
     }
 
     /// Sets the name of the table. Default: `idempotency_keys`.

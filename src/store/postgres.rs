@@ -8,7 +8,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use sqlx::{PgPool, Postgres};
+use sqlx::{PgPool, Postgres, postgres::PgConnectOptions};
 
 use crate::store::{
     StoreError,
@@ -20,10 +20,12 @@ use crate::store::{
         receipts::try_reading,
         server::{Isolation, open_pool},
     },
+    url::Address,
 };
 
 mod adapter;
 mod function;
+mod pooler;
 mod protocol;
 mod receipts;
 mod schema;
@@ -146,6 +148,7 @@ impl PostgresStore {
             table: TABLE.to_owned(),
             protocol: Protocol::Prepared,
             statement_time: Duration::from_secs(5),
+            hides_values: false,
             resolved: Arc::default(),
             timed_out: Arc::default(),
             purge_cursor: Arc::default(),
@@ -165,7 +168,36 @@ impl PostgresStore {
     ///
     /// Fails if the URL is invalid, or if the server cannot be reached or refuses the connection.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
-        Ok(Self::new(open_pool(url).await?))
+        let store = Self::new(open_pool(Self::options(url)?).await?);
+        if store.table.loses_statements().await? {
+            tracing::warn!(
+                target: "tower_idempotency",
+                "the pooler does not keep prepared statements, so the store sends text, which the server may log"
+            );
+            return Ok(store.without_prepared_statements());
+        }
+        Ok(store)
+    }
+
+    /// Reads a URL as [`connect`](Self::connect) does, for a pool of your own.
+    ///
+    /// It accepts the URLs of hosting providers, JDBC and Prisma. One that asks for TLS in any spelling, such as `ssl=true`,
+    /// requires TLS, whereas sqlx would ignore that parameter. What sqlx cannot do is logged as a warning.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid. The error quotes nothing of it.
+    pub fn options(url: &str) -> Result<PgConnectOptions, StoreError> {
+        Address::options(url)
+    }
+
+    /// Keeps keys and responses out of the text of statements, which the server shows in its slow log and its list of
+    /// sessions. Default: the commit of a handler's transaction contains them.
+    ///
+    /// That commit then takes one more round trip. Set `log_parameter_max_length = 0`, or the server logs parameters too.
+    #[must_use]
+    pub fn hide_values(self) -> Self {
+        self.change(|own| own.hides_values = true)
     }
 
     /// Sets the name of the table. Default: `idempotency_keys`.
@@ -290,7 +322,11 @@ impl PostgresStore {
     /// Fails if the server does, or if the table is missing, belongs to another application or has a newer format.
     /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
     /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
+    /// It also fails behind a pooler that would lose the prepared statements of the store.
     pub async fn check(&self) -> Result<(), StoreError> {
+        if self.table.protocol == Protocol::Prepared && self.table.loses_statements().await? {
+            return Err(StoreError::unavailable(pooler::CURE));
+        }
         self.table.check().await?;
         self.table.check_foreign_keys().await?;
         try_reading(self).await

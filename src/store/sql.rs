@@ -172,18 +172,21 @@ pub(crate) const COLUMNS: &str = "attempt created_at expires_at idempotency_key 
 pub(crate) fn refused(table: &str, format: Option<i64>, why: &str) -> String {
     match format {
         Some(newer) => format!(
-            "the table {table} has format {newer}; this version of the crate knows format {FORMAT}. Update the crate, \
-             or use another table"
+            "the table {table} has format {newer}; this version of the crate knows format {FORMAT}. Update the crate"
         ),
-        None => format!("the table {table} was not created by this crate ({why}); use another table name"),
+        None => format!(
+            "the table {table} was not created by this crate ({why}). If it holds your keys, repair it, because their \
+             retries would run again with an empty table. A new installation can set its own name with `table`"
+        ),
     }
 }
 
 /// Explains that the table is missing and how to create it.
 pub(crate) fn missing(store: &str, table: &str, source: Option<Error>) -> Explained {
     let advice = format!(
-        "the table {table} is missing; run `{store}::migrate`, `idempotency migrate`, or the statements that \
-         `{store}::ddl` returns"
+        "the table {table} is missing. If it had records, check the address or bring it back, because their retries would run \
+         again with an empty table. For a new installation, run `{store}::migrate`, `idempotency migrate`, or the \
+         statements that `{store}::ddl` returns"
     );
     Explained { advice, source }
 }

@@ -9,7 +9,7 @@ use tower_idempotency::{
 };
 
 use crate::support::{
-    calls::{DAY, answer, claimed, completed, id, kept},
+    calls::{DAY, answer, claimed, completed, id, kept, told},
     postgres::{PgBouncer, Server},
     sql::SqlPool,
 };
@@ -17,9 +17,8 @@ use crate::support::{
 const REFUND: &str = "insert into refunds (account) values ($1) returning state";
 const READ: &str = "select state from refunds where account = $1 limit 1";
 
-/// `scripts/check-servers pgbouncer-1.24` runs this where an older one is installed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PgBouncer 1.21 or newer"]
+#[ignore = "scripts/check-pgbouncer runs this with PgBouncer 1.21 or newer"]
 async fn transaction_mode_with_max_prepared_statements_mixes_no_statements() {
     one_pool_for_everything("max_prepared_statements = 200").await;
 }
@@ -37,6 +36,19 @@ async fn transaction_mode_for_a_pool_that_only_the_store_gets_mixes_no_statement
         let store =
             PostgresStore::new(pool_behind(&pooler)).without_prepared_statements().own_connections(own_connections);
         refund_and_read(&store, &database.pool(6).await).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_support_for_prepared_statements_check_names_the_cure_and_connect_applies_it() {
+    for settings in ["", "server_round_robin = 1", "default_pool_size = 1"] {
+        let database = or_skip!(Server::shared()).database().await;
+        let pooler = or_skip!(PgBouncer::without_prepared_statements(&database, settings));
+        let store = PostgresStore::new(pool_behind(&pooler));
+        store.migrate_receipts().await.unwrap();
+        let error = told(&store.check().await.unwrap_err());
+        assert!(error.contains("max_prepared_statements") && error.contains("without_prepared_statements"), "{error}");
+        refund_and_read(&PostgresStore::connect(pooler.url()).await.unwrap(), &database.pool(6).await).await;
     }
 }
 

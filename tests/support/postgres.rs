@@ -1,6 +1,6 @@
 //! A real PostgreSQL for tests, started from installed programs, and a PgBouncer before it.
 
-use std::sync::OnceLock;
+use std::{process::Command, sync::OnceLock};
 
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row, pool::PoolOptions};
@@ -138,6 +138,16 @@ impl PgBouncer {
             vec![program.into(), database.name.clone().into(), database.port.to_string().into(), settings.into()];
         let (supervisor, port) = Program { name: "pg", script: POOLER, arguments }.start();
         Some(Self { url: format!("postgres://postgres@127.0.0.1:{port}/{}", database.name), _supervisor: supervisor })
+    }
+
+    /// The same, and it does not track prepared statements, which newer versions do by default.
+    #[track_caller]
+    pub(crate) fn without_prepared_statements(database: &Database, settings: &str) -> Option<Self> {
+        let program = found_or_skipped(in_path("pgbouncer"), "PgBouncer", "pgbouncer")?;
+        let version = String::from_utf8(Command::new(program).arg("--version").output().unwrap().stdout).unwrap();
+        let is_old = version.split('.').nth(1).unwrap().parse::<u32>().unwrap() < 21;
+        let off = if is_old { "" } else { "max_prepared_statements = 0" };
+        Self::with_settings(database, &format!("{off}\n{settings}"))
     }
 
     pub(crate) fn url(&self) -> &str {

@@ -2,39 +2,26 @@
 
 use std::time::Duration;
 
+use tower_idempotency::store::url;
+
 /// How long to wait for a server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 const SQL_TLS: &str = "To get TLS, build with the feature sqlx/tls-rustls-ring-native-roots";
 
-/// Returns whether a URL parser finds the password where the user put it. Otherwise error messages would show it as a
-/// part of the host or the database. For example, an unescaped `/`, `?` or `#` ends it before the `@`.
-fn is_unambiguous(url: &str) -> bool {
-    const MAY_HAVE_AT: [&str; 8] =
-        ["application_name", "dbname", "host", "options", "password", "socket", "ssl", "user"];
-    let (address, query) = url.split_once('?').unwrap_or((url, ""));
-    let address = address.split_once(':').map_or(address, |(_, rest)| rest);
-    let (credentials, place) = address.rsplit_once('@').unwrap_or(("//", address));
-    let is_parameter = |pair: &str| pair.contains('=') && MAY_HAVE_AT.iter().any(|name| pair.starts_with(name));
-    credentials.strip_prefix("//").is_some_and(|credentials| !credentials.contains(['/', '#']))
-        && !["password=", "pwd="].iter().any(|name| place.to_ascii_lowercase().contains(name))
-        && query.split('&').all(|pair| pair.split_once('@').is_none_or(|(before, _)| is_parameter(before)))
-}
-
 /// The options of a connection to a database.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 type Options<DB> = <<DB as sqlx::Database>::Connection as sqlx::Connection>::Options;
 
-/// Parses the URL of a database. The error of the driver is dropped, because it may quote the URL.
+/// Parses the URL of a database as the stores do, and prints its warnings.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-fn read<O: std::str::FromStr>(url: &str, scheme: &str) -> Result<O, String> {
-    url.parse().ok().filter(|_| is_unambiguous(url)).ok_or_else(|| {
-        format!(
-            "the address of the database cannot be read; write {scheme}://USER:PASSWORD@HOST:PORT/DATABASE, and escape \
-             special characters in the password as %XX"
-        )
-    })
+fn read<O: url::UrlOptions>(address: &str) -> Result<O, String> {
+    let address = url::Address::read(address)?;
+    for warning in address.warnings {
+        crate::output::print_error(format_args!("warning: {warning}"));
+    }
+    Ok(address.options)
 }
 
 /// Opens a pool after a first connection has succeeded. `refusal` explains some errors of the server.
@@ -79,7 +66,7 @@ pub(crate) mod mysql {
 
     /// Opens a pool. Errors contain no password.
     pub(crate) async fn connect(url: &str, max_connections: u32) -> Result<MySqlPool, String> {
-        let options: MySqlConnectOptions = super::read(url, "mysql")?;
+        let options: MySqlConnectOptions = super::read(url)?;
         let Some(database) = options.get_database().filter(|name| !name.is_empty()).map(str::to_owned) else {
             return Err("the address names no database; write mysql://USER:PASSWORD@HOST:PORT/DATABASE".to_owned());
         };
@@ -107,7 +94,7 @@ pub(crate) mod postgres {
 
     /// Opens a pool. Errors contain no password.
     pub(crate) async fn connect(url: &str, max_connections: u32) -> Result<PgPool, String> {
-        let options: PgConnectOptions = super::read(url, "postgres")?;
+        let options: PgConnectOptions = super::read(url)?;
         let server = match options.get_socket() {
             Some(folder) => format!("PostgreSQL at the socket in {}", folder.display()),
             None => format!("PostgreSQL at {}:{}", options.get_host(), options.get_port()),
@@ -163,7 +150,7 @@ pub(crate) mod redis {
         // The driver parses a scheme with TLS only if it was built with TLS.
         format!("{scheme}://host").into_connection_info().map_err(|_| NO_TLS)?;
         let url = format!("{scheme}://{address}");
-        url.as_str().into_connection_info().ok().filter(|_| super::is_unambiguous(&url)).ok_or(MALFORMED)
+        url.as_str().into_connection_info().ok().filter(|_| super::url::is_unambiguous(&url)).ok_or(MALFORMED)
     }
 
     fn explain(server: &str, scheme: &str, error: &StoreError) -> String {

@@ -68,7 +68,7 @@ async fn connect(options: &Options) -> Result<Arc<dyn Inspect>, Failure> {
             // A mistyped name must not create a new file.
             if !named_file(file)?.exists() {
                 return Err(Failure::Store(format!(
-                    "there is no file {}; `idempotency migrate` creates it",
+                    "there is no file {}; check the path. For a new installation, `idempotency migrate` creates it",
                     word(file)
                 )));
             }
@@ -172,10 +172,10 @@ fn target(options: &Options) -> Result<Target<'_>, Failure> {
     let Some(url) = options.store.as_deref().filter(|url| !url.is_empty()) else {
         return usage(format!("no store is set; set IDEMPOTENCY_STORE or --store to its URL: {SUPPORTED}"));
     };
-    let (scheme, rest) = url.split_once(':').unwrap_or_default();
+    let (scheme, rest) = url.strip_prefix("jdbc:").unwrap_or(url).split_once(':').unwrap_or_default();
     let target = match scheme.to_ascii_lowercase().as_str() {
-        "mysql" | "mariadb" => Target::MySql(url),
-        "postgres" | "postgresql" => Target::Postgres(url),
+        name if matches!(name.split('+').next(), Some("mysql" | "mariadb" | "mysql2")) => Target::MySql(url),
+        name if matches!(name.split('+').next(), Some("postgres" | "postgresql")) => Target::Postgres(url),
         "redis" | "rediss" | "valkey" | "valkeys" => Target::Redis(url),
         "redis+cluster" | "rediss+cluster" | "valkey+cluster" | "valkeys+cluster" => Target::Redis(url),
         "sqlite" => Target::Sqlite(rest.strip_prefix("//").unwrap_or(rest)),

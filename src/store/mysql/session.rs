@@ -40,6 +40,7 @@ pub(super) struct Table {
     pub(super) schema: Option<String>,
     pub(super) table: String,
     pub(super) statement_time: Duration,
+    pub(super) hides_values: bool,
     /// What the first call found out about the table.
     pub(super) resolved: Arc<Mutex<Option<Arc<Resolved>>>>,
     /// The `purge_at` that the purge has reached, in microseconds since 1970. 0 if it has reached the end.
@@ -113,19 +114,24 @@ impl Table {
     /// Takes a connection that works.
     pub(super) async fn acquire(&self) -> Result<Session, StoreError> {
         self.resolve().await?;
-        self.connections.acquire().await.map_err(|error| self.failed(error))
+        Ok(self.connections.acquire().await.map_err(|error| self.failed(error))?.hiding_values(self.hides_values))
     }
 
     /// Takes a connection for batches.
     pub(super) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session, StoreError> {
         self.resolve().await?;
-        self.connections.acquire_untested(purpose).await.map_err(|error| self.failed(error))
+        Ok(self
+            .connections
+            .acquire_untested(purpose)
+            .await
+            .map_err(|error| self.failed(error))?
+            .hiding_values(self.hides_values))
     }
 
     /// Takes an idle connection of the store, if the table is known.
     pub(super) async fn acquire_idle(&self) -> Option<Session> {
         self.still_resolved()?;
-        self.connections.acquire_idle().await
+        Some(self.connections.acquire_idle().await?.hiding_values(self.hides_values))
     }
 
     /// Returns the time limit for statements, which is longer for long responses.

@@ -115,7 +115,7 @@ impl Transact<MySql> for Table {
             let settings = self.with_limits(SETTINGS, time_limit);
             format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {ALLOW_WRITES}; {RESTORE}")
         };
-        let is_logged = self.transaction_pool.is_application_logged() && !can_mute();
+        let is_logged = self.hides_values || self.transaction_pool.is_application_logged() && !can_mute();
         let Err(error) = muted(execute_hiding_values(connection, text, is_logged)).await else {
             return Ok(Completion::Committed);
         };

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, postgres::PgRow};
 use super::{
     PostgresStore,
     adapter::{batch_settings, claim_parameters, identities},
-    protocol::Value,
+    protocol::{Protocol, Value},
     schema::LOCK,
     session::{SPLIT_LOCK_TIMEOUT_MS, Table},
     statements::{DURABLE, TAG, receipts_of},
@@ -166,7 +166,9 @@ create table if not exists {receipts} (
     async fn describe_receipts(&self) -> Result<Option<PgRow>, StoreError> {
         let mut session = self.acquire().await?;
         let names = [self.receipts_name(), self.name()].map(|name| Value::Texts(vec![name.into()]));
-        Ok(self.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop())
+        // As text, so a migration works behind any pooler, and `check` gets to name the cure.
+        let table = Self { protocol: Protocol::Text, ..self.clone() };
+        Ok(table.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop())
     }
 
     async fn find_receipts(&self) -> Result<bool, StoreError> {

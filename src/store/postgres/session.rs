@@ -46,6 +46,7 @@ pub(super) struct Table {
     pub(super) table: String,
     pub(super) protocol: Protocol,
     pub(super) statement_time: Duration,
+    pub(super) hides_values: bool,
     /// What the first call found out about the table.
     pub(super) resolved: Arc<OnceCell<Resolved>>,
     /// When the store last gave up on a statement, which the server may still be running.
@@ -123,7 +124,7 @@ impl Table {
 
     /// Prepares a connection for use. If the store gave up on a statement earlier, this first ends it on the server.
     async fn terminate_timed_out(&self, acquired: Result<Session, Error>) -> Result<Session, StoreError> {
-        let mut session = acquired.map_err(|error| self.failed(error))?;
+        let mut session = acquired.map_err(|error| self.failed(error))?.hiding_values(self.hides_values);
         let timed_out = *self.timed_out.lock().unwrap_or_else(PoisonError::into_inner);
         if timed_out.is_some_and(|at| at.elapsed() / 2 < self.statement_time) {
             let age = [Value::Integers(vec![micros(self.statement_time)])];

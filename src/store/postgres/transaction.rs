@@ -77,7 +77,7 @@ impl Table {
         has_switched: bool,
     ) -> Result<Committed, StoreError> {
         let statements = self.statements();
-        let protocol = self.protocol.hiding_values(self.transaction_pool.is_application_logged());
+        let protocol = self.protocol.hiding_values(self.hides_values || self.transaction_pool.is_application_logged());
         let completed = execute(connection, protocol, &statements.complete_in_transaction, values).await;
         match &completed {
             Err(error) if is_forbidden(error) => self.remember_that_roles_are_taken(),
@@ -176,6 +176,7 @@ impl Transact<Postgres> for Table {
         let has_switched = role.is_some();
         values.push(Value::Texts(vec![role.unwrap_or_default().into()]));
         if resolved.has_function.load(Relaxed)
+            && !self.hides_values
             && completion.bytes() <= MAX_TEXT_BYTES
             && (!self.transaction_pool.is_application_logged() || can_mute())
         {

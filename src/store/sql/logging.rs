@@ -33,7 +33,7 @@ impl<F> Drop for Muted<F> {
     }
 }
 
-fn mute<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn mute<T>(work: impl FnOnce() -> T) -> T {
     // Not `Dispatch::none`, under which the first use of an event would disable it for the application too.
     static DISCARD: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Discard));
     // Once any subscriber was set, `tracing` stops passing events to `log` in the whole process.

@@ -122,15 +122,13 @@ where
     }
 }
 
-/// Creates a pool for a URL. Tries one connection first, because the pool would hide why it cannot connect.
-pub(crate) async fn open_pool<DB: Database>(url: &str) -> Result<Pool<DB>, StoreError> {
-    if !url.split_once("://").is_some_and(|(scheme, _)| DB::URL_SCHEMES.contains(&scheme)) {
-        return Err(StoreError::unavailable(format!("the URL has to start with {}://", DB::URL_SCHEMES[0])));
-    }
-    let pool = Pool::<DB>::connect_lazy(url).map_err(StoreError::unavailable)?;
-    let tried = timeout(MAINTENANCE_TIMEOUT, async { pool.connect_options().connect().await?.close().await }).await;
+/// Creates a pool. Tries one connection first, because the pool would hide why it cannot connect.
+pub(crate) async fn open_pool<DB: Database>(
+    options: <DB::Connection as Connection>::Options,
+) -> Result<Pool<DB>, StoreError> {
+    let tried = timeout(MAINTENANCE_TIMEOUT, async { options.connect().await?.close().await }).await;
     tried.map_err(StoreError::unavailable)?.map_err(StoreError::unavailable)?;
-    Ok(pool)
+    Ok(Pool::connect_lazy_with(options))
 }
 
 /// Reads in a task of its own. A caller that is not polled for a while would otherwise hold a connection, and the store could

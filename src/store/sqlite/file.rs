@@ -322,7 +322,9 @@ fn fault(file: &Path, error: &Error) -> Option<&'static str> {
         Some(BUSY | LOCKED) => "is locked; another connection has held its write lock for too long",
         Some(READONLY) => "cannot be written; the file, its directory or the connection is read-only",
         Some(IOERR) => "could not be read or written",
-        Some(CORRUPT) => "is damaged; restore a backup, or run `pragma integrity_check` for details",
+        Some(CORRUPT) => {
+            "is damaged; run `pragma integrity_check`, and keep the file, because a backup lacks the newest keys"
+        }
         Some(FULL) => "cannot be written; the disk is full",
         Some(CANTOPEN) if !has_directory => "cannot be opened; its directory does not exist",
         Some(CANTOPEN) => "cannot be opened; does it exist, and may this process read and write it and its directory?",

@@ -19,6 +19,8 @@ pub(crate) struct Session<DB: Database> {
     connection: Option<PoolConnection<DB>>,
     /// Whether the server may still have an open statement or transaction of this session.
     pub(crate) is_busy: bool,
+    /// Whether the text of statements must contain no values, because the server may show it.
+    hides_values: bool,
     generation: Arc<Generation<DB>>,
     /// `None` if the connection belongs to the application.
     permit: Option<OwnedSemaphorePermit>,
@@ -30,7 +32,12 @@ impl<DB: Database> Session<DB> {
         generation: Arc<Generation<DB>>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
-        Self { connection: Some(connection), is_busy: false, generation, permit }
+        Self { connection: Some(connection), is_busy: false, hides_values: false, generation, permit }
+    }
+
+    pub(crate) fn hiding_values(mut self, hides_values: bool) -> Self {
+        self.hides_values = hides_values;
+        self
     }
 
     /// Returns the connection for some statements. The session is busy until [`finish`](Self::finish).
@@ -72,9 +79,9 @@ impl<DB: Database> Session<DB> {
         }
     }
 
-    /// Returns whether sqlx logs the text of statements on this connection.
+    /// Returns whether sqlx or the server may log the text of statements, so it must contain no values.
     pub(crate) fn is_logged(&self) -> bool {
-        self.is_borrowed() && self.generation.is_application_logged
+        self.hides_values || self.is_borrowed() && self.generation.is_application_logged
     }
 
     pub(super) fn is_borrowed(&self) -> bool {

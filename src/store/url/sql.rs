@@ -1,0 +1,205 @@
+//! Turns the URLs that providers hand out into options of sqlx.
+//!
+//! sqlx ignores the parameters that it does not know, also those that ask for TLS, and logs their values. So it gets only
+//! those that it knows.
+
+use std::{env, str::FromStr};
+
+use super::{
+    is_unambiguous,
+    tls::{Demands, Tls},
+};
+use crate::store::{StoreError, sql::logging::mute};
+
+const ESCAPE: &str = "escape special characters in the password as %XX";
+
+/// A parsed URL.
+#[derive(Debug)]
+pub struct Address<O> {
+    /// The options for sqlx.
+    pub options: O,
+    /// What sqlx cannot do. They contain no value of the URL.
+    pub warnings: Vec<String>,
+}
+
+/// The connect options of one database.
+pub trait UrlOptions: FromStr {
+    /// The usual scheme comes first.
+    const SCHEMES: &[&str];
+    /// The parameters that sqlx understands, except for those about certificates and the mode of TLS.
+    const PARAMETERS: &[&str];
+
+    /// Sets the mode of TLS, from the mode so far.
+    #[must_use]
+    fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self;
+
+    /// Sets `user` or `password`.
+    #[must_use]
+    fn with_credential(self, name: &str, value: &str) -> Self;
+}
+
+impl<O: UrlOptions> Address<O> {
+    /// Parses a URL.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a message that quotes nothing of the URL.
+    pub fn read(url: &str) -> Result<Self, String> {
+        let usual = O::SCHEMES[0];
+        let unreadable = |why: &str| {
+            format!(
+                "the address of the database cannot be read; write {usual}://USER:PASSWORD@HOST:PORT/DATABASE, and {why}"
+            )
+        };
+        let url = url.trim().replace(['\t', '\n', '\r'], "");
+        let (scheme, rest) = url.strip_prefix("jdbc:").unwrap_or(&url).split_once("://").unwrap_or_default();
+        // SQLAlchemy appends the name of its driver.
+        if !O::SCHEMES.contains(&&*scheme.split('+').next().unwrap_or_default().to_ascii_lowercase()) {
+            return Err(format!("the URL has to start with {usual}://"));
+        }
+        if rest.contains('#') || !is_unambiguous(&format!("{usual}://{rest}")) {
+            return Err(unreadable(ESCAPE));
+        }
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let pairs: Vec<_> = query
+            .split('&')
+            .filter(|pair| !pair.is_empty())
+            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+            .collect();
+        let has_key = pairs.iter().any(|(name, _)| plain(name) == "sslkey") || env::var_os("PGSSLKEY").is_some();
+        let (mut demands, mut kept, mut warnings) = (Demands::default(), Vec::new(), Vec::new());
+        let (mut credentials, mut follows_password) = (Vec::new(), false);
+        for (name, value) in pairs {
+            let (word, exact) = (plain(name), decoded(name));
+            let is_password = word.contains("password") || word == "pwd";
+            let hides_tls = |(_, tail): (&str, &str)| ["ssl", "tls"].iter().any(|word| plain(tail).contains(word));
+            if !is_password && value.split_once(['?', ';']).is_some_and(hides_tls) {
+                return Err(unreadable("separate its parameters with &"));
+            }
+            let lack = match (demands.add(&word, &plain(value)), &*word) {
+                (Err(why), _) => return Err(format!("the address of the database cannot be read, because {why}")),
+                (Ok(Some(lack)), _) => lack,
+                (_, "sslcert" | "sslkey") if has_key => {
+                    demands.implied = demands.implied.max(Some(Tls::Required));
+                    kept.push(format!("{word}={value}"));
+                    ""
+                }
+                // For Prisma, `sslcert` is the certificate of the CA.
+                (_, "sslrootcert" | "sslca" | "sslcert") => {
+                    demands.implied = demands.implied.max(Some(Tls::VerifyCa));
+                    kept.push(format!("ssl-ca={value}"));
+                    ""
+                }
+                _ if O::PARAMETERS.contains(&&*exact) || usual == "postgres" && exact.starts_with("options[") => {
+                    kept.push(format!("{name}={value}"));
+                    ""
+                }
+                (_, "user" | "password") if !place.contains('@') => {
+                    credentials.push((word.clone(), decoded(value)));
+                    ""
+                }
+                // The store recognizes a pooler by itself.
+                (_, "pgbouncer" | "supa") => "",
+                // Following it would move a running service to a table that knows none of its keys.
+                (_, "schema" | "currentschema") => "is ignored; the store's setter `schema` chooses the schema",
+                _ => {
+                    if word.contains("ssl") || word.contains("tls") || word.contains("certificate") {
+                        demands.implied = demands.implied.max(Some(Tls::Required));
+                    }
+                    "is not supported by sqlx, and is ignored"
+                }
+            };
+            // It may be the rest of a password with an unescaped `&`.
+            let shown = if follows_password { "after the password".to_owned() } else { format!("`{name}`") };
+            warnings.extend((!lack.is_empty()).then(|| format!("the URL's parameter {shown} {lack}")));
+            follows_password |= is_password;
+        }
+        // The error of sqlx may quote the URL, and it logs malformed lines of `.pgpass`.
+        let options = mute(|| format!("{usual}://{place}?{}", kept.join("&")).parse::<O>())
+            .map_err(|_| unreadable(&format!("name one host, and {ESCAPE}")))?;
+        let options = credentials.iter().fold(options, |options, (name, value)| options.with_credential(name, value));
+        Ok(Self { options: options.with_tls(|default| demands.level(default)), warnings })
+    }
+
+    /// Parses a URL, and logs its warnings.
+    pub(crate) fn options(url: &str) -> Result<O, StoreError> {
+        let Self { options, warnings } = Self::read(url).map_err(StoreError::unavailable)?;
+        for warning in warnings {
+            tracing::warn!(target: "tower_idempotency", "{warning}");
+        }
+        Ok(options)
+    }
+}
+
+#[cfg(feature = "postgres")]
+impl UrlOptions for sqlx::postgres::PgConnectOptions {
+    const SCHEMES: &[&str] = &["postgres", "postgresql"];
+    const PARAMETERS: &[&str] = &[
+        "application_name",
+        "dbname",
+        "host",
+        "hostaddr",
+        "options",
+        "password",
+        "port",
+        "statement-cache-capacity",
+        "user",
+    ];
+
+    fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self {
+        use sqlx::postgres::PgSslMode as Mode;
+
+        let level = level(match self.get_ssl_mode() {
+            Mode::Disable | Mode::Allow => Tls::Off,
+            Mode::Prefer => Tls::Preferred,
+            Mode::Require => Tls::Required,
+            Mode::VerifyCa => Tls::VerifyCa,
+            Mode::VerifyFull => Tls::VerifyFull,
+        });
+        self.ssl_mode([Mode::Disable, Mode::Prefer, Mode::Require, Mode::VerifyCa, Mode::VerifyFull][level as usize])
+    }
+
+    fn with_credential(self, name: &str, value: &str) -> Self {
+        if name == "user" { self.username(value) } else { self.password(value) }
+    }
+}
+
+#[cfg(feature = "mysql")]
+impl UrlOptions for sqlx::mysql::MySqlConnectOptions {
+    const SCHEMES: &[&str] = &["mysql", "mariadb", "mysql2"];
+    const PARAMETERS: &[&str] =
+        &["charset", "collation", "socket", "statement-cache-capacity", "time-zone", "timezone", "tls-sni-servername"];
+
+    fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self {
+        use sqlx::mysql::MySqlSslMode as Mode;
+
+        let modes = [Mode::Disabled, Mode::Preferred, Mode::Required, Mode::VerifyCa, Mode::VerifyIdentity];
+        self.ssl_mode(modes[level(Tls::Preferred) as usize])
+    }
+
+    fn with_credential(self, name: &str, value: &str) -> Self {
+        match (name, value) {
+            (_, "") => self,
+            ("user", _) => self.username(value),
+            _ => self.password(value),
+        }
+    }
+}
+
+/// Returns the letters and digits of a name or value in lower case, so `ssl-mode` and `sslMode` are the same.
+fn plain(text: &str) -> String {
+    decoded(text).chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
+}
+
+fn decoded(text: &str) -> String {
+    let text = text.replace('+', " ");
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        match part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
+            Some(byte) => bytes.extend([byte].into_iter().chain(part.bytes().skip(2))),
+            None => bytes.extend(b"%".iter().copied().chain(part.bytes())),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}

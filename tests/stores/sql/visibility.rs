@@ -1,0 +1,43 @@
+//! `hide_values` keeps responses out of the text of statements, which servers show in their slow logs and lists of sessions.
+
+use http::Extensions;
+use sqlx::{MySqlPool, PgPool};
+use tower_idempotency::{MySqlStore, PostgresStore, store::Committed};
+
+use crate::support::{
+    calls::{DAY, answer, claimed, completed, id},
+    mysql, postgres,
+    proxy::Proxy,
+    sql::{SqlPool, SqlStore},
+};
+
+/// Returns whether a completion or a commit sends its response as text.
+async fn shows_response(proxy: &Proxy, pool: &dyn SqlPool, store: impl SqlStore, key: &str) -> bool {
+    store.migrate().await.unwrap();
+    store.check().await.unwrap();
+    let sent = proxy.round_trips(async {
+        let (plain, mut prepared) = (format!("{key} plain"), Extensions::new());
+        completed(&store, &plain, claimed(&store, &plain).await, "secret").await;
+        let mut transaction = store.prepare(&id(key), claimed(&store, key).await, &mut prepared);
+        pool.write(&prepared, "select 1").await.unwrap();
+        assert_eq!(transaction.commit(&answer("secret"), DAY).await.unwrap(), Committed::Applied);
+    });
+    String::from_utf8_lossy(&sent.await.concat()).contains("736563726574")
+}
+
+#[tokio::test]
+async fn with_hide_values_no_statement_contains_a_response() {
+    let database = or_skip!(postgres::Server::shared()).database().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let pool = PgPool::connect_lazy_with(PostgresStore::options(database.url()).unwrap().port(proxy.port()));
+    let store = PostgresStore::new(pool.clone());
+    assert!(shows_response(&proxy, &pool, store.clone(), "a").await);
+    assert!(!shows_response(&proxy, &pool, store.clone().hide_values(), "b").await);
+    assert!(!shows_response(&proxy, &pool, store.hide_values().without_prepared_statements(), "c").await);
+
+    let database = or_skip!(mysql::Server::shared()).database().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
+    assert!(shows_response(&proxy, &pool, MySqlStore::new(pool.clone()), "a").await);
+    assert!(!shows_response(&proxy, &pool, MySqlStore::new(pool.clone()).hide_values(), "b").await);
+}
