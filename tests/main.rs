@@ -148,7 +148,9 @@ mod stores {
         mod connections;
         mod crowds;
         mod dropped_calls;
+        mod migrations;
         mod rejections;
+        mod restores;
         mod rows;
         mod tables;
         mod urls;

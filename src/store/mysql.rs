@@ -28,6 +28,7 @@ mod adapter;
 mod completions;
 mod protocol;
 mod receipts;
+mod repair;
 mod schema;
 mod session;
 mod statements;
@@ -290,13 +291,15 @@ impl MySqlStore {
     }
 
     /// Creates the table if it does not exist. Any number of instances can do this at the same time.
+    /// It also adds the keys and indexes that a swapped or restored table has lost, while writes go on.
     ///
     /// # Errors
     ///
     /// Fails if the server does or is too old, if the user may not create a table, or if a table with this name belongs
     /// to another application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        self.table.migrate().await
+        self.table.migrate().await?;
+        self.table.repair(false).await
     }
 
     /// Returns the statement that [`migrate`](Self::migrate) runs, for your own migrations. You can run it repeatedly.
@@ -315,6 +318,7 @@ impl MySqlStore {
     /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
     pub async fn check(&self) -> Result<(), StoreError> {
         self.table.check().await?;
+        self.table.check_receipts_right().await?;
         try_reading(self).await
     }
 

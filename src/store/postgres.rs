@@ -28,6 +28,7 @@ mod function;
 mod pooler;
 mod protocol;
 mod receipts;
+mod repair;
 mod schema;
 mod session;
 mod statements;
@@ -294,6 +295,7 @@ impl PostgresStore {
     }
 
     /// Creates the table and its index if they do not exist. Any number of instances can do this at the same time.
+    /// It also adds the keys and indexes that a swapped or restored table has lost, while writes go on.
     ///
     /// If the role owns the table and may do so, this also creates the function `{table}_complete_1`. It saves a round
     /// trip in transactional mode, and everything works without it.
@@ -303,7 +305,8 @@ impl PostgresStore {
     /// Fails if the database does, if the role may not create a table, or if a table with this name belongs to another
     /// application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        self.table.migrate().await
+        self.table.migrate().await?;
+        self.table.repair(false).await
     }
 
     /// Returns the statements that create the table and its index, for your own migrations. You can run them

@@ -11,6 +11,7 @@ pub(crate) mod connections;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod logging;
 pub(crate) mod receipts;
+pub(crate) mod repair;
 pub(crate) mod rows;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod server;
@@ -183,6 +184,10 @@ pub(crate) fn refused(table: &str, format: Option<i64>, why: &str) -> String {
 
 /// Explains that the table is missing and how to create it.
 pub(crate) fn missing(store: &str, table: &str, source: Option<Error>) -> Explained {
+    let receipts = format!("{}_receipts", table.rsplit(['.', '"', '`']).find(|part| !part.is_empty()).unwrap_or(table));
+    if source.as_ref().is_some_and(|error| error.to_string().contains(&receipts)) {
+        return Explained { advice: receipts::GONE.to_owned(), source };
+    }
     let advice = format!(
         "the table {table} is missing. If it had records, check the address or bring it back, because their retries would run \
          again with an empty table. For a new installation, run `{store}::migrate`, `idempotency migrate`, or the \

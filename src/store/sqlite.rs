@@ -27,6 +27,7 @@ use crate::store::{
 mod adapter;
 mod file;
 mod receipts;
+mod repair;
 mod schema;
 mod statements;
 mod transaction;
@@ -243,7 +244,7 @@ impl SqliteStore {
     ///
     /// Same as [`open`](Self::open).
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        self.table.migrate().await
+        self.table.migrate(false).await
     }
 
     /// Returns the statements with which [`migrate`](Self::migrate) creates the table, for your own migrations. You can

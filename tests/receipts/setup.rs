@@ -9,7 +9,10 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::{Shop, charge, charge_and_fail, layer};
+use super::{
+    app::{Shop, charge, charge_and_fail, layer},
+    sessions::clerk,
+};
 use crate::support::{
     calls::{id, told},
     postgres::{PgBouncer, Server},
@@ -112,6 +115,16 @@ async fn a_missing_right_is_named_and_the_documented_ones_are_enough() {
         grant("select on idempotency_keys_receipts").await;
         assert_eq!(pay(clerk.store.clone(), &shop).await, "paid");
         assert_eq!(shop.charges().await.len(), 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_fails_for_a_user_without_any_right_on_the_receipts() {
+    for shop in Shop::servers().await {
+        says(told(&clerk(&shop).await.0.store.check().await.unwrap_err()), "lacks SELECT");
+        shop.pool.run("drop table idempotency_keys_receipts").await;
+        shop.pool.store().migrate().await.unwrap();
+        clerk(&shop).await.0.store.check().await.unwrap();
     }
 }
 

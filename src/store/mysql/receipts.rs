@@ -9,6 +9,7 @@ use sqlx::mysql::MySqlRow;
 use super::{
     MySqlStore,
     protocol::{Value, fill},
+    repair::TABLE_DENIED,
     session::{NO_SUCH_TABLE, Table, number_of},
     statements::{BEGIN_READ_COMMITTED, COMMIT, LIMITS_WITHOUT_SNAPSHOT, RESTORE, SETTINGS, TAG},
 };
@@ -21,7 +22,7 @@ use crate::{
             connections::Purpose,
             receipts::{Found, ReceiptTable, Wanted, check_migrated, unreadable},
             rows::identity,
-            server::{MAINTENANCE_TIMEOUT, read},
+            server::read,
         },
     },
 };
@@ -33,7 +34,6 @@ const NOW: &str = "utc_timestamp(6) + interval timestampdiff(microsecond, now(6)
 const NO_LIMIT: &str = "limit 18446744073709551615";
 
 const NO_SUCH_COLUMN: u16 = 1054;
-const TABLE_DENIED: u16 = 1142;
 const COLUMN_DENIED: u16 = 1143;
 
 /// What happens when the store reads its table of receipts.
@@ -54,10 +54,8 @@ impl MySqlStore {
     ///
     /// Fails as `migrate` does.
     pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
-        self.migrate().await?;
-        if !self.table.find_receipts().await? {
-            self.table.create_receipts().await?;
-        }
+        self.table.migrate().await?;
+        self.table.repair(true).await?;
         check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
     }
 
@@ -124,7 +122,11 @@ impl Table {
     }
 
     fn receipts_ddl(&self) -> String {
-        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        format!("{};\n{};\n", self.create_receipts(&format!("{}_record", self.table)), self.mark(true))
+    }
+
+    pub(super) fn create_receipts(&self, constraint: &str) -> String {
+        let (records, receipts) = (self.name(), self.receipts_name());
         format!(
             "create table if not exists {receipts} (
     scope varbinary(512) not null,
@@ -133,17 +135,17 @@ impl Table {
     name_hash binary(16) not null,
     receipt longblob not null,
     primary key (scope, idempotency_key, created_at, name_hash),
-    constraint `{table}_record` foreign key (scope, idempotency_key)
+    constraint `{constraint}` foreign key (scope, idempotency_key)
         references {records} (scope, idempotency_key) on delete cascade
-) engine = InnoDB row_format = dynamic;
-"
+) engine = InnoDB row_format = dynamic"
         )
     }
 
-    async fn create_receipts(&self) -> Result<(), StoreError> {
-        let mut session = self.acquire().await?;
-        self.send(&mut session, MAINTENANCE_TIMEOUT, format!("{TAG}{}", self.receipts_ddl())).await?;
-        session.is_busy = false;
+    /// Fails if the records say that there are receipts, and the server hides their table from this user.
+    pub(super) async fn check_receipts_right(&self) -> Result<(), StoreError> {
+        if self.access().await? == Access::Denied && self.is_marked().await? {
+            return Err(unreadable(&self.receipts_name()));
+        }
         Ok(())
     }
 
@@ -176,6 +178,9 @@ impl Table {
     /// the records are enough for applications without receipts, and each release asks the foreign key.
     async fn find_receipts(&self) -> Result<bool, StoreError> {
         let access = self.access().await?;
+        if access == Access::Readable {
+            self.check_structure().await?;
+        }
         if access != Access::Denied {
             return Ok(access == Access::Readable);
         }

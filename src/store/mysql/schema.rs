@@ -63,6 +63,10 @@ impl Table {
     /// Creates the table. A table that has a newer format or belongs to another application is not changed.
     pub(super) async fn migrate(&self) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        // Even with `if not exists`, the statement asks for a lock.
+        if self.find(&mut session).await.is_ok() {
+            return Ok(());
+        }
         self.send(&mut session, MAINTENANCE_TIMEOUT, format!("{TAG}{}", self.ddl())).await?;
         self.find(&mut session).await.map(drop)
     }
@@ -75,6 +79,8 @@ impl Table {
     /// Checks the table, and that each kind of write works. The server's error names a missing right.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         let (statements, writes) = (&self.look_up().await?.statements, trial_writes());
+        self.resolve().await?.receipts.doubt();
+        self.check_structure().await?;
         let mut trials: Vec<_> = writes.iter().map(|(verb, call)| (*verb, self.statement(call))).collect();
         trials[0].1.insert_str(0, &format!("{BEGIN_READ_COMMITTED}; {}", statements.insert));
         let (scope, key) = identity(&writes[0].1.id);

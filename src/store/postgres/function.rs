@@ -110,6 +110,6 @@ end"
 }
 
 /// Returns a string literal that does not depend on the settings of the session.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }

@@ -18,7 +18,7 @@ pub(super) const CURE: &str = "a pooler shares the sessions of the server and do
     give the store a pool of its own and call `without_prepared_statements`";
 
 /// sqlx sends this setting when it logs in, and a pooler logs in without it.
-const IS_DIRECT: &str = "select from pg_settings where name = 'extra_float_digits' and source = 'client'";
+pub(super) const IS_DIRECT: &str = "select from pg_settings where name = 'extra_float_digits' and source = 'client'";
 
 /// How long to wait for a second connection. A pooler in session mode may have none left.
 const SECOND_TIMEOUT: Duration = Duration::from_secs(3);

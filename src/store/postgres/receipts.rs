@@ -7,13 +7,12 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::json;
-use sqlx::{AssertSqlSafe, postgres::PgRow};
+use sqlx::postgres::PgRow;
 
 use super::{
     PostgresStore,
     adapter::{batch_settings, claim_parameters, identities},
     protocol::{Protocol, Value},
-    schema::LOCK,
     session::{SPLIT_LOCK_TIMEOUT_MS, Table},
     statements::{DURABLE, TAG, receipts_of},
 };
@@ -41,17 +40,14 @@ impl PostgresStore {
     /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
     /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
     ///
-    /// The first call also adds an index to the table of records, and writes wait until it is built. For a large table,
-    /// run the first statement of [`receipts_ddl`](Self::receipts_ddl) with `concurrently` before.
+    /// The first call also adds an index to the table of records. A large table gets it concurrently, so writes go on.
     ///
     /// # Errors
     ///
     /// Fails as `migrate` does.
     pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
-        self.migrate().await?;
-        if !self.table.find_receipts().await? {
-            self.table.create_receipts().await?;
-        }
+        self.table.migrate().await?;
+        self.table.repair(true).await?;
         check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
     }
 
@@ -128,10 +124,16 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
     }
 
     fn receipts_ddl(&self) -> String {
-        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        let (records, table, create) = (self.name(), &self.table, self.create_receipts());
         format!(
-            r#"create unique index if not exists "{table}_token" on {records} (scope, idempotency_key, token);
-create table if not exists {receipts} (
+            "create unique index if not exists \"{table}_token\" on {records} (scope, idempotency_key, token);\n{create}"
+        )
+    }
+
+    pub(super) fn create_receipts(&self) -> String {
+        let (records, receipts) = (self.name(), self.receipts_name());
+        format!(
+            r#"create table if not exists {receipts} (
     scope text collate "C" not null,
     idempotency_key text collate "C" not null,
     created_at timestamptz not null,
@@ -144,15 +146,6 @@ create table if not exists {receipts} (
 );
 "#
         )
-    }
-
-    async fn create_receipts(&self) -> Result<(), StoreError> {
-        // One message is one transaction.
-        let create = format!("select pg_advisory_xact_lock({LOCK}); {}", self.receipts_ddl());
-        let mut session = self.acquire().await?;
-        sqlx::raw_sql(AssertSqlSafe(create)).execute(session.start()?).await.map_err(|error| self.failed(error))?;
-        session.is_busy = false;
-        Ok(())
     }
 
     /// Fails if there is a table of receipts, and the sessions of the store would not remove them with their record.
@@ -172,7 +165,7 @@ create table if not exists {receipts} (
     }
 
     async fn find_receipts(&self) -> Result<bool, StoreError> {
-        let Some(row) = self.describe_receipts().await? else { return Ok(false) };
+        let Some(row) = self.describe_receipts().await? else { return self.check_untied().await.map(|()| false) };
         if row.number(0)? != Some(1) {
             return Err(unreadable(&self.receipts_name()));
         }

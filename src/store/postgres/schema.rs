@@ -139,6 +139,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     /// Checks the table, and that each kind of write works.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         let _ = self.resolved.set(self.look_up().await?);
+        self.resolve().await?.receipts.doubt();
+        self.check_structure().await?;
         let mut session = self.acquire().await?;
         timeout(MAINTENANCE_TIMEOUT, self.try_writes(session.start()?)).await.map_err(|_| session.time_out())??;
         session.is_busy = false;

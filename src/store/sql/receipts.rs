@@ -27,6 +27,9 @@ use crate::{
 /// The maximum number of calls in one read.
 const MAX_BATCH: usize = 256;
 
+pub(crate) const GONE: &str = "the table of receipts is missing. Bring it back if you can, because retries of interrupted \
+    runs would repeat what those have committed. Otherwise settle those runs, and run `migrate_receipts`";
+
 pub(crate) type Found = Result<Option<Vec<StoredResponse>>, StoreError>;
 
 /// Reads that wait for their turn. It is empty once they are being sent.
@@ -54,6 +57,7 @@ pub(crate) trait ReceiptTable: Clone + Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     has_table: AtomicBool,
+    had_table: AtomicBool,
     /// One until the store moves to its [thread](crate::store::home), and one after that.
     queues: [Queue; 2],
 }
@@ -71,10 +75,21 @@ impl Receipts {
         &self,
         look: impl Future<Output = Result<bool, StoreError>>,
     ) -> Result<bool, StoreError> {
-        if !self.has_table.load(Ordering::Relaxed) && look.await? {
-            self.has_table.store(true, Ordering::Relaxed);
+        if self.has_table.load(Ordering::Relaxed) {
+            return Ok(true);
         }
-        Ok(self.has_table.load(Ordering::Relaxed))
+        let had_table = self.had_table.load(Ordering::Relaxed);
+        if !look.await? {
+            return if had_table { Err(StoreError::unavailable(GONE)) } else { Ok(false) };
+        }
+        self.had_table.store(true, Ordering::Relaxed);
+        self.has_table.store(true, Ordering::Relaxed);
+        Ok(true)
+    }
+
+    /// Makes the next call look for the table again, because it may have been swapped.
+    pub(crate) fn doubt(&self) {
+        self.has_table.store(false, Ordering::Relaxed);
     }
 
     /// Reads one or all receipts of a record with the next batch. A batch that is under way may be older than a commit.

@@ -80,6 +80,9 @@ pub(super) struct Table {
     pub(super) receipts: Receipts,
     pub(super) home: Home,
     checked: OnceCell<()>,
+    /// The file that the first check found.
+    #[cfg(unix)]
+    pub(super) inode: std::sync::OnceLock<Option<u64>>,
     /// Those until the store moves to its thread, which a blocked runtime may hold, and those after that.
     pools: [Pools; 2],
     /// Cloned by each caller that waits for the writer outside of the batches.
@@ -121,6 +124,8 @@ impl Table {
             receipts: Receipts::default(),
             home: Home::default(),
             checked: OnceCell::new(),
+            #[cfg(unix)]
+            inode: std::sync::OnceLock::new(),
             pools: std::array::from_fn(|_| Pools {
                 writer: pool.clone().max_connections(1).connect_lazy_with(writing.clone()),
                 readers: pool.clone().max_connections(READERS).connect_lazy_with(reading.clone()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use sqlx::sqlite::{SqliteArguments, SqliteRow};
+use sqlx::sqlite::SqliteRow;
 
 use super::{
     SqliteStore,
@@ -17,14 +17,15 @@ use crate::{
         ReceiptStatement, RecordId, StoreError, Token,
         sql::{
             receipts::{Found, ReceiptTable, Wanted, check_migrated},
-            rows::identity,
+            repair::Flaw,
+            rows::{Columns, identity},
         },
     },
 };
 
-/// Finds the table of receipts by one of its columns, and the trigger that empties it.
-const FIND: &str = "select 1 from pragma_table_info($1 || '_receipts', 'main') where name = 'name_hash' \
-    and exists (select 1 from main.sqlite_schema where type = 'trigger' and name = $1 || '_removed')";
+/// Finds the table of receipts by one of its columns, and says whether it has the trigger that empties it.
+const FIND: &str = "select exists (select 1 from main.sqlite_schema where type = 'trigger' and name = $1 || '_removed' \
+    and tbl_name = $1) from pragma_table_info($1 || '_receipts', 'main') where name = 'name_hash'";
 
 impl SqliteStore {
     /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
@@ -34,8 +35,7 @@ impl SqliteStore {
     ///
     /// Fails as `migrate` does.
     pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
-        self.migrate().await?;
-        self.table.create_receipts().await?;
+        self.table.migrate(true).await?;
         check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
     }
 
@@ -79,7 +79,7 @@ impl Table {
     }
 
     /// A trigger removes the receipts of a record, because each connection can turn foreign keys off.
-    fn receipts_ddl(&self) -> String {
+    pub(super) fn receipts_ddl(&self) -> String {
         let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
         format!(
             r#"create table if not exists {receipts} (
@@ -97,17 +97,13 @@ end;
         )
     }
 
-    async fn create_receipts(&self) -> Result<(), StoreError> {
-        // The query fails for another table of this name, which must not get the trigger.
-        let create = format!("{}select name_hash from {} limit 0; commit", self.receipts_ddl(), self.receipts_name());
-        let created = async {
-            self.transact(&mut self.writer_between_batches().await?, &create.into(), SqliteArguments::default()).await
-        };
-        created.await.map(drop).map_err(|error| self.failed(error))
-    }
-
     async fn find_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
-        Ok(!self.read(&FIND.into(), &[&self.table], None).await?.is_empty())
+        let Some(row) = self.read(&FIND.into(), &[&self.table], None).await?.pop() else { return Ok(false) };
+        if row.number(0)? == Some(1) {
+            Ok(true)
+        } else {
+            Err(StoreError::unavailable(Flaw::Untied.advice(&self.name())))
+        }
     }
 }
 

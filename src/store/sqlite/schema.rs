@@ -46,8 +46,8 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
 
     /// Puts the database in WAL mode and creates the table, one caller at a time. A table that has a newer format or
     /// belongs to another application is not changed.
-    pub(super) async fn migrate(&self) -> Result<(), StoreError> {
-        self.retry_while_busy(|| self.try_to_migrate()).await.map_err(|error| self.failed(error))
+    pub(super) async fn migrate(&self, with_receipts: bool) -> Result<(), StoreError> {
+        self.retry_while_busy(|| self.try_to_migrate(with_receipts)).await.map_err(|error| self.failed(error))
     }
 
     /// Checks that the file can be written and is in WAL mode, and that the table exists and has this format.
@@ -55,7 +55,7 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
         self.retry_while_busy(|| self.try_to_check()).await.map_err(|error| self.failed(error))
     }
 
-    async fn try_to_migrate(&self) -> Result<(), Error> {
+    async fn try_to_migrate(&self, with_receipts: bool) -> Result<(), Error> {
         let mut connection = self.writer_between_batches().await?;
         refuse_memory(&mut connection).await?;
         if number(&mut connection, "pragma page_count").await? == 0 {
@@ -63,22 +63,36 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
             sqlx::raw_sql("pragma auto_vacuum = incremental").execute(&mut *connection).await?;
         }
         check_journal_mode(&text(&mut connection, "pragma journal_mode = wal").await?)?;
+        if self.table_exists(&mut connection).await? {
+            self.check_format(&mut connection).await?;
+            if self.repairs(&mut connection, with_receipts).await?.is_empty() {
+                return Ok(());
+            }
+        }
         let mut transaction = connection.begin_with(BEGIN).await?;
         if self.table_exists(&mut transaction).await? {
             self.check_format(&mut transaction).await?;
         } else {
             sqlx::raw_sql(AssertSqlSafe(self.ddl())).execute(&mut *transaction).await?;
         }
+        let repairs = self.repairs(&mut transaction, with_receipts).await?;
+        sqlx::raw_sql(AssertSqlSafe(repairs)).execute(&mut *transaction).await?;
         transaction.commit().await
     }
 
     async fn try_to_check(&self) -> Result<(), Error> {
         let mut connection = self.writer_between_batches().await?;
         refuse_memory(&mut connection).await?;
+        #[cfg(unix)]
+        self.check_same_file()?;
         if !self.table_exists(&mut connection).await? {
             return Err(misconfigured(missing("SqliteStore", &self.name(), None)));
         }
         self.check_format(&mut connection).await?;
+        self.receipts.doubt();
+        if let Some(flaw) = self.find_flaw(&mut connection).await? {
+            return Err(misconfigured(flaw.advice(&self.name())));
+        }
         check_journal_mode(&text(&mut connection, "pragma journal_mode").await?)?;
         if number(&mut connection, "pragma synchronous").await? < 2 {
             // The store sets this on each connection, but the pool's `after_connect` runs later.
@@ -128,7 +142,7 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
 }
 
 /// Wraps a problem found by the store in a database error.
-fn misconfigured(why: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
+pub(super) fn misconfigured(why: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
     Error::Configuration(why.into())
 }
 
@@ -157,6 +171,6 @@ async fn text(connection: &mut SqliteConnection, sql: &str) -> Result<String, Er
     sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_one(connection).await?.try_get(0)
 }
 
-async fn number(connection: &mut SqliteConnection, sql: &str) -> Result<i64, Error> {
+pub(super) async fn number(connection: &mut SqliteConnection, sql: &str) -> Result<i64, Error> {
     sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_one(connection).await?.try_get(0)
 }

@@ -1,0 +1,150 @@
+//! After a table was swapped, emptied or restored, `check` names what is wrong and a migration repairs it.
+
+use std::sync::Arc;
+
+use tower_idempotency::{Store, store::Claimed};
+
+use crate::support::{
+    calls::{answer, claim, claimed, id, told},
+    sql::{Home, Kind, SqlPool, SqlStore},
+};
+
+/// Claims a key and commits a receipt for it.
+async fn book(store: &Arc<dyn SqlStore>, pool: &dyn SqlPool, key: &str) {
+    let token = claimed(store, key).await;
+    assert!(store.keeps_receipts().await.unwrap());
+    let statement = store.receipt_statement(&id(key), token, &"ab".repeat(16), &answer(key)).unwrap();
+    let placeholder = if pool.kind() == Kind::Postgres { "$1" } else { "?" };
+    pool.run(&statement.sql.replace(placeholder, &format!("'{}'", statement.parameter))).await;
+}
+
+async fn count_purge_indexes(pool: &dyn SqlPool, table: &str) -> i64 {
+    let count = match pool.kind() {
+        Kind::MySql => {
+            "information_schema.statistics where table_schema = database() and table_name = '{t}' and column_name = 'purge_at'"
+        }
+        Kind::Postgres => "pg_indexes where tablename = '{t}' and indexdef like '%(purge_at)'",
+        Kind::Sqlite => "sqlite_schema where type = 'index' and tbl_name = '{t}' and sql like '%purge_at%'",
+    };
+    pool.number(&format!("select count(*) from {count}").replace("{t}", table)).await
+}
+
+/// Each change, with words of the error of `check`, and whether the earlier record is still there.
+fn changes(kind: Kind) -> Vec<(&'static str, &'static str, bool)> {
+    let mut changes = vec![
+        ("alter table {t} rename to {t}_old; {ddl} insert into {t} select * from {t}_old", "not tied", true),
+        ("alter table {t} rename to {t}_old; alter table {t}_receipts rename to {t}_receipts_old", "is missing", false),
+        (
+            "create table {t}_new as select * from {t}; alter table {t} rename to {t}_old; alter table {t}_new rename to {t}",
+            "unique",
+            true,
+        ),
+        ("alter table {t}_receipts rename to {t}_x; create table {t}_receipts as select * from {t}_x", "unique", true),
+        ("drop table {t}_receipts", "_receipts", true),
+    ];
+    changes.extend(match kind {
+        Kind::MySql => vec![
+            ("alter table {t}_receipts drop foreign key {t}_record; truncate {t}", "not tied", false),
+            ("create table {t}_new like {t}; insert into {t}_new select * from {t}; rename table {t} to {t}_old, {t}_new to {t}", "not tied", true),
+        ],
+        Kind::Postgres => vec![
+            ("drop table {t} cascade; {ddl}", "not tied", false),
+            ("alter table {t} alter created_at drop default", "default", true),
+        ],
+        Kind::Sqlite => vec![("drop table {t}; {ddl}", "not tied", false)],
+    });
+    changes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_store_names_a_swapped_table_and_works_again_after_a_migration_elsewhere() {
+    for home in Home::each().await {
+        let pool = home.pool(3).await;
+        for (at, (change, words, has_record)) in changes(home.kind).into_iter().enumerate() {
+            println!("{change}");
+            let table = format!("keys{at}");
+            let running = pool.store().named(&table).unwrap();
+            running.migrate_receipts().await.unwrap();
+            book(&running, &*pool, "before").await;
+            pool.run(&change.replace("{t}", &table).replace("{ddl}", &running.ddl())).await;
+            let error = told(&running.check().await.unwrap_err());
+            assert!(error.contains(words) && error.contains("migrate"), "{error}");
+
+            let migrated = pool.store().named(&table).unwrap().migrate_receipts().await;
+            if home.kind == Kind::Sqlite && change.contains("as select") {
+                // The copy has lost its row ids and its constraints, which SQLite cannot add to a table.
+                assert!(told(&migrated.unwrap_err()).contains("copy"));
+                continue;
+            }
+            migrated.unwrap();
+            running.check().await.unwrap();
+            assert_eq!(count_purge_indexes(&*pool, &table).await, 1);
+            assert_eq!(
+                matches!(running.claim(&id("before"), &claim()).await.unwrap(), Claimed::Existing(_)),
+                has_record
+            );
+            book(&running, &*pool, "after").await;
+            let receipts = format!("select count(*) from {table}_receipts where idempotency_key = 'after'");
+            assert_eq!(pool.number(&receipts).await, 1);
+            pool.run(&format!("delete from {table} where idempotency_key = 'after'")).await;
+            assert_eq!(pool.number(&receipts).await, 0);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receipts_count_again_when_their_records_come_back_after_the_migration() {
+    for home in Home::each().await {
+        let pool = home.pool(3).await;
+        let store = pool.store();
+        store.migrate_receipts().await.unwrap();
+        book(&store, &*pool, "k").await;
+        pool.run(&format!("alter table idempotency_keys rename to backup; {}", store.ddl())).await;
+        // It must not conclude that there are no receipts, and release keys that have some.
+        assert!(told(&pool.store().keeps_receipts().await.unwrap_err()).contains("not tied"));
+        pool.store().migrate().await.unwrap();
+        pool.run("insert into idempotency_keys select * from backup").await;
+        let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
+        assert_eq!(store.receipts(&id("k"), token).await.unwrap(), Some(vec![answer("k")]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_with_a_key_in_two_rows_is_named_and_keeps_both() {
+    for home in Home::each().await {
+        let (store, pool) = (home.store(2).await, home.pool(2).await);
+        claimed(&store, "k").await;
+        pool.run(
+            "alter table idempotency_keys rename to backup;
+             create table idempotency_keys as select * from backup union all select * from backup",
+        )
+        .await;
+        for outcome in [store.migrate().await, store.check().await] {
+            assert!(told(&outcome.unwrap_err()).contains("no unique key"));
+        }
+        assert_eq!(pool.number("select count(*) from idempotency_keys").await, 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_message_advises_an_empty_table_in_place_of_one_with_keys() {
+    for home in Home::each().await {
+        let (store, pool) = (home.store(2).await, home.pool(2).await);
+        pool.run("alter table idempotency_keys rename to backup; create table theirs (a int)").await;
+        for store in [store.named("theirs").unwrap(), store] {
+            let error = told(&store.check().await.unwrap_err());
+            assert!(error.contains("run again") && !error.contains("another table"), "{error}");
+        }
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_running_store_on_sqlite_names_a_file_that_was_replaced() {
+    let folder = crate::support::sqlite::Folder::new();
+    let (store, backup) =
+        (tower_idempotency::SqliteStore::open(folder.file()).await.unwrap(), folder.path().join("backup"));
+    std::fs::copy(folder.file(), &backup).unwrap();
+    std::fs::rename(backup, folder.file()).unwrap();
+    assert!(told(&store.check().await.unwrap_err()).contains("was replaced"));
+}
