@@ -327,6 +327,7 @@ impl PostgresStore {
     /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
     /// It also fails behind a pooler that would lose the prepared statements of the store.
     pub async fn check(&self) -> Result<(), StoreError> {
+        self.table.resolve().await?;
         if self.table.protocol == Protocol::Prepared && self.table.loses_statements().await? {
             return Err(StoreError::unavailable(pooler::CURE));
         }

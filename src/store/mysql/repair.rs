@@ -33,7 +33,7 @@ const HAS_RECEIPTS: &str = ", and may add receipts";
 pub(super) const TABLE_DENIED: u16 = 1142;
 
 /// The errors for a name of a constraint that is taken.
-const NAME_TAKEN: [u16; 4] = [1005, 1022, 1061, 1826];
+const NAME_TAKEN: [u16; 5] = [1005, 1022, 1061, 1823, 1826];
 
 /// More than all changes together, so a change without effect is not repeated forever.
 const MAX_CHANGES: u32 = 32;
