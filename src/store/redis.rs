@@ -234,6 +234,10 @@ impl Cluster {
             Self::Given(connection) => connection.clone().route_command(command, nodes).await,
             Self::Managed(connection) => connection.route(command, nodes).await,
         };
-        reply?.extract_error()
+        match reply? {
+            // Each node has a reply or an error of its own.
+            nodes @ Value::Map(_) => Ok(nodes),
+            reply => reply.extract_error(),
+        }
     }
 }

@@ -18,6 +18,7 @@ use crate::support::{
 mod connections;
 mod failover;
 mod rights;
+mod sentinels;
 
 async fn store(server: &Server) -> RedisStore {
     RedisStore::new(server.connect_patiently().await)

@@ -73,6 +73,11 @@ pub enum RedisWarning {
     /// The store has a bare [`MultiplexedConnection`]. Once that breaks, every request is refused with 503 until the
     /// process restarts. Use [`RedisStore::connect`] or one of its variants.
     NeverReconnects,
+    /// The server does not report its eviction policy, as on some hosted services. Make sure that it is `noeviction`.
+    EvictionUnknown,
+    /// The server does not report whether it writes an append-only file. Make sure that it keeps its writes through a
+    /// restart.
+    PersistenceUnknown,
 }
 
 impl fmt::Display for RedisWarning {
@@ -87,7 +92,15 @@ impl fmt::Display for RedisWarning {
             Self::MissingReplicas { wanted, connected } => {
                 write!(f, "writes wait for {wanted} replicas, but only {connected} are connected")
             }
-            Self::InfoRefused => f.write_str("Redis refuses INFO, so its settings were not checked; grant +info"),
+            Self::InfoRefused => {
+                f.write_str("Redis refuses INFO, so its eviction policy and persistence were not checked; grant +info")
+            }
+            Self::EvictionUnknown => {
+                f.write_str("Redis does not report its eviction policy; make sure that it is noeviction")
+            }
+            Self::PersistenceUnknown => {
+                f.write_str("Redis does not report its persistence; make sure that a restart loses no writes")
+            }
             Self::OutOfMemory => f.write_str("Redis is out of memory and refuses new keys"),
             Self::NeverReconnects => f.write_str("a MultiplexedConnection never reconnects; use RedisStore::connect"),
         }
@@ -101,9 +114,9 @@ impl<C: RedisConnection> RedisStore<C> {
     ///
     /// # Errors
     ///
-    /// Fails if the server cannot be reached, rejects the password, is older than Redis 7.0, or is a replica or a
-    /// sentinel. It also fails if the user lacks a right, which the error names, or if the server belongs to a cluster
-    /// and the store was created for one server.
+    /// Fails if the server cannot be reached, rejects the password, is older than Redis 7.0, or is a replica, a
+    /// sentinel or Dragonfly. It also fails if the user lacks a right, which the error names, or if the server belongs
+    /// to a cluster and the store was created for one server.
     pub async fn check(&self) -> Result<Vec<RedisWarning>, StoreError> {
         let mut warnings = self.check_settings().await?;
         if TypeId::of::<C>() == TypeId::of::<MultiplexedConnection>() {
@@ -121,17 +134,19 @@ impl<C: RedisConnection> RedisStore<C> {
     }
 
     async fn check_settings(&self) -> Result<BTreeSet<RedisWarning>, StoreError> {
-        let texts = match self.query_primaries(&redis::cmd("INFO")).await {
-            // `ERR` is the reply to a command that was renamed.
-            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => {
-                return Ok([RedisWarning::InfoRefused].into());
-            }
-            texts => texts.map_err(store_error)?,
-        };
         let wanted = self.writes.wait.map_or(0, |wait| wait.replicas);
         let mut warnings = BTreeSet::new();
-        for text in texts {
-            warnings.extend(examine(&Info(&text), self.writes.is_cluster, wanted).map_err(StoreError::unavailable)?);
+        for text in self.query_primaries(&redis::cmd("INFO")).await {
+            match text {
+                // `ERR` is the reply to a command that was renamed.
+                Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => {
+                    warnings.insert(RedisWarning::InfoRefused);
+                }
+                text => {
+                    let found = examine(&Info(&text.map_err(store_error)?), self.writes.is_cluster, wanted);
+                    warnings.extend(found.map_err(StoreError::unavailable)?);
+                }
+            }
         }
         Ok(warnings)
     }
@@ -141,11 +156,14 @@ impl<C: RedisConnection> RedisStore<C> {
         let lacks = |rights: &str| {
             Err(StoreError::unavailable(format!("no permission: the Redis user lacks {rights} on ~{prefix}*")))
         };
-        match self.query_primaries(redis::cmd("EVAL").arg(MISSING_RIGHTS).arg(0).arg(record::name(prefix, id))).await {
-            Ok(missing) => missing.iter().filter(|rights| !rights.is_empty()).try_for_each(|rights| lacks(rights))?,
-            Err(error) if error.code() == Some("NOPERM") => return lacks("+eval"),
-            // Proxies may refuse a script without keys. The writes still show whether they work.
-            Err(_) => {}
+        let name = record::name(prefix, id);
+        for missing in self.query_primaries(redis::cmd("EVAL").arg(MISSING_RIGHTS).arg(0).arg(name)).await {
+            match missing {
+                Ok(rights) if !rights.is_empty() => return lacks(&rights),
+                Err(error) if error.code() == Some("NOPERM") => return lacks("+eval"),
+                // Proxies may refuse a script without keys. The writes still show whether they work.
+                _ => {}
+            }
         }
         if self.writes.wait.is_none() {
             return Ok(());
@@ -171,16 +189,17 @@ impl<C: RedisConnection> RedisStore<C> {
         Ok(())
     }
 
-    /// Returns the reply of each primary.
-    async fn query_primaries(&self, command: &Cmd) -> RedisResult<Vec<String>> {
+    /// Returns the reply or the error of each primary.
+    async fn query_primaries(&self, command: &Cmd) -> Vec<RedisResult<String>> {
         let primaries = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
         let reply = match &self.cluster {
-            Some(cluster) => cluster.route(command.clone(), primaries).await?,
-            None => self.query(command).await?,
+            Some(cluster) => cluster.route(command.clone(), primaries).await,
+            None => self.query(command).await,
         };
+        let text = |reply: Value| Ok(from_redis_value(reply.extract_error()?)?);
         match reply {
-            Value::Map(nodes) => nodes.into_iter().map(|(_, text)| Ok(from_redis_value(text)?)).collect(),
-            text => Ok(vec![from_redis_value(text)?]),
+            Ok(Value::Map(nodes)) => nodes.into_iter().map(|(_, reply)| text(reply)).collect(),
+            reply => vec![reply.and_then(text)],
         }
     }
 }
@@ -205,6 +224,9 @@ impl Info<'_> {
 }
 
 fn examine(info: &Info<'_>, is_cluster: bool, wanted: u32) -> Result<Vec<RedisWarning>, String> {
+    if info.get("dragonfly_version").is_some() {
+        return Err("Dragonfly is not supported, because it cannot run the scripts; use Redis or Valkey".to_owned());
+    }
     let is_replica = info.get("role") == Some("slave");
     match info.version() {
         None => return Err("the server does not report its version; is it Redis or Valkey?".to_owned()),
@@ -228,12 +250,16 @@ fn examine(info: &Info<'_>, is_cluster: bool, wanted: u32) -> Result<Vec<RedisWa
         _ => {}
     }
     let mut warnings = Vec::new();
-    let policy = info.get("maxmemory_policy").unwrap_or("noeviction");
-    if policy != "noeviction" && info.get("maxmemory") != Some("0") {
-        warnings.push(RedisWarning::MayEvict { policy: policy.to_owned() });
+    match info.get("maxmemory_policy") {
+        Some("noeviction") => {}
+        None | Some("") => warnings.push(RedisWarning::EvictionUnknown),
+        Some(_) if info.get("maxmemory") == Some("0") => {}
+        Some(policy) => warnings.push(RedisWarning::MayEvict { policy: policy.to_owned() }),
     }
-    if info.get("aof_enabled") == Some("0") {
-        warnings.push(RedisWarning::NotPersistent);
+    match info.get("aof_enabled") {
+        Some("1") => {}
+        Some("0") => warnings.push(RedisWarning::NotPersistent),
+        _ => warnings.push(RedisWarning::PersistenceUnknown),
     }
     let connected = info.get("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
     if connected < wanted {
@@ -249,13 +275,14 @@ mod tests {
     #[test]
     fn a_server_that_cannot_serve_is_an_error() {
         // Without a limit there is nothing to evict.
-        let good = "redis_version:7.0.15\r\nredis_mode:standalone\r\nrole:master\r\nmaxmemory:0\r\nmaxmemory_policy:allkeys-lru\r\n";
+        let good = "redis_version:7.0.15\r\nredis_mode:standalone\r\nrole:master\r\nmaxmemory:0\r\nmaxmemory_policy:allkeys-lru\r\naof_enabled:1\r\n";
         for (from, to, says) in [
             ("7.0.15", "6.2.14", "6.2 is too old"),
             ("redis_version", "version", "Redis or Valkey"),
             ("standalone", "cluster", "RedisStore::cluster"),
             ("standalone", "sentinel", "sentinel"),
             ("master", "slave", "replica"),
+            ("7.0.15", "6.2.11\r\ndragonfly_version:df-v1.20.0", "Dragonfly is not supported"),
         ] {
             let said = examine(&Info(&good.replace(from, to)), false, 0).unwrap_err();
             assert!(said.contains(says), "{said}");

@@ -36,6 +36,8 @@ impl RedisStore<ManagedRedis> {
     /// `primary` is the address of the servers, with the name under which the sentinels monitor them in place of the
     /// host. The store asks each sentinel every 100 ms, and calls wait while a replica is being promoted. Without
     /// [`wait_for_replicas`](Self::wait_for_replicas), a failover loses the writes that this replica did not receive.
+    /// If sentinels disagree, the newest failover or `SENTINEL MONITOR` decides. If the store cannot tell which that is,
+    /// calls fail.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -49,8 +51,8 @@ impl RedisStore<ManagedRedis> {
     ///
     /// # Errors
     ///
-    /// Fails if an address is invalid, if no sentinel knows the name, or if the primary cannot be reached or rejects
-    /// the password.
+    /// Fails if an address is invalid, if no sentinel knows the name, if the sentinels do not agree within 4 s, or if
+    /// the primary cannot be reached or rejects the password.
     pub async fn connect_sentinel(
         sentinels: impl IntoIterator<Item: IntoConnectionInfo>,
         primary: impl IntoConnectionInfo,

@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, RedisResult};
+use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisResult, Value, aio::MultiplexedConnection};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -22,6 +22,10 @@ use tokio::{
 
 use super::{driver::open_server, managed::ManagedRedis};
 use crate::store::home::StoreThread;
+
+mod votes;
+
+use votes::{Reply, Report, Votes};
 
 /// A sentinel takes one step of a failover about this often, and two steps come before the promotion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,51 +35,76 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The states of a failover in which a sentinel still names the old primary.
 const PROMOTING: [&str; 4] = ["wait_start", "select_slave", "send_slaveof_noone", "wait_promotion"];
 
-/// What one sentinel knows about the primary.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Report {
-    /// Grows with each failover.
-    epoch: u64,
-    address: (String, u16),
-    is_promoting: bool,
-}
+/// How long connecting waits for the sentinels to agree. It is below the time limit for connecting, so the error says why.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The last report of each sentinel, with the number of that sentinel, in the order in which they changed.
-#[derive(Debug, Default)]
-struct Reports(Vec<(usize, Report)>);
+const NO_AGREEMENT: &str = "a failover is under way, or the sentinels name different primaries";
+
+const ONLY_REMEMBERED: &str = "the newest primary is out of reach, and so are the sentinels that named it; \
+    if they are gone for good, send SENTINEL REMOVE and SENTINEL MONITOR to the others";
+
+/// The votes, and the generation of the connections to their primary.
+#[derive(Clone, Default)]
+struct Tally {
+    votes: watch::Sender<Votes>,
+    generation: Arc<AtomicU64>,
+}
 
 /// Returns a connection to the primary whose name is the host of `primary`. The polling ends with its last clone.
 pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionInfo) -> RedisResult<ManagedRedis> {
     let name = host_and_port(&mut primary.addr().clone())?.0.clone();
     let mut sentinels: Vec<_> = sentinels.into_iter().map(ManagedRedis::server).collect();
-    let mut reports = Reports::default();
-    let mut failure = RedisError::from((ErrorKind::EmptySentinelList, "at least one sentinel is needed"));
     let first = join_all(sentinels.iter_mut().map(|sentinel| ask(sentinel, &name))).await;
-    for (number, report) in first.into_iter().enumerate() {
-        reports.update(number, report.map_err(|error| failure = error).ok());
+    if first.iter().all(Result::is_err) {
+        let failure = first.into_iter().rev().find_map(Result::err);
+        return Err(failure.unwrap_or_else(|| (ErrorKind::EmptySentinelList, "at least one sentinel is needed").into()));
     }
-    if reports.0.is_empty() {
-        return Err(failure);
-    }
-    let ((sender, reports), generation) = (watch::channel(reports), Arc::default());
+    let tally = Tally::default();
+    tally.change(|votes| votes.update(first.into_iter().map(reply).enumerate()));
+    let (votes, generation) = (tally.votes.subscribe(), Arc::clone(&tally.generation));
     // Not on this runtime, which may block or end while others use the store.
     let thread = StoreThread::get();
     for (number, sentinel) in sentinels.into_iter().enumerate() {
-        thread.0.spawn(poll(number, sentinel, name.clone(), sender.clone(), Arc::clone(&generation)));
+        thread.0.spawn(poll(number, sentinel, name.clone(), tally.clone()));
     }
-    Ok(ManagedRedis::new(move || open_primary(reports.clone(), primary.clone()), generation))
+    Ok(ManagedRedis::new(move || open_primary(votes.clone(), tally.clone(), primary.clone()), generation))
+}
+
+impl Tally {
+    /// Changes the votes, and retires the connections if that changes the primary.
+    fn change(&self, change: impl FnOnce(&mut Votes)) {
+        self.votes.send_modify(|votes| {
+            let before = votes.primary().cloned();
+            change(votes);
+            if votes.primary() != before.as_ref() {
+                self.generation.fetch_add(1, SeqCst);
+            }
+        });
+    }
 }
 
 async fn open_primary(
-    mut reports: watch::Receiver<Reports>,
+    mut votes: watch::Receiver<Votes>,
+    tally: Tally,
     primary: ConnectionInfo,
-) -> RedisResult<redis::aio::MultiplexedConnection> {
-    let found =
-        reports.wait_for(|reports| reports.primary().is_some()).await.ok().and_then(|reports| reports.primary());
+) -> RedisResult<MultiplexedConnection> {
+    let agreed = timeout(AGREEMENT_TIMEOUT, votes.wait_for(|votes| votes.primary().is_some())).await;
+    let found = agreed.ok().and_then(|votes| votes.ok()?.primary().cloned()).ok_or((ErrorKind::Io, NO_AGREEMENT))?;
     let mut address = primary.addr().clone();
     let (host, port) = host_and_port(&mut address)?;
-    (*host, *port) = found.ok_or((ErrorKind::Client, "the runtime that polled the sentinels has ended"))?;
-    open_server(primary.set_addr(address)).await
+    (*host, *port) = found.clone();
+    let opening = open_server(primary.set_addr(address));
+    if !votes.borrow().rests_on_memory(&found) {
+        return opening.await;
+    }
+    let opened = timeout(AGREEMENT_TIMEOUT, opening).await.map_err(|_| (ErrorKind::Io, ONLY_REMEMBERED))?;
+    let mut server = opened.map_err(|error| (ErrorKind::Io, ONLY_REMEMBERED, error.to_string()))?;
+    // The living sentinels undo a failover that they never heard of. Unlike `ROLE`, `HELLO` needs no right.
+    let hello: RedisResult<HashMap<String, Value>> = redis::cmd("HELLO").query_async(&mut server).await;
+    if hello.is_ok_and(|hello| hello.get("role") == Some(&Value::BulkString(b"replica".into()))) {
+        tally.change(|votes| votes.demote(&found));
+    }
+    Ok(server)
 }
 
 fn host_and_port(address: &mut ConnectionAddr) -> RedisResult<(&mut String, &mut u16)> {
@@ -85,23 +114,19 @@ fn host_and_port(address: &mut ConnectionAddr) -> RedisResult<(&mut String, &mut
     }
 }
 
-async fn poll(
-    number: usize,
-    mut sentinel: ManagedRedis,
-    name: String,
-    reports: watch::Sender<Reports>,
-    generation: Arc<AtomicU64>,
-) {
-    while !reports.is_closed() {
-        let report = ask(&mut sentinel, &name).await.ok();
-        reports.send_modify(|reports| {
-            let before = reports.primary();
-            reports.update(number, report);
-            if reports.primary() != before {
-                generation.fetch_add(1, SeqCst);
-            }
-        });
+async fn poll(number: usize, mut sentinel: ManagedRedis, name: String, tally: Tally) {
+    while !tally.votes.is_closed() {
+        let reply = reply(ask(&mut sentinel, &name).await);
+        tally.change(|votes| votes.update([(number, reply)]));
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn reply(asked: RedisResult<Report>) -> Reply {
+    match asked {
+        Ok(report) => Reply::Report(report),
+        Err(error) if error.to_string().contains("No such master") => Reply::Removed,
+        Err(_) => Reply::Silence,
     }
 }
 
@@ -112,50 +137,14 @@ async fn ask(sentinel: &mut ManagedRedis, name: &str) -> RedisResult<Report> {
     let (fields, address): (HashMap<String, String>, _) = timeout(POLL_TIMEOUT, questions.query_async(sentinel))
         .await
         .map_err(|_| (ErrorKind::Io, "the sentinel did not reply in time"))??;
-    let epoch = fields.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
-    let is_promoting = fields.get("failover-state").is_some_and(|state| PROMOTING.contains(&state.as_str()));
-    Ok(Report { epoch, address, is_promoting })
-}
-
-impl Reports {
-    /// Notes what a sentinel said. One that does not reply keeps its epoch, but no longer makes calls wait.
-    fn update(&mut self, number: usize, report: Option<Report>) {
-        match (self.0.iter_mut().find(|(other, _)| *other == number), report) {
-            (Some((_, last)), None) => last.is_promoting = false,
-            (Some((_, last)), Some(report)) if *last == report => {}
-            (_, report) => {
-                self.0.retain(|(other, _)| *other != number);
-                self.0.extend(report.map(|report| (number, report)));
-            }
-        }
-    }
-
-    /// Returns the primary of the newest epoch, unless it is being replaced.
-    fn primary(&self) -> Option<(String, u16)> {
-        let mut reports = self.0.iter().map(|(_, report)| report);
-        let newest = reports.clone().max_by_key(|report| report.epoch)?;
-        (!reports.any(|report| report.is_promoting && report.epoch == newest.epoch)).then(|| newest.address.clone())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_sentinel_that_is_behind_or_gone_neither_leads_back_nor_blocks() {
-        let report = |epoch, port, is_promoting| Some(Report { epoch, address: (String::new(), port), is_promoting });
-        let mut reports = Reports::default();
-        for (sentinel, said, primary) in [
-            (0, report(0, 1, false), Some(1)),
-            (1, report(0, 1, true), None),
-            (1, None, Some(1)),
-            (1, report(1, 2, false), Some(2)),
-            (1, None, Some(2)),
-            (0, report(0, 1, true), Some(2)),
-        ] {
-            reports.update(sentinel, said);
-            assert_eq!(reports.primary().map(|(_, port)| port), primary, "{reports:?}");
-        }
-    }
+    let field = |name: &str| fields.get(name).map_or("", String::as_str);
+    let is_primary = field("role-reported") == "master";
+    Ok(Report {
+        epoch: field("config-epoch").parse().unwrap_or(0),
+        address,
+        is_promoting: PROMOTING.contains(&field("failover-state")),
+        // Until it has the run ID, the sentinel only assumes the role.
+        vouches: is_primary && field("flags") == "master" && !field("runid").is_empty(),
+        age: field("role-reported-time").parse().ok().filter(|_| is_primary),
+    })
 }

@@ -1,5 +1,9 @@
 //! What `check` finds out about a user and a connection.
 
+use redis::{
+    Cmd, Pipeline, RedisFuture, Value,
+    aio::{ConnectionLike, ConnectionManager},
+};
 use tower_idempotency::{RedisStore, RedisWarning};
 
 use crate::support::{
@@ -53,6 +57,61 @@ async fn a_right_that_any_one_node_of_a_cluster_lacks_is_found() {
         node.command::<()>(&["ACL", "SETUSER", "shop", "+getrange"]);
     }
     assert_eq!(store.check().await.unwrap(), [RedisWarning::InfoRefused]);
+}
+
+/// A connection to a hosted server, whose `INFO` lacks the lines that begin in this way.
+#[derive(Clone)]
+struct Hosted(ConnectionManager, &'static str);
+
+impl ConnectionLike for Hosted {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        Box::pin(async move {
+            Ok(match self.0.req_packed_command(command).await? {
+                Value::BulkString(text) if text.starts_with(b"# Server") => {
+                    let lines = str::from_utf8(&text).unwrap().split_inclusive('\n');
+                    Value::BulkString(String::from_iter(lines.filter(|line| !line.starts_with(self.1))).into())
+                }
+                reply => reply,
+            })
+        })
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        all: &'a Pipeline,
+        skip: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        self.0.req_packed_commands(all, skip, count)
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_report_its_eviction_or_persistence_gets_a_warning() {
+    let server = or_skip!(Server::start(&["--appendonly", "yes", "--rename-command", "CONFIG", "other"]));
+    for (hidden, expected) in [
+        ("nothing", None),
+        ("maxmemory", Some(RedisWarning::EvictionUnknown)),
+        ("aof_", Some(RedisWarning::PersistenceUnknown)),
+    ] {
+        let store = RedisStore::new(Hosted(server.connect_patiently().await, hidden));
+        assert_eq!(store.check().await.unwrap(), Vec::from_iter(expected));
+    }
+}
+
+#[tokio::test]
+async fn one_node_of_a_cluster_that_refuses_info_is_a_warning_and_hides_nothing_about_the_others() {
+    let cluster = or_skip!(Cluster::start(false));
+    let store = cluster.store().await;
+    for node in &cluster.primaries {
+        node.command::<()>(&["ACL", "SETUSER", "default", "-info"]);
+        assert_eq!(store.check().await.unwrap(), [RedisWarning::NotPersistent, RedisWarning::InfoRefused]);
+        node.command::<()>(&["ACL", "SETUSER", "default", "+info"]);
+    }
 }
 
 #[tokio::test]
