@@ -37,6 +37,7 @@ mod support {
     pub(crate) mod postgres_program;
     pub(crate) mod proxy;
     pub(crate) mod redis_server;
+    pub(crate) mod replicas;
     pub(crate) mod servers;
     pub(crate) mod sockets;
     pub(crate) mod sql;
@@ -196,6 +197,7 @@ mod receipts {
 mod faults {
     mod campaign;
     mod clients;
+    mod failover;
     mod fault;
     mod ground;
     mod instance;

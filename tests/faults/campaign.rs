@@ -44,13 +44,18 @@ const CLOCKS: [i32; INSTANCES] = [0, 30, -30];
 const BLOCKED: Duration = Duration::from_secs(60);
 
 /// How long a campaign breaks things, in seconds; at most an hour.
-fn duration() -> Duration {
+pub(crate) fn duration() -> Duration {
     let seconds = env::var("FAULTS_SECONDS").map_or(5, |seconds| seconds.parse().expect("FAULTS_SECONDS is a number"));
     Duration::from_secs(seconds.clamp(1, 3600))
 }
 
+/// Whether `scripts/faults` runs the campaign.
+pub(crate) fn is_long() -> bool {
+    env::var_os("FAULTS_SECONDS").is_some()
+}
+
 /// The seed of the schedule and of the clients; what the machine does in between is its own affair.
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let new = || SystemTime::UNIX_EPOCH.elapsed().unwrap().subsec_nanos().into();
     env::var("FAULTS_SEED").map_or_else(|_| new(), |seed| seed.parse().expect("FAULTS_SEED is a number"))
 }
@@ -155,14 +160,14 @@ fn clocks(ground: &Ground) -> [i32; INSTANCES] {
     found_or_skipped(faketime(), "library that sets clocks wrong", "libfaketime").map_or(right, |_| CLOCKS)
 }
 
-struct Campaign {
-    ground: Arc<Ground>,
+pub(crate) struct Campaign {
+    pub(crate) ground: Arc<Ground>,
     instances: Vec<Shared>,
-    crowd: Arc<Crowd>,
+    pub(crate) crowd: Arc<Crowd>,
 }
 
 impl Campaign {
-    async fn start(ground: Ground, manners: Manners) -> Self {
+    pub(crate) async fn start(ground: Ground, manners: Manners) -> Self {
         let ground = Arc::new(ground);
         let clocks = clocks(&ground);
         let mut instances = Vec::new();
@@ -179,13 +184,18 @@ impl Campaign {
         campaign
     }
 
-    fn clients(&self, seed: u64) -> Vec<JoinHandle<()>> {
+    pub(crate) fn clients(&self, seed: u64) -> Vec<JoinHandle<()>> {
         let client = |number| tokio::spawn(Client::new(&self.crowd, seed ^ (number + 1)).charge_until_stopped());
         (0..CLIENTS).map(client).collect()
     }
 
-    /// Lets the clients stop, asks for the answer of each key, stops the instances and compares the books.
     async fn end(&self, clients: Vec<JoinHandle<()>>, seed: u64, faults: Vec<String>) {
+        let breaches = self.verdict(clients, seed, faults).await;
+        assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
+    }
+
+    /// Lets the clients stop, asks for the answer of each key, stops the instances and returns the breaches in the books.
+    pub(crate) async fn verdict(&self, clients: Vec<JoinHandle<()>>, seed: u64, faults: Vec<String>) -> Vec<String> {
         self.crowd.stop.store(true, Ordering::Relaxed);
         for client in clients {
             client.await.unwrap();
@@ -198,7 +208,7 @@ impl Campaign {
         let ledger = charges(&self.ground.ledger_url()).await;
         let breaches = breaches(&self.ground, &self.crowd.answers.seen(), &ledger, &blocked, &codes, &faults);
         println!("reproduce with FAULTS_SEED={seed} FAULTS_SECONDS={}", duration().as_secs());
-        assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
+        breaches
     }
 
     /// Asks each instance for a charge, which says what time it was there.
@@ -229,11 +239,11 @@ impl Campaign {
     }
 
     /// Draws and applies faults until the time is over and each of them has ended; returns their kinds.
-    async fn break_things(&self, mut random: Rng, duration: Duration) -> Vec<String> {
+    pub(crate) async fn break_things(&self, mut random: Rng, duration: Duration) -> Vec<String> {
         let end = Instant::now() + duration;
         // The worst ones are part of every campaign, however short.
         let mut first = vec![Fault::Pause(1, Duration::from_secs(1)), Fault::Kill(0)];
-        if self.ground.network(0).is_some() {
+        if self.ground.may_restart() {
             first.push(Fault::CrashStore(Duration::from_millis(200)));
         }
         let mut lasting = JoinSet::new();

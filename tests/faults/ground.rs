@@ -1,10 +1,22 @@
 //! What a campaign stands on: a store, how an instance reaches it, and what can break in between.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
+use sqlx::{MySql, Postgres};
 use tokio::sync::Mutex;
 
-use crate::support::{mysql, postgres, proxy::Proxy, redis_server, sqlite::Folder};
+use crate::support::{
+    calls::until,
+    databases::Hosted,
+    mysql, postgres,
+    proxy::Proxy,
+    redis_server,
+    replicas::{Replica, Replication},
+    sqlite::Folder,
+};
 
 /// Whether a charge and the answer of its key commit together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +37,8 @@ pub(crate) struct Ground {
     folder: Folder,
     /// Held while the store is away: it is killed once at a time.
     away: Mutex<()>,
+    replica: Option<Replica>,
+    has_failed_over: AtomicBool,
 }
 
 enum Store {
@@ -37,7 +51,24 @@ enum Store {
 
 impl Ground {
     pub(crate) fn sqlite(mode: Mode) -> Self {
-        Self { mode, store: Store::Sqlite, proxies: Vec::new(), folder: Folder::new(), away: Mutex::default() }
+        Self::new(mode, Store::Sqlite)
+    }
+
+    fn new(mode: Mode, store: Store) -> Self {
+        let (proxies, away, replica, has_failed_over) = Default::default();
+        Self { mode, store, proxies, folder: Folder::new(), away, replica, has_failed_over }
+    }
+
+    pub(crate) async fn replicated_postgres(mode: Mode, replication: Replication) -> Option<Self> {
+        let (server, replica) = Replica::postgres(replication).await?;
+        let database = server.database().await;
+        Some(Self { replica: Some(replica), ..Self::on(mode, Store::Postgres(database, server)).await })
+    }
+
+    pub(crate) async fn replicated_mariadb(mode: Mode, replication: Replication) -> Option<Self> {
+        let (server, replica) = Replica::mariadb(replication).await?;
+        let database = server.database().await;
+        Some(Self { replica: Some(replica), ..Self::on(mode, Store::MySql(database, server)).await })
     }
 
     pub(crate) async fn postgres(mode: Mode) -> Option<Self> {
@@ -59,7 +90,7 @@ impl Ground {
     }
 
     async fn on(mode: Mode, store: Store) -> Self {
-        let mut ground = Self { mode, store, proxies: Vec::new(), folder: Folder::new(), away: Mutex::default() };
+        let mut ground = Self::new(mode, store);
         let port = ground.port().expect("a server listens");
         for _ in 0..crate::faults::campaign::INSTANCES {
             ground.proxies.push(Proxy::before(([127, 0, 0, 1], port).into()).await);
@@ -74,7 +105,8 @@ impl Ground {
             Store::MySql(..) => "MariaDB",
             Store::Redis(_) => "Redis",
         };
-        format!("{store}, {}", if self.mode == Mode::Plain { "plain" } else { "one transaction" })
+        let replica = if self.replica.is_some() { " with a failover" } else { "" };
+        format!("{store}{replica}, {}", if self.mode == Mode::Plain { "plain" } else { "one transaction" })
     }
 
     /// The arguments by which an instance gets to the store.
@@ -92,6 +124,7 @@ impl Ground {
     pub(crate) fn ledger_url(&self) -> String {
         match &self.store {
             Store::Redis(_) => self.file_url(),
+            _ if self.has_failed_over.load(Ordering::SeqCst) => self.url_by(Some(self.replica().port())),
             _ => self.url_by(self.port()),
         }
     }
@@ -126,6 +159,41 @@ impl Ground {
                 std::thread::sleep(away);
                 server.start_again();
             }),
+        }
+    }
+
+    /// Whether the store may be killed and started again. One with a replica is replaced instead.
+    pub(crate) fn may_restart(&self) -> bool {
+        self.port().is_some() && self.replica.is_none()
+    }
+
+    pub(crate) fn replica(&self) -> &Replica {
+        self.replica.as_ref().expect("the store is replicated")
+    }
+
+    /// An asynchronous replica may lack even those.
+    pub(crate) async fn until_the_replica_has_tables(&self) {
+        let url = self.url_by(Some(self.replica().port()));
+        let send = if matches!(self.store, Store::Postgres(..)) { Postgres::send } else { MySql::send };
+        let read = "select 1 from charges, idempotency_keys limit 1";
+        until("the replica has the tables", async || send(&url, read.to_owned()).await.ok()).await;
+    }
+
+    /// Kills the primary with SIGKILL, promotes the replica, and leads new connections there.
+    pub(crate) async fn fail_over(&self) {
+        match &self.store {
+            Store::Postgres(_, server) => server.order("sigkill").await,
+            Store::MySql(_, server) => server.stop().await,
+            _ => unreachable!("it has no replica"),
+        }
+        let replica = self.replica();
+        replica.link.cut();
+        replica.link.silence(false);
+        replica.promote().await;
+        self.has_failed_over.store(true, Ordering::SeqCst);
+        self.proxies.iter().for_each(|proxy| proxy.lead_to(([127, 0, 0, 1], replica.port()).into()));
+        if let Store::Postgres(_, server) = &self.store {
+            server.order("clean_up").await;
         }
     }
 

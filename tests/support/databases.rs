@@ -64,7 +64,13 @@ impl<DB: Hosted> Server<DB> {
     /// `None`, and a line that says so, where the programs are missing.
     #[track_caller]
     pub(crate) fn own() -> Option<Self> {
-        let program = found_or_skipped(DB::program(true), DB::MISSING.0, DB::MISSING.1)?;
+        Self::of(DB::program(true))
+    }
+
+    /// The same with a program that the caller has set up.
+    #[track_caller]
+    pub(crate) fn of(program: Option<Program>) -> Option<Self> {
+        let program = found_or_skipped(program, DB::MISSING.0, DB::MISSING.1)?;
         let (supervisor, port) = program.start();
         Some(Self { port, own: Some(Arc::new(Mutex::new(supervisor))), kind: PhantomData })
     }
@@ -105,7 +111,7 @@ impl<DB: Hosted> Server<DB> {
         self.order("start").await;
     }
 
-    async fn order(&self, command: &'static str) {
+    pub(crate) async fn order(&self, command: &'static str) {
         let supervisor = Arc::clone(self.own.as_ref().expect("a shared server is stopped by nobody"));
         // The runtime of the test stays free for the requests that this interrupts.
         tokio::task::spawn_blocking(move || supervisor.lock().unwrap().order(command)).await.unwrap();

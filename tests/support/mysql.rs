@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection, Executor, MySql, MySqlConnection, Row, poo
 
 use crate::support::{
     databases::{self, Hosted},
-    servers::{Membership, Program, in_path},
+    servers::{Membership, Program, in_path, skipped},
     sql::Seen,
 };
 
@@ -92,6 +92,18 @@ impl Hosted for MySql {
 }
 
 impl Server {
+    /// A durable MariaDB for one test, with more options on its command line.
+    pub(crate) fn with(options: &str) -> Option<Self> {
+        if Self::is_mysql() {
+            skipped("the options are those of MariaDB");
+            return None;
+        }
+        Self::of(MySql::program(true).map(|mut program| {
+            program.arguments[2] = options.into();
+            program
+        }))
+    }
+
     pub(crate) fn is_mysql() -> bool {
         env::var_os(MYSQL).is_some()
     }

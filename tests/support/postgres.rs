@@ -82,7 +82,12 @@ stop() { control -m immediate stop; }
 
 impl Standby {
     pub(crate) fn of(primary: &Server) -> Self {
-        let arguments = vec![programs().unwrap().into(), primary.port().to_string().into()];
+        Self::by(primary.port())
+    }
+
+    /// The same, by way of a port that leads to the primary.
+    pub(crate) fn by(port: u16) -> Self {
+        let arguments = vec![programs().unwrap().into(), port.to_string().into()];
         let (supervisor, port) = Program { name: "pg", script: STANDBY, arguments }.start();
         Self { port, supervisor }
     }

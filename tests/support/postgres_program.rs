@@ -12,6 +12,14 @@ bin=$1
 control() { as "$bin/pg_ctl" -D "$dir/data" -w "$@" >>"$dir/control.log" 2>&1 </dev/null; }
 start() { control -l "$dir/server.log" start; }
 stop() { control -m immediate stop; }
+sigkill() {
+    head -n 1 "$dir/data/postmaster.pid" >"$dir/pid" && parent=$(cat "$dir/pid") && kill -STOP "$parent" || return
+    # shellcheck disable=SC2046
+    kill -9 $(pgrep -P "$parent" || grep -ls "^PPid:.$parent\$" /proc/[0-9]*/status | cut -d/ -f3)
+    kill_by "$dir/pid" && rm "$dir/data/postmaster.pid"
+}
+# Only a start removes the shared memory of a killed server. It fails until the last process has gone.
+clean_up() { for _ in $(seq 100); do start && return; sleep 0.1 </dev/null; done; false; }
 create() {
     as "$bin/initdb" -D "$dir/data" -U postgres -A trust -E UTF8 --locale=C --no-sync >>"$dir/control.log" 2>&1 </dev/null ||
         return
