@@ -26,6 +26,7 @@ mod options {
 pub(crate) mod outcome;
 mod preset;
 mod recommended;
+mod recovery;
 pub(crate) mod run_to_end;
 mod scope;
 mod senders;
@@ -43,7 +44,7 @@ use crate::{
         service::Idempotency,
     },
     once::Once,
-    run::Engine,
+    run::{Engine, EngineMut},
     store::{Store, TransactionalStore},
 };
 
@@ -134,8 +135,8 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    pub(crate) fn engine_mut(&mut self) -> &mut Engine {
-        Arc::make_mut(&mut Arc::make_mut(&mut self.shared).engine)
+    pub(crate) fn engine_mut(&mut self) -> EngineMut<'_> {
+        EngineMut(&mut Arc::make_mut(&mut self.shared).engine)
     }
 }
 
@@ -150,14 +151,19 @@ impl<S: Store, Inner> Layer<Inner> for IdempotencyLayer<S> {
         self.shared.check_scope();
         #[cfg(feature = "actix-web")]
         self.shared.check_without_actix();
+        self.shared.engine.keep_tasks_running();
         Idempotency { inner, shared: Arc::clone(&self.shared) }
     }
 }
 
-/// Shares the store, the options and the running work with the layer.
+/// Shares the store, the options and the running work with the layer, but not its [recovery](IdempotencyLayer::recover).
 impl<S> From<IdempotencyLayer<S>> for Once {
     fn from(layer: IdempotencyLayer<S>) -> Self {
-        Self { engine: Arc::clone(&layer.shared.engine) }
+        let mut engine = Arc::clone(&layer.shared.engine);
+        if engine.policy.recovery.is_some() {
+            EngineMut(&mut engine).policy.recovery = None;
+        }
+        Self { engine }
     }
 }
 

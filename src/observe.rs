@@ -2,6 +2,7 @@
 //!
 //! Observing cannot change what a request does. If a subscriber or an exporter panics, only that observation is lost.
 
+mod half_done;
 mod log;
 mod throttle;
 #[cfg(feature = "tracing")]
@@ -37,11 +38,13 @@ mod metrics_0_25 {
 mod request;
 
 use std::{
+    error::Error,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
     time::{Duration, Instant},
 };
 
+pub(crate) use half_done::{HalfDone, HalfDoneGauges};
 use http::StatusCode;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
 pub(crate) use request::{identified, request, set_outcome};
@@ -134,6 +137,14 @@ pub(crate) enum Event<'a> {
     TransactionMisused(&'a RecordId),
     /// A purge removed this many records.
     Purged(usize),
+    /// A search has ended. These are the highest values of all searches of the process.
+    HalfDoneFound(HalfDone),
+    /// No retry and no recovery has finished these records in time.
+    HalfDoneOverdue(HalfDone),
+    /// The recovery function has left a record as it was.
+    NotRecovered(&'a RecordId, &'a (dyn Error + Send + Sync)),
+    /// Half-done work cannot be found, because the store does not list its records.
+    UnlistedStore,
     /// A request carries credentials, but the layer has no scope.
     Unscoped,
     /// A preset has replaced the scope function of the layer.

@@ -18,6 +18,7 @@ mod executions;
 mod leases;
 mod ownership;
 mod policy;
+mod recovery;
 mod result;
 mod status;
 mod steps;
@@ -49,9 +50,10 @@ use self::{
 pub(crate) use self::{
     claim::{Claimant, Recognize},
     ending::{Ending, Meaning, Report},
-    engine::{Engine, with_timeout},
+    engine::{Engine, EngineMut, with_timeout},
     ownership::Progress,
     policy::Function,
+    recovery::Recovery,
     result::Encoded,
 };
 use crate::{

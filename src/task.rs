@@ -1,5 +1,7 @@
 //! Futures that outlive their caller or a panic.
 
+mod background;
+
 use std::{
     any::Any,
     cell::Cell,
@@ -18,6 +20,8 @@ use std::{
 
 use pin_project_lite::pin_project;
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+pub(crate) use self::background::Background;
 
 /// The future returned by [`RunToEnd`](crate::RunToEnd).
 ///

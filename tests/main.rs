@@ -99,6 +99,15 @@ mod recommended {
     mod warnings;
 }
 
+/// Half-done work that nobody retries.
+mod recovery {
+    mod app;
+
+    mod function;
+    mod reports;
+    mod stores;
+}
+
 /// The real engine on paused time, with generated handlers and faults.
 mod simulation {
     pub(crate) mod client;
@@ -110,6 +119,7 @@ mod simulation {
 
     mod histories;
     mod network;
+    mod recovery;
     mod transactions;
 }
 
@@ -187,6 +197,7 @@ mod receipts {
     mod loops;
     mod nesting;
     mod operators;
+    mod recovery;
     mod sessions;
     mod setup;
     mod tokens;

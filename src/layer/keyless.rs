@@ -10,7 +10,7 @@ use crate::{
     observe,
     random::random_uuid,
     reject::Rejection,
-    run::{Attempt, Engine, OnAbandoned},
+    run::{Attempt, Engine},
     store::RecordId,
 };
 
@@ -30,10 +30,9 @@ pub(super) fn identify(config: &Config, head: &request::Parts) -> Result<Option<
     config.scoped(head, key).inspect(observe::identified).map(Some)
 }
 
-/// Returns an engine whose records expire soon, even if they are abandoned. It shares everything else.
+/// Returns an engine whose records expire soon, unless they may be half done. It shares everything else.
 pub(super) fn engine(keyed: &Engine) -> Arc<Engine> {
-    let mut engine = keyed.clone();
+    let mut engine = keyed.for_runs_without_retries();
     engine.policy.retention = engine.policy.retention.min(RETENTION);
-    engine.policy.abandoned = OnAbandoned::Rerun;
     Arc::new(engine)
 }

@@ -26,7 +26,8 @@ impl<S> IdempotencyLayer<S> {
     /// * If an attempt succeeds without a step that an earlier one has finished, such as a refund, its transaction does not
     ///   commit, and the client gets [`NotCommitted`](crate::Rejection::NotCommitted). See
     ///   [`skip_step`](crate::Attempt::skip_step).
-    /// * A task [purges](crate::Purge) expired records. It ends when the layer, its clones and its services are dropped.
+    /// * A task [purges](crate::Purge) expired records. Another reports [half-done work](crate::guide::recovery) that nobody
+    ///   retries, which is kept for at least seven days. Both end when the layer, its clones and its services are dropped.
     /// * What can still cost a response or a second run is [logged](crate::guide::observability), such as a store in
     ///   memory or a request without a key.
     ///

@@ -90,6 +90,26 @@ pub(super) fn emit(event: &Event<'_>) {
             );
         }
         Event::Purged(records) => debug!(target: TARGET, records, "expired records were removed"),
+        Event::HalfDoneFound(found) => {
+            debug!(target: TARGET, records = found.records, "half-done records were counted")
+        }
+        Event::HalfDoneOverdue(found) => warn!(
+            target: TARGET,
+            { records = found.records, oldest_seconds = found.oldest.as_secs() },
+            "work was interrupted after it had begun a step, and nothing has finished it, so a customer may be charged \
+             without an order. `idempotency list --half-done` shows the keys. Settle them, or let a `recover` function \
+             finish such work"
+        ),
+        Event::NotRecovered(id, error) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), error = error.to_string() },
+            "the `recover` function has left half-done work for another try"
+        ),
+        Event::UnlistedStore => warn!(
+            target: TARGET,
+            "this store cannot list its records, so half-done work is neither reported nor recovered. Implement `Inspect` \
+             and `Store::as_inspect` for it. A wrapper has to forward `as_inspect`"
+        ),
         Event::Mismatch => warn!(
             target: TARGET,
             "a key came back with a different request. If this was a retry, its client may have reordered JSON members, \

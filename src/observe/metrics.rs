@@ -16,6 +16,8 @@ const STORE_DURATION: &str = "idempotency_store_duration_seconds";
 
 static ACTIVE_REQUESTS: Key = Key::from_static_name("idempotency_active_requests");
 static PENDING_WRITES: Key = Key::from_static_name("idempotency_pending_writes");
+static HALF_DONE: Key = Key::from_static_name("idempotency_half_done_records");
+static OLDEST_HALF_DONE: Key = Key::from_static_name("idempotency_half_done_oldest_seconds");
 static TAKEOVERS: Key = Key::from_static_name("idempotency_takeovers_total");
 static LOST_LEASES: Key = Key::from_static_name("idempotency_lost_leases_total");
 static PURGED_RECORDS: Key = Key::from_static_name("idempotency_purged_records_total");
@@ -29,7 +31,7 @@ static OUTCOMES: Series = LazyLock::new(|| {
 });
 
 static OPERATIONS: Series = LazyLock::new(|| {
-    let names = ["claim", "complete", "renew", "release", "lookup", "commit", "rollback", "purge"];
+    let names = ["claim", "complete", "renew", "release", "lookup", "commit", "rollback", "purge", "list"];
     names.map(|name| (name, Key::from_parts(STORE_DURATION, vec![Label::new("operation", name)]))).into()
 });
 
@@ -48,6 +50,8 @@ pub(crate) fn describe() {
     describe_histogram!(STORE_DURATION, Unit::Seconds, "Duration of store calls.");
     describe_gauge!(PENDING_WRITES.name_shared(), Unit::Count, "Outcomes of runs that could not be stored yet.");
     describe_counter!(PURGED_RECORDS.name_shared(), Unit::Count, "Expired records removed by purges.");
+    describe_gauge!(HALF_DONE.name_shared(), Unit::Count, "Interrupted records with steps or receipts.");
+    describe_gauge!(OLDEST_HALF_DONE.name_shared(), Unit::Seconds, "The age of the oldest half-done record.");
     for key in OUTCOMES.iter().map(|(_, key)| key).chain([&TAKEOVERS, &LOST_LEASES, &PURGED_RECORDS]) {
         counter(key).increment(0);
     }
@@ -77,9 +81,16 @@ pub(crate) fn emit(event: &Event<'_>) {
         }
         Event::Entered(what) => gauge(what).increment(1.0),
         Event::Left(what) => gauge(what).decrement(1.0),
+        Event::HalfDoneFound(found) => with_recorder(|recorder| {
+            recorder.register_gauge(&HALF_DONE, &METADATA).set(found.records as f64);
+            recorder.register_gauge(&OLDEST_HALF_DONE, &METADATA).set(found.oldest);
+        }),
         // Outcomes that were given up are already counted by the gauge of pending writes.
         Event::Claimed(_)
         | Event::GivenUp(_)
+        | Event::HalfDoneOverdue(_)
+        | Event::NotRecovered(..)
+        | Event::UnlistedStore
         | Event::ResultNotStored(_)
         | Event::StepsChanged(..)
         | Event::ReceiptOverError(..)

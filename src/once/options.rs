@@ -1,9 +1,12 @@
 //! The options of `Once`.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use super::Once;
-use crate::run::{OnAbandoned, OnOutage};
+use serde_core::Serialize;
+use tower::BoxError;
+
+use super::{Once, future::stored_result};
+use crate::run::{Attempt, EngineMut, OnAbandoned, OnOutage, Recovery};
 
 /// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
 impl Once {
@@ -12,10 +15,47 @@ impl Once {
     ///
     /// * A duplicate [waits](Self::wait) for the result, for 5 s longer than the lease, also if this process is running
     ///   the work. At most [1,000 calls](Self::max_waiters) wait at the same time.
-    /// * A task [purges](crate::Purge) expired records. It ends when this and its clones are dropped.
+    /// * A task [purges](crate::Purge) expired records. Another reports [half-done work](crate::guide::recovery) that nobody
+    ///   repeats, which is kept for at least seven days. Both end when this and its clones are dropped.
     #[must_use]
     pub fn recommended(mut self) -> Self {
-        Arc::make_mut(&mut self.engine).recommend();
+        EngineMut(&mut self.engine).recommend();
+        self
+    }
+
+    /// Sets a function that finishes or undoes half-done work if nobody repeats it. Default: none. See
+    /// [`IdempotencyLayer::recover`](crate::IdempotencyLayer::recover).
+    ///
+    /// Later calls get its result, so that must have the type that they expect. It gets the half-done work of all scopes of
+    /// this `Once`, so use one `Once` and one name for each kind of work.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is blank.
+    #[must_use]
+    #[track_caller]
+    pub fn recover<T, F>(mut self, name: &str, function: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
+    where
+        T: Serialize,
+        F: Future<Output = Result<T, BoxError>> + Send + 'static,
+    {
+        EngineMut(&mut self.engine).set_recovery(Recovery::new(name, move |attempt| {
+            let result = function(attempt);
+            async move { Ok(stored_result(serde_json::to_string(&result.await?)?)) }
+        }));
+        self
+    }
+
+    /// Sets how long half-done work waits to be repeated, before it is [recovered](Self::recover) or a warning is logged.
+    /// Default: 5 minutes.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is below 100 ms or above 24 h.
+    #[must_use]
+    #[track_caller]
+    pub fn recover_after(mut self, pause: Duration) -> Self {
+        EngineMut(&mut self.engine).policy.set_recover_after(pause);
         self
     }
 
@@ -23,7 +63,7 @@ impl Once {
     /// or 1,000 with [`recommended`](Self::recommended).
     #[must_use]
     pub fn max_waiters(mut self, waiters: usize) -> Self {
-        Arc::make_mut(&mut self.engine).policy.max_waiters = Some(waiters);
+        EngineMut(&mut self.engine).policy.max_waiters = Some(waiters);
         self
     }
 
@@ -35,7 +75,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn lease(mut self, term: Duration) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_lease(term);
+        EngineMut(&mut self.engine).policy.set_lease(term);
         self
     }
 
@@ -47,7 +87,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn retention(mut self, retention: Duration) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_retention(retention);
+        EngineMut(&mut self.engine).policy.set_retention(retention);
         self
     }
 
@@ -62,7 +102,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn wait(mut self, longest: Duration) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_wait(longest);
+        EngineMut(&mut self.engine).policy.set_wait(longest);
         self
     }
 
@@ -74,7 +114,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn run_timeout(mut self, longest: Duration) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_run_timeout(longest);
+        EngineMut(&mut self.engine).policy.set_run_timeout(longest);
         self
     }
 
@@ -86,7 +126,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn store_timeout(mut self, longest: Duration) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_store_timeout(longest);
+        EngineMut(&mut self.engine).policy.set_store_timeout(longest);
         self
     }
 
@@ -98,7 +138,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn max_runs(mut self, runs: usize) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_max_runs(runs);
+        EngineMut(&mut self.engine).policy.set_max_runs(runs);
         self
     }
 
@@ -110,7 +150,7 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn max_steps(mut self, steps: usize) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_max_steps(steps);
+        EngineMut(&mut self.engine).policy.set_max_steps(steps);
         self
     }
 
@@ -122,28 +162,28 @@ impl Once {
     #[must_use]
     #[track_caller]
     pub fn response_limit(mut self, bytes: usize) -> Self {
-        Arc::make_mut(&mut self.engine).policy.set_response_limit(bytes);
+        EngineMut(&mut self.engine).policy.set_response_limit(bytes);
         self
     }
 
     /// Refuses a call at once while its work is running elsewhere, instead of [waiting](Self::wait).
     #[must_use]
     pub fn no_wait(mut self) -> Self {
-        Arc::make_mut(&mut self.engine).policy.wait = Some(Duration::ZERO);
+        EngineMut(&mut self.engine).policy.wait = Some(Duration::ZERO);
         self
     }
 
     /// Sets what happens to a key after an interrupted run. Default: [`OnAbandoned::Rerun`].
     #[must_use]
     pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
-        Arc::make_mut(&mut self.engine).policy.abandoned = decision;
+        EngineMut(&mut self.engine).policy.abandoned = decision;
         self
     }
 
     /// Sets what happens to a call if the store is unavailable. Default: [`OnOutage::Refuse`].
     #[must_use]
     pub fn on_outage(mut self, decision: OnOutage) -> Self {
-        Arc::make_mut(&mut self.engine).policy.outage = decision;
+        EngineMut(&mut self.engine).policy.outage = decision;
         self
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     observe::{self, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token},
+    store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token, steps::Owner},
     task::MustFinish,
 };
 
@@ -106,7 +106,7 @@ impl Claimant {
     /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
     /// this one for the same request, if there is one.
     pub(super) async fn start(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
-        self.engine.keep_purging();
+        self.engine.keep_tasks_running();
         let (mut deadline, mut takeovers, mut place) = (None, 0, Place::default());
         let start = loop {
             let contender = match self.claim(outer, recognize).await {
@@ -116,6 +116,8 @@ impl Claimant {
                 // A drain waits for this run too.
                 Ok(Start::Unprotected) => return Start::Unprotected,
                 Ok(start) => break start,
+                // Another run was faster, and the next search shows what it has left.
+                Err(_) if self.engine.policy.is_recovering => break refusal(Rejection::InFlight),
                 Err(contender) => contender,
             };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
@@ -267,7 +269,7 @@ impl Claimant {
     }
 
     /// Takes one of the turns for runs. Returns `false` if there is none left.
-    fn try_acquire_permit(&mut self) -> bool {
+    pub(super) fn try_acquire_permit(&mut self) -> bool {
         let Some(permits) = self.engine.policy.max_runs.clone() else { return true };
         let permit = &mut self.execution().permit;
         if permit.is_none() {
@@ -283,7 +285,7 @@ fn refusal(rejection: Rejection) -> Start {
 
 /// The fingerprint is compared before the state, so a mismatch is a mismatch in every state. Uses no clock and no store.
 pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision {
-    let Record { token, fingerprint, attempt, state, .. } = match claimed {
+    let Record { token, fingerprint, attempt, state, steps } = match claimed {
         Claimed::Acquired { attempt } => return Decision::Run { attempt },
         Claimed::Existing(record) => record,
     };
@@ -293,6 +295,8 @@ pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision
         // The claim succeeded, but its reply was lost.
         State::InFlight { .. } if is_own => Decision::Run { attempt },
         State::InFlight { .. } => Decision::Contend(Contender::Owner(token)),
+        // The handler could book what the recovery has begun to refund.
+        State::Abandoned { .. } if Owner::is_recovering(steps.as_ref()) => Decision::Refuse(Rejection::InFlight),
         State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
             Decision::Refuse(Rejection::OutcomeUnknown)
         }

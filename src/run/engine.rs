@@ -2,6 +2,7 @@
 
 use std::{
     future::{Future, poll_fn},
+    ops::{Deref, DerefMut},
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::Arc,
@@ -14,7 +15,7 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-use super::{Executions, Policy};
+use super::{Executions, OnAbandoned, Policy, Recovery, recovery::Search};
 use crate::{
     observe,
     purge::OwnedPurge,
@@ -41,7 +42,11 @@ pub(crate) struct Engine {
     pub(super) failed_claims: Arc<Semaphore>,
     pub(super) freeing: Arc<Semaphore>,
     purge: Option<Arc<OwnedPurge>>,
+    search: Option<Arc<Search>>,
 }
+
+/// Changes the options of an engine. Its clones keep theirs.
+pub(crate) struct EngineMut<'a>(pub(crate) &'a mut Arc<Engine>);
 
 impl Engine {
     pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
@@ -56,6 +61,7 @@ impl Engine {
             failed_claims: room(FAILED_CLAIMS),
             freeing: room(BACKLOG),
             purge: None,
+            search: None,
         }
     }
 
@@ -67,13 +73,37 @@ impl Engine {
         }
         self.policy.is_recommended = true;
         self.purge.get_or_insert_with(|| Arc::new(OwnedPurge::new(Arc::clone(&self.store))));
-        self.keep_purging();
+        self.add_search();
     }
 
-    /// Starts the purge of the recommended set-up, unless it is running.
-    pub(super) fn keep_purging(&self) {
+    pub(crate) fn set_recovery(&mut self, recovery: Recovery) {
+        self.policy.recovery = Some(recovery);
+        self.add_search();
+    }
+
+    fn add_search(&mut self) {
+        if self.store.as_inspect().is_some() {
+            self.search.get_or_insert_default();
+        } else {
+            observe::emit(&observe::Event::UnlistedStore);
+        }
+    }
+
+    /// Returns an engine for runs that are not retries, so no rule for retries applies. It keeps half-done records as long
+    /// as this one, and shares everything else.
+    pub(crate) fn for_runs_without_retries(&self) -> Self {
+        let mut engine = self.clone();
+        (engine.policy.unsettled, engine.policy.abandoned) = (Some(self.policy.lease().unsettled), OnAbandoned::Rerun);
+        engine
+    }
+
+    /// Starts the purge and the search for half-done work, if there are any and they are not running.
+    pub(crate) fn keep_tasks_running(&self) {
         if let Some(purge) = &self.purge {
             purge.keep_running();
+        }
+        if let Some(search) = &self.search {
+            search.keep_running();
         }
     }
 
@@ -105,6 +135,30 @@ impl Engine {
             self.policy.store_timeout.saturating_add(Duration::from_secs(bytes >> 20))
         };
         with_timeout(longest, operation, call)
+    }
+}
+
+impl Deref for EngineMut<'_> {
+    type Target = Engine;
+
+    fn deref(&self) -> &Engine {
+        self.0
+    }
+}
+
+impl DerefMut for EngineMut<'_> {
+    fn deref_mut(&mut self) -> &mut Engine {
+        Arc::make_mut(self.0)
+    }
+}
+
+/// The search has to know the final options, and has to begin without a request, because none may come after a crash.
+impl Drop for EngineMut<'_> {
+    fn drop(&mut self) {
+        if let Some(search) = &self.0.search {
+            search.add(self.0);
+        }
+        self.0.keep_tasks_running();
     }
 }
 

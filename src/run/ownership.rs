@@ -119,7 +119,7 @@ impl Ownership {
     /// Returns the journal, which the first call creates.
     pub(super) fn journal(&self) -> JournalGuard<'_> {
         let mut state = self.state();
-        state.journal.get_or_insert_with(|| Box::new(Journal::new(self.attempt > 1)));
+        state.journal.get_or_insert_with(|| Box::new(Journal::new(self.attempt > 1, &self.engine.policy)));
         JournalGuard(state)
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::Response;
 use tokio::sync::Semaphore;
 
+use super::Recovery;
 use crate::{
     key::{IdempotencyKey, Scope},
     store::{Lease, RecordId},
@@ -24,6 +25,9 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The minimum time for which an abandoned record is kept.
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
+
+/// The minimum time for which a half-done record is kept, if a task searches for such records.
+const SHORTEST_HALF_DONE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
 const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
@@ -45,6 +49,12 @@ pub(crate) struct Policy {
     pub(crate) run_timeout: Option<Duration>,
     /// Changes the defaults of the other options, so the order of the setters does not matter.
     pub(crate) is_recommended: bool,
+    pub(crate) recovery: Option<Recovery>,
+    pub(crate) recover_after: Duration,
+    /// Whether the runs under this policy are those of the recovery function.
+    pub(super) is_recovering: bool,
+    /// How long a half-done record is kept, if that does not follow from the other options.
+    pub(super) unsettled: Option<Duration>,
 }
 
 impl Default for Policy {
@@ -62,6 +72,10 @@ impl Default for Policy {
             run_timeout: None,
             response_limit: 1024 * 1024,
             is_recommended: false,
+            recovery: None,
+            recover_after: Duration::from_secs(5 * 60),
+            is_recovering: false,
+            unsettled: None,
         }
     }
 }
@@ -118,6 +132,17 @@ impl Policy {
         self.run_timeout = Some(longest);
     }
 
+    #[track_caller]
+    pub(crate) fn set_recover_after(&mut self, pause: Duration) {
+        assert!(LEASES.contains(&pause), "recover_after must be from 100 ms to 24 h, not {pause:?}");
+        self.recover_after = pause;
+    }
+
+    /// Returns whether a record has to show that its work has begun a step, also after a crash within that step.
+    pub(super) fn tracks_half_done(&self) -> bool {
+        self.is_recommended || self.recovery.is_some()
+    }
+
     /// Returns how long a retry waits for the first response.
     pub(crate) fn wait(&self) -> Option<Duration> {
         self.wait.or_else(|| self.is_recommended.then(|| self.lease + RECOMMENDED_MARGIN))
@@ -127,8 +152,15 @@ impl Policy {
         self.max_waiters.unwrap_or(if self.is_recommended { RECOMMENDED_WAITERS } else { usize::MAX })
     }
 
-    /// Returns the lease of a claim. A record that has to be settled is kept until then.
+    /// Returns the lease of a claim. It allows for a crash after a receipt, which changes no lease.
     pub(crate) fn lease(&self) -> Lease {
+        let shortest = if self.tracks_half_done() { SHORTEST_HALF_DONE } else { Duration::ZERO };
+        let unsettled = self.unsettled.unwrap_or_else(|| self.lease_without_steps().unsettled.max(shortest));
+        Lease { term: self.lease, unsettled }
+    }
+
+    /// Returns the lease of a record that is known to have no steps. A record that has to be settled is kept until then.
+    pub(super) fn lease_without_steps(&self) -> Lease {
         let unsettled = match self.abandoned {
             // This is at least several leases, because a run may continue while its lease cannot be renewed.
             OnAbandoned::Rerun => self.retention.max(10 * self.lease).max(SHORTEST_UNSETTLED),

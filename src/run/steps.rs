@@ -6,13 +6,15 @@ mod journal;
 mod receipt;
 mod saving;
 
+use std::convert::Infallible;
+
 use serde_core::{Serialize, de::DeserializeOwned};
 
 use self::call::Call;
 pub(super) use self::journal::Journal;
 pub use self::{error::StepError, receipt::Receipt};
 use super::Attempt;
-use crate::fingerprint::Digest;
+use crate::{fingerprint::Digest, store::StoredStep};
 
 impl Attempt {
     /// Runs a part of the work that must not be repeated, such as a call to a payment gateway, and stores its result.
@@ -153,6 +155,38 @@ impl Attempt {
         if let Some(run) = &self.run {
             run.journal().skip(name);
         }
+    }
+
+    /// Returns the steps and receipts of all attempts so far, in the order in which they began, and runs nothing. A
+    /// [recovery](crate::IdempotencyLayer::recover) learns from this what is left to do.
+    ///
+    /// A step is saved when it finishes. So after a crash, the step that follows the listed ones may have taken effect too.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does, or if another run has taken over the key.
+    pub async fn steps(&self) -> Result<Vec<StoredStep>, StepError<Infallible>> {
+        let Some(run) = &self.run else { return Ok(Vec::new()) };
+        run.load_steps().await?;
+        Ok(run.journal().visible().collect())
+    }
+
+    /// Returns the result of a step or receipt, or `None` if it has not finished, and runs nothing.
+    ///
+    /// `None` does not mean that the step had no effect. To find out, call the [`step`](Self::step) again, so the gateway
+    /// gets the same key.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result of this
+    /// type.
+    pub async fn step_result<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StepError<Infallible>> {
+        let finished = self.steps().await?.into_iter().find(|step| step.name() == name && step.is_finished());
+        // Without the text of the error, because that quotes the result.
+        let unreadable = || StepError::Changed(format!("the step {name:?} has finished without a result of this type"));
+        let read =
+            |step: StoredStep| step.result().and_then(|json| serde_json::from_str(json).ok()).ok_or_else(unreadable);
+        finished.map(read).transpose()
     }
 
     /// Returns a key for a gateway that is made of the scope, the key and this name alone: 32 hexadecimal digits.

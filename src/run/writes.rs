@@ -14,7 +14,7 @@ use crate::{
     observe::{self, Event, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token},
+    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token, steps::Owner},
 };
 
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -155,8 +155,15 @@ impl Ownership {
     }
 
     fn write<'a>(&'a self, ending: &'a Ending) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
-        let steps = if let Ending::Abandon = ending { self.final_steps() } else { None };
-        self.engine.write(&self.id, &self.claim(), ending, steps)
+        let (mut claim, mut steps) = (self.claim(), None);
+        if let Ending::Abandon = ending {
+            steps = self.final_steps();
+            let journal = self.journal();
+            if self.attempt == 1 && !journal.is_used && !journal.state().is_shared {
+                claim.lease = self.engine.policy.lease_without_steps();
+            }
+        }
+        self.engine.write(&self.id, &claim, ending, steps)
     }
 
     async fn prepare_abandoning(&self) {
@@ -207,6 +214,12 @@ impl Ownership {
                 _ if record.token == claim.token => return Ok(Reclaimed::Ours),
                 _ if record.fingerprint != claim.fingerprint => return Ok(Reclaimed::Over),
                 State::InFlight { .. } => return Ok(Reclaimed::Taken),
+                // A recovery and a handler may take different paths, so neither continues where the other has been.
+                State::Abandoned { .. }
+                    if engine.policy.is_recovering || Owner::is_recovering(record.steps.as_ref()) =>
+                {
+                    return Ok(Reclaimed::Over);
+                }
                 State::Abandoned { .. } if self.share() => claim.replaces = Some(record.token),
                 State::Abandoned { .. } | State::Completed(_) => return Ok(Reclaimed::Over),
             }

@@ -7,11 +7,14 @@
 //! The header `steps-within` has an entry for each line: a hash of the name of the enclosing step, `-` if there is none, or
 //! nothing if that is unknown. A `!` follows if the result is void. Releases that do not know the header drop it.
 //!
+//! The header `steps-owner` has a hash of the name under which the layer recovers its half-done work, if it does. A `!`
+//! follows once that recovery has begun a step of its own.
+//!
 //! A list without steps has one line with an empty name. It says that a run has begun its transaction.
 //!
 //! A receipt has the same form. It lists itself as finished, among earlier steps that the record does not name yet.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, header};
@@ -20,6 +23,7 @@ use super::StoreError;
 use crate::response::StoredResponse;
 
 static WITHIN: HeaderName = HeaderName::from_static("steps-within");
+static OWNER: HeaderName = HeaderName::from_static("steps-owner");
 
 /// A [step](crate::Attempt::step) as its record keeps it. See [`Record::decode_steps`](super::Record::decode_steps).
 #[derive(Clone, PartialEq, Eq)]
@@ -34,6 +38,15 @@ pub struct StoredStep {
     pub(crate) within: String,
     /// Whether no attempt may get its result, because of a mistake in the work.
     pub(crate) is_void: bool,
+}
+
+/// Which recovery function gets a record.
+#[derive(Debug, Clone)]
+pub(crate) struct Owner {
+    /// Hexadecimal digits.
+    pub(crate) name: Arc<str>,
+    /// Whether only that function may continue the work.
+    pub(crate) is_recovering: bool,
 }
 
 impl StoredStep {
@@ -96,12 +109,28 @@ impl fmt::Debug for StoredStep {
     }
 }
 
-pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>) -> StoredResponse {
+impl Owner {
+    pub(crate) fn of(steps: &StoredResponse) -> Option<Self> {
+        let (response, _) = (!steps.is_sealed()).then(|| steps.decode())?;
+        let value = response.headers().get(&OWNER)?.to_str().ok()?;
+        Some(Self { name: value.trim_end_matches('!').into(), is_recovering: value.ends_with('!') })
+    }
+
+    pub(crate) fn is_recovering(steps: Option<&StoredResponse>) -> bool {
+        steps.and_then(Self::of).is_some_and(|owner| owner.is_recovering)
+    }
+}
+
+pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>, owner: Option<&Owner>) -> StoredResponse {
     let (lines, within): (Vec<_>, Vec<_>) =
         steps.map(|step| (step.line(), format!("{}{}", step.within, if step.is_void { "!" } else { "" }))).unzip();
     let mut response = Response::new(if lines.is_empty() { Bytes::from(r#""""#) } else { lines.join("\n").into() });
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response.headers_mut().insert(&WITHIN, within.join(",").try_into().expect("it was a header, or has only digits"));
+    if let Some(Owner { name, is_recovering }) = owner {
+        let value = format!("{name}{}", if *is_recovering { "!" } else { "" });
+        response.headers_mut().insert(&OWNER, value.try_into().expect("it has only digits"));
+    }
     StoredResponse::of(&response)
 }
 

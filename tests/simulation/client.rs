@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use tower::{Layer, ServiceExt, service_fn};
@@ -15,6 +15,7 @@ use tower_idempotency::{
 use super::{
     handler::{Failure, Run},
     program::{Program, Shape},
+    recovery::{RECOVER_AFTER, Recovery, recover},
     world::World,
 };
 
@@ -24,6 +25,7 @@ pub(crate) struct Setup {
     pub(crate) front: Front,
     pub(super) waits: bool,
     pub(super) policy: OnAbandoned,
+    pub(super) recovery: Option<Recovery>,
     /// The status that the application's error type gives to a failure of the engine.
     catch_all: u16,
     pub(crate) program: Program,
@@ -50,6 +52,7 @@ pub(crate) struct Instance {
     setup: Arc<Setup>,
     world: Arc<dyn World>,
     pub(crate) layer: IdempotencyLayer<Arc<dyn TransactionalStore>>,
+    once: Once,
 }
 
 impl Setup {
@@ -60,6 +63,7 @@ impl Setup {
             front: [Front::Layer, Front::RecommendedLayer, Front::Once][rng.usize(..3)],
             waits: false,
             policy: OnAbandoned::Rerun,
+            recovery: None,
             catch_all: if rng.bool() { 500 } else { 410 },
             program: Program::generate(&mut rng, shape),
         }
@@ -68,9 +72,10 @@ impl Setup {
 
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { front, waits, policy, catch_all, program, .. } = self;
+        let Self { front, waits, policy, recovery, catch_all, program, .. } = self;
         let mode = if program.has_transaction { "transactional " } else { "" };
         writeln!(f, "{mode}{front:?}, {policy:?}, waits: {waits}, a failure of the engine becomes {catch_all}")?;
+        recovery.iter().try_for_each(|recovery| writeln!(f, "its recovery: {recovery:?}"))?;
         program.fmt(f)
     }
 }
@@ -86,7 +91,21 @@ impl Instance {
             layer = layer.wait(Duration::from_secs(2));
         }
         let (lease, store_timeout) = world.limits();
-        Self { layer: layer.lease(lease).store_timeout(store_timeout).on_abandoned(setup.policy.clone()), setup, world }
+        layer = layer.lease(lease).store_timeout(store_timeout).on_abandoned(setup.policy.clone());
+        let mut once = Once::from(layer.clone());
+        let (own_setup, own_world) = (Arc::clone(&setup), Arc::clone(&world));
+        let function = move |attempt| recover(Arc::clone(&own_setup), Arc::clone(&own_world), attempt);
+        match (setup.recovery, setup.front) {
+            (None, _) => {}
+            (Some(_), Front::Once) => once = once.recover_after(RECOVER_AFTER).recover("shop", function),
+            (Some(_), _) => {
+                let respond = |run: usize| Response::new(run.to_string().into());
+                layer = layer
+                    .recover_after(RECOVER_AFTER)
+                    .recover("shop", move |attempt| function(attempt).map_ok(respond));
+            }
+        }
+        Self { setup, world, layer, once }
     }
 
     /// Sends the request or delivers the message. The panic of a handler continues here.
@@ -96,7 +115,7 @@ impl Instance {
     }
 
     async fn request(self) -> Answer {
-        let Self { setup, world, layer } = self;
+        let Self { setup, world, layer, .. } = self;
         let request = Request::post("/").header("idempotency-key", &setup.key).body(Full::<Bytes>::default()).unwrap();
         let handler = service_fn(move |request: Request<_>| {
             let (setup, world) = (Arc::clone(&setup), Arc::clone(&world));
@@ -136,8 +155,8 @@ impl Instance {
     }
 
     async fn message(self) -> Answer {
-        let Self { setup, world, layer } = self;
-        let work = Once::from(layer).key("shop", &setup.key).run(async move |attempt| {
+        let Self { setup, world, once, .. } = self;
+        let work = once.key("shop", &setup.key).run(async move |attempt| {
             let run = Run::begin(world, attempt, false);
             run.handle(&setup.program).await.map(|()| run.number)
         });

@@ -77,9 +77,12 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn begin(world: Arc<dyn World>, attempt: Attempt, is_nested: bool) -> Self {
-        let ledger = world.ledger().clone();
-        let number = ledger.lock().run_begins(attempt.key().as_str(), attempt.number(), is_nested);
-        Self { number, world, ledger, attempt, has_bare_effect: false.into() }
+        let number = world.ledger().lock().run_begins(attempt.key().as_str(), attempt.number(), is_nested);
+        Self::numbered(number, world, attempt)
+    }
+
+    pub(super) fn numbered(number: usize, world: Arc<dyn World>, attempt: Attempt) -> Self {
+        Self { number, ledger: world.ledger().clone(), world, attempt, has_bare_effect: false.into() }
     }
 
     /// Runs a program, which may fail after its last node.
@@ -211,7 +214,7 @@ impl Run {
         let line = Line { row: format!("{name}w"), has_savepoint: false };
         let (world, attempt, number) = (Arc::clone(&self.world), self.attempt.clone(), self.number);
         let write = async move {
-            let run = Self { number, ledger: world.ledger().clone(), world, attempt, has_bare_effect: false.into() };
+            let run = Self::numbered(number, world, attempt);
             run.ledger.befalls(number, Fate::Misused);
             run.write(&line).await
         };

@@ -11,13 +11,17 @@ use std::{
 
 use fastrand::Rng;
 use tokio::{runtime::Builder, time::timeout};
-use tower_idempotency::{MemoryStore, OnAbandoned, Verdict};
+use tower_idempotency::{
+    IdempotencyKey, MemoryStore, OnAbandoned, Store, Verdict,
+    store::{RecordId, State},
+};
 
 use super::{
     client::{Answer, Instance, Setup},
     ledger::Ledger,
     network::{LATE_COPY, Link, RESOLUTION, pause},
     program::Shape,
+    recovery::{RECOVER_AFTER, Recovery},
     report::{Report, seeds},
     transactions::{RECEIPT_TROUBLES, RUN_TROUBLES},
 };
@@ -40,6 +44,7 @@ async fn history(seed: u64) -> (Arc<Setup>, Ledger) {
         }),
         _ => OnAbandoned::Rerun,
     };
+    setup.recovery = [Recovery::Finish, Recovery::Undo].get(rng.usize(..6)).copied();
     let (setup, ledger, store) = (Arc::new(setup), Ledger::new(seed), Arc::new(MemoryStore::new()));
     ledger.lock().refuses_reruns = matches!(setup.policy, OnAbandoned::Refuse);
     let start = |number| {
@@ -55,9 +60,13 @@ async fn history(seed: u64) -> (Arc<Setup>, Ledger) {
         instances[number].1.clone()
     };
 
-    for _ in 0..rng.u8(3..12) {
+    // Where a function recovers the work, clients give up early.
+    for _ in 0..rng.u8(if setup.recovery.is_some() { 1..5 } else { 3..12 }) {
         tokio::spawn(timeout(Duration::from_millis(rng.u64(..8000)), call(live(rng.usize(..count)), ledger.clone())));
         pause(rng.u64(..1200)).await;
+    }
+    if setup.recovery.is_some() {
+        pause(rng.u64(..10_000)).await;
     }
     ledger.lock().is_healed = true;
     ledger.note("the faults stop".to_owned());
@@ -67,11 +76,34 @@ async fn history(seed: u64) -> (Arc<Setup>, Ledger) {
     }
     // Late calls arrive, networks return, and leases end.
     pause(8000).await;
+    let is_left = setup.recovery.is_some() && is_left_to_recovery(&setup, &store, &ledger).await;
     for number in 0..count {
         let answer = call(live(number), ledger.clone()).await;
-        ledger.lock().close(answer, setup.program.has_mistake);
+        ledger.lock().close(answer, setup.program.has_mistake || is_left);
     }
     (setup, ledger)
+}
+
+/// Waits without a client. Returns whether a recovery has failed so often that its next try is still to come.
+async fn is_left_to_recovery(setup: &Setup, store: &MemoryStore, ledger: &Ledger) -> bool {
+    let id = RecordId::new("shop".into(), IdempotencyKey::new(&setup.key).unwrap());
+    for _ in 0..30 {
+        let Some(record) = store.lookup(&id).await.unwrap() else { return false };
+        let is_half_done =
+            !record.decode_steps().unwrap().is_empty() || ledger.lock().receipts.contains_key(&setup.key);
+        match record.state {
+            State::InFlight { .. } => {}
+            State::Abandoned { since } if is_half_done => {
+                let due = RECOVER_AFTER * 2_u32.pow(record.attempt - 1);
+                ledger
+                    .lock()
+                    .require(since < due + Duration::from_secs(8), "half-done work is recovered without a client");
+            }
+            State::Abandoned { .. } | State::Completed(_) => return false,
+        }
+        pause(1000).await;
+    }
+    ledger.lock().has_recovery
 }
 
 fn simulate(seed: u64) -> (Arc<Setup>, Ledger) {
@@ -96,7 +128,7 @@ fn generated_handlers_keep_every_promise_under_faults() {
     });
     let troubles = RUN_TROUBLES.map(|trouble| trouble.in_run()).into_iter();
     let troubles = troubles.chain(RECEIPT_TROUBLES.map(|trouble| trouble.in_receipt()));
-    report.into_inner().unwrap().conclude(troubles.chain([LATE_COPY, RESOLUTION].map(str::to_owned)));
+    report.into_inner().unwrap().conclude(troubles.chain([LATE_COPY, RESOLUTION, "Finish", "Undo"].map(str::to_owned)));
 }
 
 #[test]

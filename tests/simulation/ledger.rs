@@ -31,6 +31,10 @@ pub(crate) struct Entries {
     pub(super) may_be_unknown: bool,
     /// Whether a call that is a mistake has returned `Ok`.
     pub(super) has_passed_mistake: bool,
+    /// Whether the recovery function is running, whether it was ever called, and whether it has begun to undo the work.
+    pub(super) is_recovering: bool,
+    pub(super) has_recovery: bool,
+    pub(super) has_begun_undo: bool,
     /// The steps that the engine has reported as finished, each with its key.
     pub(super) finished: BTreeMap<String, String>,
     /// The committed writes.
@@ -175,8 +179,20 @@ impl Entries {
         if !is_nested {
             self.require(!(self.has_effect && self.refuses_reruns), "Refuse never reruns");
             self.require(!(self.has_effect && attempt == 1), "a second run is always told");
+            self.require(!self.has_begun_undo, "no handler begins once its work is being undone");
         }
         run
+    }
+
+    /// Returns the number of the run.
+    pub(super) fn recovery_begins(&mut self, is_own_key: bool, attempt: u32) -> usize {
+        self.runs.push(RunEntry::default());
+        self.note(format!("run {} begins to recover, as attempt {attempt}", self.runs.len() - 1));
+        self.require(is_own_key, "a recovery gets only the records of its own layer");
+        self.require(!self.is_recovering, "a recovery never runs twice at once");
+        self.require(attempt > 1, "a second run is always told");
+        (self.is_recovering, self.has_recovery, self.may_be_unknown) = (true, true, true);
+        self.runs.len() - 1
     }
 
     pub(super) fn step_begins(&mut self, run: usize, name: &str) {
@@ -194,7 +210,10 @@ impl Entries {
         self.note(format!("a client gets {answer:?}, and the rows are {rows:?}"));
         if let Answer::ResponseOf(run) = answer {
             let is_same = *self.first_answer.get_or_insert(run) == run;
-            self.require(is_same || !self.refuses_reruns, "without reruns, a key has one response");
+            self.require(
+                is_same || !self.refuses_reruns || self.has_recovery,
+                "without reruns, a key has one response",
+            );
             if self.unconfirmed.contains(&run) { self.judge_response(run) } else { self.settle(run) }
         }
         self.judge_rows();
@@ -254,7 +273,7 @@ impl Entries {
     }
 
     /// Judges the end of a history, when nothing is on its way any more and the faults have stopped.
-    pub(crate) fn close(&mut self, last: Answer, has_mistake: bool) {
+    pub(crate) fn close(&mut self, last: Answer, may_stay_open: bool) {
         if let Some(run) = self.settled {
             self.settle(run);
             self.require(last == Answer::ResponseOf(run), ONE_RESPONSE);
@@ -264,7 +283,7 @@ impl Entries {
         let is_reported = writers.all(|run| last == Answer::ResponseOf(run));
         self.require(is_reported, NO_WRITES);
         self.require(!self.has_passed_mistake, NO_MISTAKE);
-        self.require(last != Answer::TryAgain || has_mistake, "once faults stop, every key finishes");
+        self.require(last != Answer::TryAgain || may_stay_open, "once faults stop, every key finishes");
         let has_reason = self.refuses_reruns && (self.has_effect || self.may_be_unknown);
         self.require(last != Answer::OutcomeUnknown || has_reason, "a key waits for an operator only with a reason");
     }

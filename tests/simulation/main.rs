@@ -8,6 +8,7 @@ mod histories;
 mod ledger;
 mod network;
 mod program;
+mod recovery;
 mod report;
 mod transactions;
 mod world;

@@ -11,7 +11,7 @@ use std::{
 
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep};
-use tower_idempotency::{MemoryStore, StoredResponse, store::*};
+use tower_idempotency::{IdempotencyKey, MemoryStore, StoredResponse, store::*};
 
 use super::ledger::Ledger;
 
@@ -259,5 +259,24 @@ impl Store for Link {
         let claim = claim.clone();
         self.ledger.occurs(RESOLUTION);
         self.send("replace the token", id, async move |store, id| store.replace_token(&id, &claim).await).await
+    }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Inspect for Link {
+    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        let (filter, after) = (filter.clone(), after.cloned());
+        let nobody = RecordId::new("".into(), IdempotencyKey::new("-").unwrap());
+        // In an order that repeats.
+        self.send("lookup", &nobody, async move |store, _| {
+            let mut page = store.list(&filter, after.as_ref(), limit).await?;
+            page.records.sort_by(|one, other| one.key.as_str().cmp(other.key.as_str()));
+            Ok(page)
+        })
+        .await
     }
 }

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::sync::OnceCell;
 use tower_idempotency::{
     MemoryStore, Store, StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, StoreError, Token},
+    store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, StoreError, Token},
 };
 
 /// Names the kind of store: `memory` (the default), `postgres`, `mysql`, `sqlite`, `redis`, and
@@ -204,5 +204,16 @@ impl Store for Fresh {
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         told("purge", async { self.get().await.purge(limit).await }).await
+    }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Inspect for Fresh {
+    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        self.get().await.as_inspect().unwrap().list(filter, after, limit).await
     }
 }

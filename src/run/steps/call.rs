@@ -144,9 +144,11 @@ impl<'a> Call<'a> {
         }
         run.load_steps().await?;
         let must_announce: fn(&Journal, &str) -> bool = match part {
+            // Retries have to be refused before a new step of a recovery can take effect.
+            _ if policy.is_recovering => Journal::is_unnamed,
             Part::Receipt => Journal::has_many_unnamed_before,
             // After a crash in the first step, the next attempt has to know that an error is no final response.
-            _ if policy.is_recommended => |journal, _| !journal.is_in_record,
+            _ if policy.tracks_half_done() => |journal, _| !journal.is_in_record,
             _ => |_, _| false,
         };
         let (begun, mut is_synced) = (Instant::now(), false);

@@ -3,7 +3,11 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::error::Failure;
-use crate::{fingerprint::Digest, run::ending::Effects, store::StoredStep};
+use crate::{
+    fingerprint::Digest,
+    run::{Policy, ending::Effects},
+    store::{StoredStep, steps::Owner},
+};
 
 mod receipts;
 mod stored;
@@ -38,6 +42,10 @@ pub(in crate::run) struct Journal {
     pub(in crate::run) is_in_record: bool,
     /// Whether the work has written in a transaction that can be rolled back without this run.
     pub(in crate::run) has_foreign_writes: bool,
+    /// The mark by which the recovery function of this layer gets the record.
+    owner: Option<Owner>,
+    /// Whether this attempt is that function, which may leave out finished steps.
+    is_recovery: bool,
 }
 
 #[derive(Debug)]
@@ -101,8 +109,9 @@ pub(super) enum Next {
 }
 
 impl Journal {
-    pub(in crate::run) fn new(is_rerun: bool) -> Self {
-        Self { is_incomplete: is_rerun, ..Self::default() }
+    pub(in crate::run) fn new(is_rerun: bool, policy: &Policy) -> Self {
+        let owner = policy.recovery.as_ref().map(|own| Owner { name: own.owner.clone(), is_recovering: false });
+        Self { is_incomplete: is_rerun, owner, is_recovery: policy.is_recovering, ..Self::default() }
     }
 
     /// Returns what a call has to do. If that is its work, the step is in the journal afterwards.
@@ -119,6 +128,7 @@ impl Journal {
                 }
                 self.missing.pop_first();
             }
+            self.keep_from_retries();
         }
         let index = self.position(name);
         let Step { stored, stage, .. } = &mut self.steps[index];
@@ -142,6 +152,24 @@ impl Journal {
         stored.is_item = call.is_item || stored.is_item && stored.is_finished();
         self.mark_seen(index);
         Ok(next)
+    }
+
+    /// If this attempt is a recovery, makes its next write say that no handler may continue the work.
+    pub(super) fn keep_from_retries(&mut self) {
+        if let Some(owner) = &mut self.owner {
+            owner.is_recovering = self.is_recovery;
+        }
+    }
+
+    /// Returns whether neither the record nor a receipt names this step yet.
+    pub(super) fn is_unnamed(&self, name: &str) -> bool {
+        self.positions.get(name).is_some_and(|index| self.unnamed.contains(index))
+    }
+
+    /// Returns the steps as an attempt may see them, so without void results.
+    pub(super) fn visible(&self) -> impl Iterator<Item = StoredStep> {
+        let steps = self.steps.iter().map(|step| &step.stored);
+        steps.map(|step| StoredStep { result: step.result.clone().filter(|_| !step.is_void), ..step.clone() })
     }
 
     pub(super) fn skip(&mut self, name: &str) {

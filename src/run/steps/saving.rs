@@ -13,7 +13,10 @@ use crate::{
         ownership::Tenure,
         writes::{FIRST_PAUSE, Reclaimed},
     },
-    store::{Claim, Fenced, StoreError, Token, TransactionMonitor, steps::decode},
+    store::{
+        Claim, Fenced, StoreError, Token, TransactionMonitor,
+        steps::{Owner, decode},
+    },
 };
 
 pub(super) fn unconfirmed() -> Failure {
@@ -37,7 +40,11 @@ impl Ownership {
         let record = self.engine.look_up(&self.id).await?;
         let Some(record) = record.filter(|record| record.token == self.token()) else { return Ok(Fenced::Lost) };
         if let Some(steps) = &record.steps {
-            self.journal().merge(decode(steps)?);
+            let mut journal = self.journal();
+            journal.merge(decode(steps)?);
+            if Owner::is_recovering(Some(steps)) {
+                journal.keep_from_retries();
+            }
         }
         if self.engine.keeps_receipts().await? && self.read_receipts(None).await? == Fenced::Lost {
             return Ok(Fenced::Lost);
@@ -154,8 +161,8 @@ impl Ownership {
     /// could erase its steps, and [`save_shared_steps`](Self::save_shared_steps) writes them instead.
     pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
         let journal = self.journal();
-        // In the recommended set-up, the next attempt has to know whether this one has begun anything.
-        let keeps_all = self.engine.policy.is_recommended && (journal.is_used || self.has_begun_transaction());
+        // The next attempt, or the search, has to know whether this one has begun anything.
+        let keeps_all = self.engine.policy.tracks_half_done() && (journal.is_used || self.has_begun_transaction());
         journal.encode(keeps_all).filter(|_| !journal.state().is_shared)
     }
 

@@ -24,7 +24,10 @@ impl Journal {
             StoredStep { is_item: *is_item, within: within.clone(), ..StoredStep::begun(name) }
         };
         let own = StoredStep { order: Some(self.finished), result, ..begun(index) };
-        encode(Vec::from_iter(self.unnamed.range(..index).map(|earlier| begun(*earlier)).chain([own])).iter())
+        encode(
+            Vec::from_iter(self.unnamed.range(..index).map(|earlier| begun(*earlier)).chain([own])).iter(),
+            self.owner.as_ref(),
+        )
     }
 
     pub(in crate::run::steps) fn merge_receipts(&mut self, mut receipts: Vec<Vec<StoredStep>>) {

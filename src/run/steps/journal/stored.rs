@@ -39,7 +39,10 @@ impl Journal {
         let is_listed = |step: &&Step| step.saved != Saved::InReceipt || step.stored.order < last;
         // Both numbers only grow, also from one attempt to the next.
         let version = u32::try_from(self.steps.len() + self.finished).unwrap_or(u32::MAX);
-        Some(encode(self.steps.iter().filter(is_listed).map(|step| &step.stored)).with_version(version))
+        Some(
+            encode(self.steps.iter().filter(is_listed).map(|step| &step.stored), self.owner.as_ref())
+                .with_version(version),
+        )
     }
 
     pub(in crate::run::steps) fn snapshot(&self) -> Snapshot {
@@ -91,7 +94,7 @@ impl Journal {
                 stored.within = other.within;
             }
             if let Some(order) = other.order {
-                if *stage == Stage::Unseen && !other.is_item {
+                if *stage == Stage::Unseen && !other.is_item && !self.is_recovery {
                     self.missing.insert((order, index));
                 }
                 self.set_result(index, order, other.result);

@@ -1,0 +1,91 @@
+//! The options for half-done requests that nobody retries.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::Response;
+use tower::BoxError;
+
+use crate::{
+    layer::{
+        IdempotencyLayer,
+        capture::whole,
+        outcome::{Outcome, meaning},
+    },
+    run::{Attempt, Meaning, Recovery},
+};
+
+impl<S> IdempotencyLayer<S> {
+    /// Sets a function that finishes or undoes a half-done request if its client does not retry. Default: none. The
+    /// [guide](crate::guide::recovery) has whole examples.
+    ///
+    /// A request is half done if it was interrupted after it had begun a [step](Attempt::step) or committed a
+    /// [receipt](Attempt::commit_once). A background task finds it, [waits for a retry](Self::recover_after), and then
+    /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says. The function gets an [`Attempt`] with the
+    /// same steps, gateway keys and transaction as a retry. The request itself is not stored, so save what the function
+    /// needs in a step.
+    ///
+    /// * `Ok` stores the response for later retries, and commits the [transaction](Self::transactional).
+    /// * `Err`, a panic, or a response that asks for a retry, such as a 5xx, leaves the record for another try. The error
+    ///   is logged.
+    ///
+    /// `name` marks the records of this layer and its clones, and the function gets no others. Keep it the same in all
+    /// instances and versions of your service, and give every other kind of work in the store another one.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")] {
+    /// use http::Response;
+    /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
+    /// # async fn refund(_: &str, _: String) -> std::io::Result<()> { Ok(()) }
+    ///
+    /// let layer = IdempotencyLayer::new(MemoryStore::new()).recover("payments", async |attempt| {
+    ///     let charge: String = attempt.step_result("charge").await?.ok_or("ask the gateway")?;
+    ///     attempt.step("refund", |key| refund(&charge, key)).await?;
+    ///     Ok(Response::builder().status(410).body("the payment was refunded".into())?)
+    /// });
+    /// # }
+    /// ```
+    ///
+    /// The function may leave out finished steps. Once it has begun a step that the record did not have, retries get 409
+    /// until it has stored a response, so they cannot book what it refunds. It runs for a key in one instance at a time,
+    /// and is dropped if its lease cannot be renewed.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is blank.
+    #[must_use]
+    #[track_caller]
+    pub fn recover<F>(mut self, name: &str, function: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Response<Bytes>, BoxError>> + Send + 'static,
+    {
+        let config = Arc::new(self.shared.config.clone());
+        self.engine_mut().set_recovery(Recovery::new(name, move |attempt| {
+            let (response, config) = (function(attempt), Arc::clone(&config));
+            async move {
+                let (head, body) = response.await?.into_parts();
+                let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
+                if !is_done || meaning(&head, None) == Meaning::Failure {
+                    return Err(format!("its response with the status {} is not final", head.status).into());
+                }
+                Ok(whole(&config, &Response::from_parts(head, body)))
+            }
+        }));
+        self
+    }
+
+    /// Sets how long a half-done request waits for a retry, before it is [recovered](Self::recover) or a warning is logged.
+    /// Default: 5 minutes from the end of its lease.
+    ///
+    /// The pause doubles with each attempt of the key, up to an hour. Make it longer than a call of your gateway can take.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the time is below 100 ms or above 24 h.
+    #[must_use]
+    #[track_caller]
+    pub fn recover_after(mut self, pause: Duration) -> Self {
+        self.engine_mut().policy.set_recover_after(pause);
+        self
+    }
+}

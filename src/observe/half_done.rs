@@ -1,0 +1,42 @@
+//! The gauges of half-done records.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use super::{Event, emit};
+
+/// What each search of this process has found last.
+static SEARCHES: Mutex<Vec<(Weak<()>, HalfDone)>> = Mutex::new(Vec::new());
+
+/// The number of half-done records, and the age of the oldest.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct HalfDone {
+    pub(crate) records: u64,
+    pub(crate) oldest: Duration,
+}
+
+/// The share of one search in the gauges. They show the highest values of all searches, because a sum would count the
+/// records of a shared table twice, and the latest value would hide those of another store.
+#[derive(Debug)]
+pub(crate) struct HalfDoneGauges(Arc<()>);
+
+impl HalfDoneGauges {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(()))
+    }
+
+    pub(crate) fn set(&self, found: HalfDone) {
+        let own = Arc::downgrade(&self.0);
+        let mut searches = SEARCHES.lock().unwrap_or_else(PoisonError::into_inner);
+        searches.retain(|(search, _)| search.strong_count() > 0 && !search.ptr_eq(&own));
+        searches.push((own, found));
+        let highest = searches.iter().fold(found, |highest, (_, other)| HalfDone {
+            records: highest.records.max(other.records),
+            oldest: highest.oldest.max(other.oldest),
+        });
+        drop(searches);
+        emit(&Event::HalfDoneFound(highest));
+    }
+}

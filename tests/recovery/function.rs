@@ -1,0 +1,150 @@
+//! When the function is called, with which records, and what becomes of its result.
+
+use std::future::pending;
+
+use tokio::time::Instant;
+use tower_idempotency::{Outcome, Ran, StepError};
+
+use super::app::*;
+use crate::support::log::Log;
+
+#[tokio::test(start_paused = true)]
+async fn a_charge_that_nobody_retries_is_refunded_after_five_minutes() {
+    let (layer, refunds) = refunding(layer(MemoryStore::new()).guard_keyless(), "payments");
+    let (_, charge) = pay(&layer, "k").await;
+    assert_eq!([pay(&layer, "").await.0, pay(&layer, "idle").await.0], [504; 2]);
+    sleep(4 * MINUTE).await;
+    assert_eq!(refunds.total(), 0);
+    sleep(3 * MINUTE).await;
+    assert_eq!(refunds.total(), 2);
+    assert_eq!(pay(&layer, "k").await, (410, format!("refunded {charge}")));
+    assert!(matches!(layer.status(&id("idle")).await.unwrap(), KeyStatus::Interrupted));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_service_recovers_without_a_request_and_with_its_last_options() {
+    let store = Arc::new(MemoryStore::new());
+    pay(&refunding(layer(store.clone()), "payments").0, "k").await;
+    sleep(10 * MINUTE).await;
+    let (layer, refunds) = refunding(layer(store), "payments");
+    let layer = layer.on_abandoned(OnAbandoned::Refuse).retention(30 * DAY);
+    sleep(29 * DAY).await;
+    assert_eq!((refunds.total(), pay(&layer, "k").await.0), (1, 410));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_was_cut_off_gets_the_same_key_for_the_gateway() {
+    let keys = Arc::new(Mutex::new(Vec::new()));
+    let (first, second) = (keys.clone(), keys.clone());
+    let once = Once::new(MemoryStore::new()).run_timeout(MINUTE).recover("jobs", move |attempt| {
+        let keys = second.clone();
+        async move {
+            let steps = attempt.steps().await?;
+            assert_eq!(Vec::from_iter(steps.iter().map(|step| (step.name(), step.is_finished()))), [("charge", false)]);
+            attempt.step("charge", async |key| Ok::<_, String>(keys.lock().unwrap().push(key))).await?;
+            Ok(7)
+        }
+    });
+    let work = async move |attempt: Attempt| {
+        let charge = async |key| {
+            first.lock().unwrap().push(key);
+            pending::<Result<u32, ()>>().await
+        };
+        attempt.step("charge", charge).await
+    };
+    once.key("jobs", "k").input("chairs").run(work.clone()).await.unwrap_err();
+    sleep(10 * MINUTE).await;
+    assert_eq!(once.key("jobs", "k").input("chairs").run(work).await.unwrap(), Ran::Earlier(7));
+    let keys = keys.lock().unwrap();
+    assert!(keys.len() == 2 && keys[0] == keys[1], "{keys:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_function_gets_only_the_records_of_its_own_layer() {
+    let base = layer(MemoryStore::new()).recommended();
+    let ((payments, paid), (payouts, paid_out)) =
+        (refunding(base.clone(), "payments"), refunding(base.clone(), "payouts"));
+    pay(&payments, "a").await;
+    pay(&payouts, "b").await;
+    pay(&payouts, "c").await;
+    pay(&base, "d").await;
+    let work = async |attempt: Attempt| {
+        attempt.step("charge", async |key| Ok::<_, ()>(key)).await?;
+        Err::<(), _>(StepError::Failed(()))
+    };
+    let once = Once::from(payments.clone());
+    once.key("shop", "e").run(work).await.unwrap_err();
+    sleep(DAY).await;
+    assert_eq!([paid.total(), paid_out.total()], [1, 2]);
+    assert!(!is_completed(&base, "d").await && !is_completed(&base, "e").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_is_tried_again_with_growing_pauses_and_leaves_the_key_to_a_retry() {
+    let (log, _guard) = Log::start();
+    let (start, calls) = (Instant::now(), Arc::new(Mutex::new(Vec::new())));
+    let own = calls.clone();
+    let layer = layer(MemoryStore::new()).recover("payments", move |attempt| {
+        own.lock().unwrap().push(start.elapsed().as_secs() / 60);
+        async move {
+            match attempt.number() {
+                2 => Err("the gateway is down".into()),
+                3 => std::panic::resume_unwind(Box::new(())),
+                4 => Ok(Response::builder().status(502).body("".into())?),
+                _ => Ok(Response::builder().extension(Outcome::Interrupted).body("".into())?),
+            }
+        }
+    });
+    pay(&layer, "k").await;
+    sleep(200 * MINUTE).await;
+    assert_eq!(*calls.lock().unwrap(), [5, 15, 35, 75, 135, 195]);
+    assert_eq!(log.lines(&["WARN", "another try", "the gateway is down"]).len(), 1);
+    assert_eq!(pay(&layer, "k").await.0, 201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_cannot_book_what_the_function_has_begun_to_refund() {
+    let layer = layer(MemoryStore::new()).recover("payments", async |attempt| {
+        // The refund is made, but its reply is lost. The next try fails before it gets that far.
+        let reply = match attempt.number() {
+            2 => Err("timeout"),
+            3 => return Err(format!("after {} steps", attempt.steps().await?.len()).into()),
+            _ => Ok(()),
+        };
+        attempt.step("refund", async |_| reply).await?;
+        Ok(Response::builder().status(410).body("".into())?)
+    });
+    pay(&layer, "k").await;
+    for (minutes, status) in [(6, 409), (10, 409), (30, 410)] {
+        sleep(minutes * MINUTE).await;
+        assert_eq!(pay(&layer, "k").await.0, status);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn functions_that_hang_hold_up_no_count_and_run_sixteen_at_a_time() {
+    let (log, _guard) = Log::start();
+    let calls = Runs::default();
+    let own = calls.clone();
+    let layer = layer(MemoryStore::new()).recover("payments", move |_| {
+        own.count();
+        pending()
+    });
+    for key in 0..20 {
+        pay(&layer, &key.to_string()).await;
+    }
+    sleep(30 * MINUTE).await;
+    assert_eq!(calls.total(), 16);
+    assert_eq!(log.lines(&["WARN", "list --half-done", "records=4"]).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_result_of_another_type_is_an_error_and_not_a_missing_step() {
+    let layer = layer(MemoryStore::new()).recover("payments", async |attempt| {
+        let (wrong, missing) = (attempt.step_result::<u32>("charge").await, attempt.step_result::<u32>("book").await);
+        Ok(Response::new(format!("{} {:?}", matches!(wrong, Err(StepError::Changed(_))), missing?).into()))
+    });
+    pay(&layer, "k").await;
+    sleep(10 * MINUTE).await;
+    assert_eq!(pay(&layer, "k").await, (200, "true None".to_owned()));
+}

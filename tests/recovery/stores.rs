@@ -1,0 +1,51 @@
+//! Recovery on each store, with several instances.
+
+use futures_util::future::join_all;
+use tower_idempotency::{MySqlTransaction, PostgresTransaction, SqliteTransaction};
+
+use super::app::*;
+use crate::support::{fresh::Fresh, sql::Home};
+
+const SOON: Duration = Duration::from_millis(100);
+
+#[tokio::test]
+async fn three_instances_refund_each_charge_once() {
+    let stores = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"].map(Fresh::of);
+    join_all(stores.into_iter().flatten().map(async |store| {
+        let instances = [(); 3].map(|()| refunding(layer(store.clone()).recover_after(SOON), "payments"));
+        let layer = &instances[0].0;
+        for key in 0..20 {
+            assert_eq!(pay(layer, &key.to_string()).await.0, 504);
+        }
+        for key in (0..20).map(|key| key.to_string()) {
+            until("the charge is refunded", async || is_completed(layer, &key).await).await;
+            assert_eq!(pay(layer, &key).await.0, 410);
+        }
+        assert_eq!(instances.iter().map(|(_, refunds)| refunds.total()).sum::<usize>(), 20);
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn the_writes_of_the_function_commit_with_its_response() {
+    for home in Home::each().await {
+        let (pool, store) = (home.pool(2).await, home.store(2).await);
+        pool.run("create table orders (attempt integer)").await;
+        let own = pool.clone();
+        let layer = IdempotencyLayer::transactional(store).scope(|_| Some("shop".into())).recommended();
+        let layer = layer.store_timeout(PATIENCE).recover_after(SOON).recover("payments", move |attempt| {
+            let pool = own.clone();
+            async move {
+                let mut extensions = http::Extensions::new();
+                let _ = attempt.transaction::<PostgresTransaction>().map(|own| extensions.insert(own));
+                let _ = attempt.transaction::<MySqlTransaction>().map(|own| extensions.insert(own));
+                let _ = attempt.transaction::<SqliteTransaction>().map(|own| extensions.insert(own));
+                pool.write(&extensions, &format!("insert into orders values ({})", attempt.number())).await?;
+                if attempt.number() == 2 { Err("rolled back".into()) } else { Ok(Response::new("booked".into())) }
+            }
+        });
+        pay(&layer, "k").await;
+        until("the order is booked", async || is_completed(&layer, "k").await).await;
+        assert_eq!(pool.column("select cast(attempt as char) from orders", 0).await, ["3"]);
+    }
+}

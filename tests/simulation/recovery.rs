@@ -1,0 +1,61 @@
+//! The recovery function of a simulated service: it runs the handler's program again, or undoes its work.
+
+use std::{sync::Arc, time::Duration};
+
+use tower::BoxError;
+use tower_idempotency::Attempt;
+
+use super::{
+    client::Setup,
+    handler::{Failure, Run},
+    ledger::Ledger,
+    world::World,
+};
+
+pub(super) const RECOVER_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recovery {
+    Finish,
+    Undo,
+}
+
+/// A call of the function, until it returns or is dropped.
+struct Running(Ledger);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.lock().is_recovering = false;
+    }
+}
+
+/// Returns the number of its run.
+pub(super) async fn recover(setup: Arc<Setup>, world: Arc<dyn World>, attempt: Attempt) -> Result<usize, BoxError> {
+    let ledger = world.ledger().clone();
+    let number = ledger.lock().recovery_begins(attempt.key().as_str() == setup.key, attempt.number());
+    let _running = Running(ledger.clone());
+    if setup.recovery == Some(Recovery::Finish) {
+        let run = Run::numbered(number, world, attempt);
+        run.handle(&setup.program).await.map_err(|failure| format!("{failure:?}"))?;
+        ledger.occurs("Finish");
+        return Ok(number);
+    }
+    let reported = ledger.lock().finished.clone();
+    let steps = attempt.steps().await?;
+    let is_seen = |name: &String| steps.iter().any(|step| step.name() == name && step.is_finished());
+    let are_seen = reported.iter().all(|(name, key)| *key != setup.key || is_seen(name));
+    ledger.lock().require(are_seen, "a recovery sees every finished step");
+    let undo = async |_| {
+        ledger.lock().step_begins(number, "undo");
+        ledger.lock().has_begun_undo = true;
+        world.work().await;
+        world.hazard().await;
+        if ledger.roll("undo", 4) == 3 { Err("the gateway is down") } else { Ok(()) }
+    };
+    attempt.step("undo", undo).await?;
+    ledger.occurs("Undo");
+    let mut ledger = ledger.lock();
+    ledger.finished.insert("undo".to_owned(), setup.key.clone());
+    ledger.runs[number].ending = Some(Err(Failure::Declined));
+    Ok(number)
+}
