@@ -2,7 +2,8 @@
 //!
 //! * Build: [options and behaviour](behaviour), [choosing a store](stores), [transactional mode](transactions),
 //!   [receipts in your own transaction](receipts),
-//!   [external gateways](gateways), [scoping tenants](tenants), [messages, jobs and tools](work),
+//!   [external gateways](gateways), [work that nobody retries](recovery),
+//!   [scoping tenants](tenants), [messages, jobs and tools](work),
 //!   [HTML forms](forms), [webhooks, gRPC and other senders](senders),
 //!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
 //! * Other frameworks: [actix-web](actix).
@@ -79,6 +80,10 @@ pub mod receipts {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
+
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/recovery.md")]
+pub mod recovery {}
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/senders.md")]

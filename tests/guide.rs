@@ -49,6 +49,10 @@ mod observability {}
 mod operating {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/recovery.md")]
+mod recovery {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/questions.md")]
 mod questions {}
 

@@ -56,6 +56,6 @@ async fn the_search_ends_with_its_layer() {
 #[test]
 fn a_store_that_cannot_list_its_records_is_logged() {
     let (log, _guard) = Log::start();
-    let _ = refunding(layer(MapStore::new()), "payments");
+    let _ = refunding(layer(MapStore::new(None)), "payments");
     assert_eq!(log.lines(&["WARN", "as_inspect"]).len(), 1);
 }
