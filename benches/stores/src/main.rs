@@ -10,6 +10,7 @@ mod messages;
 mod network;
 mod records;
 mod requests;
+mod search;
 mod server;
 mod sql;
 mod store;
@@ -40,7 +41,7 @@ struct Options {
     /// Clients, each with one request or record at a time.
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// Connections to the database. Without it: the best of some for the flow by hand; 16 for `growth` and `purge`.
+    /// Connections to the database. Without it: the best of some for the flow by hand; 16 where `--rows` applies.
     #[arg(long)]
     pool: Option<u32>,
     /// Use the pool that sqlx makes by default: 10 connections, each pinged before use. Other pools ping only for `messages`.
@@ -55,7 +56,7 @@ struct Options {
     /// Respond with 48 bytes instead of 1 KiB.
     #[arg(long)]
     small: bool,
-    /// Records for `growth` and `purge`.
+    /// Records for `growth`, `purge` and `search`.
     #[arg(long, default_value_t = 100_000)]
     rows: usize,
     /// Where the database keeps its files: on a disk, or commits cost nothing.
@@ -83,6 +84,8 @@ enum Question {
     Growth,
     /// What does a record cost while expired ones are removed?
     Purge,
+    /// What does the search for half-done work cost a first request, in a store with many records?
+    Search,
     /// What does a message cost with `Once`, compared with an inbox table by hand? On PostgreSQL.
     Messages,
 }
@@ -121,6 +124,7 @@ fn main() -> Outcome<()> {
             match options.question {
                 Question::First | Question::Replay => requests::compare(&mut database, &options).await?,
                 Question::Growth | Question::Purge => records::compare(&mut database, &options).await?,
+                Question::Search => search::compare(&mut database, &options).await?,
                 Question::Messages => messages::compare(&mut database, &options).await?,
             }
         }

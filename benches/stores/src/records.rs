@@ -22,7 +22,7 @@ use crate::{
     store,
 };
 
-const DAY: Duration = Duration::from_secs(86_400);
+pub const DAY: Duration = Duration::from_secs(86_400);
 
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
     let names = match options.question {
@@ -62,7 +62,7 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
 
 /// Claims and completes new records, `tasks` at a time, until there are `rows` or the time is over. Returns the
 /// latencies in microseconds.
-async fn write(
+pub async fn write(
     store: &Arc<dyn Store>,
     tasks: usize,
     rows: usize,
