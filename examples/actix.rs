@@ -36,7 +36,7 @@ const TABLES: &str = "
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().init(); // Prints the layer's warnings.
     let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres:///shop")?;
-    let pool = PgPool::connect(&url).await?;
+    let pool = PgPool::connect_with(PostgresStore::options(&url)?).await?;
     raw_sql(TABLES).execute(&pool).await?;
     let (options, store) = (pool.connect_options(), PostgresStore::new(pool));
     store.migrate_receipts().await?;

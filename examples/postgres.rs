@@ -30,7 +30,7 @@ const TABLES: &str = "
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres:///shop")?;
-    let pool = PgPool::connect(&url).await?;
+    let pool = PgPool::connect_with(PostgresStore::options(&url)?).await?;
     raw_sql(TABLES).execute(&pool).await?;
     PostgresStore::new(pool.clone()).migrate().await?;
     let address = env::args().nth(1).unwrap_or_else(|| "127.0.0.1:3000".to_owned());

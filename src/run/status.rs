@@ -19,7 +19,8 @@ pub enum KeyStatus<T> {
     Unknown,
     /// A run holds the lease. After a crash, this lasts until the lease ends.
     Running,
-    /// The last run was interrupted and may have taken effect. Nothing continues until the key is retried or settled.
+    /// The last run was interrupted and may have taken effect. Nothing continues until the key is retried, recovered or
+    /// settled.
     Interrupted,
     /// The work has ended with this response or result. A response can be an error.
     Completed(T),

@@ -9,7 +9,7 @@ use tower_idempotency::{Attempt, IdempotencyLayer, Outcome, PostgresStore, Postg
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().init(); // Prints the layer's warnings.
-    let pool = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
+    let pool = PgPool::connect_with(PostgresStore::options(&std::env::var("DATABASE_URL")?)?).await?;
     let store = PostgresStore::new(pool.clone());
     store.migrate().await?; // Creates the table for the keys.
     let layer = IdempotencyLayer::transactional(store).recommended().require_key();

@@ -114,7 +114,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// **A retry of such a request runs again.** In all other respects it is guarded: it needs the store and a
     /// [scope](Self::scope) if you set one, and the limits apply. Its key begins with `keyless-`. Its response is kept
-    /// for at most 5 minutes, and its record never waits to be settled.
+    /// for at most 5 minutes. If it is left [half done](crate::guide::recovery), its record is kept as long as one with a key.
     #[must_use]
     pub fn guard_keyless(self) -> Self {
         self.set(|config| config.guard_keyless = true)
