@@ -129,7 +129,7 @@ pub use layer::{
     body::Body,
     fingerprinter::Fingerprinter,
     key_source::KeySource,
-    outcome::Outcome,
+    outcome::{Outcome, StatusOnly},
     run_to_end::{RunToEnd, RunToEndLayer},
     service::{Idempotency, ResponseFuture},
 };
@@ -138,7 +138,8 @@ pub use purge::{Purge, PurgeHandle, PurgeStatus};
 pub use reject::Rejection;
 pub use response::{DamagedResponse, StoredResponse};
 pub use run::{
-    Abandoned, Ask, Attempt, KeyStatus, NoTransaction, OnAbandoned, OnOutage, Receipt, Settled, StepError, Verdict,
+    Abandoned, Ask, Attempt, Erased, KeyStatus, NoTransaction, OnAbandoned, OnOutage, Receipt, Settled, StepError,
+    Verdict,
 };
 pub use store::Store;
 #[cfg(feature = "cache")]

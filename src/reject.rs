@@ -204,8 +204,8 @@ impl Rejection {
             }
             Self::InFlight => "Retry with the same key to get its response.",
             Self::NotReplayable { .. } => {
-                "The first response was too large to store, or it was a stream. Send a new key only if you want the \
-                 request to be executed again."
+                "Only the status of the first response is stored. Send a new key only if you want the request to be \
+                 executed again."
             }
             Self::OutcomeUnknown => {
                 "An earlier run of this request was interrupted and may have taken effect. The request will not run \

@@ -15,6 +15,7 @@ mod claim;
 mod ending;
 mod engine;
 mod executions;
+mod forgetting;
 mod leases;
 mod ownership;
 mod policy;
@@ -35,6 +36,7 @@ use http::Response;
 pub use self::{
     abandoned::Settled,
     attempt::{Attempt, NoTransaction},
+    forgetting::Erased,
     policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
     status::KeyStatus,
     steps::{Receipt, StepError},

@@ -244,6 +244,28 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         receipts::take_over_own_record(self, id, claim).await
     }
 
+    /// Replaces the response of a completed record, and removes its receipts. The token, the fingerprint, the attempt
+    /// and the expiry stay as they are, and no claim finds the record absent meanwhile.
+    ///
+    /// `replacement` has the status of the response and nothing else of it. Returns [`Fenced::Applied`] if the record is
+    /// completed and has this token. Otherwise returns [`Fenced::Lost`].
+    ///
+    /// The default fails with [`StoreError::is_rejected`]. A wrapper has to forward the call.
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        let _ = (id, token, replacement);
+        Err(StoreError::rejected("this store cannot erase responses"))
+    }
+
+    /// Removes a completed record with its receipts, so the next claim creates it anew.
+    ///
+    /// Returns [`Fenced::Applied`] if the record was completed and had this token. Otherwise returns [`Fenced::Lost`].
+    ///
+    /// The default fails with [`StoreError::is_rejected`]. A wrapper has to forward the call.
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        let _ = (id, token);
+        Err(StoreError::rejected("this store cannot forget keys"))
+    }
+
     /// Returns the store that lists the records of this one, which is how half-done work is found. Default: `None`.
     ///
     /// If your store implements [`Inspect`], return `Some(self)`. A wrapper forwards the call.
@@ -326,6 +348,14 @@ macro_rules! forward {
 
             async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
                 (**self).replace_token(id, claim).await
+            }
+
+            async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+                (**self).erase(id, token, replacement).await
+            }
+
+            async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+                (**self).forget(id, token).await
             }
 
             fn as_inspect(&self) -> Option<&dyn Inspect> {

@@ -35,7 +35,8 @@
 //! [`inspect_tests!`](crate::inspect_tests) does the same for a store that implements
 //! [`Inspect`](crate::store::Inspect), [`transaction_tests!`](crate::transaction_tests) for a
 //! [`TransactionalStore`](crate::store::TransactionalStore), and [`receipt_tests!`](crate::receipt_tests) for a store
-//! that [keeps receipts](crate::Store::keeps_receipts).
+//! that [keeps receipts](crate::Store::keeps_receipts). [`forget_tests!`](crate::forget_tests) checks a store that
+//! implements [`erase`](crate::Store::erase) and [`forget`](crate::Store::forget).
 //!
 //! # A complete store
 //!
@@ -61,6 +62,7 @@ mod completing;
 pub mod crash;
 mod faulty;
 mod fencing;
+mod forgetting;
 mod inspecting;
 mod leasing;
 mod receipts;
@@ -75,6 +77,7 @@ pub use self::{
     completing::*,
     faulty::{Fault, Faulty, Operation},
     fencing::*,
+    forgetting::*,
     inspecting::*,
     leasing::*,
     receipts::*,
@@ -241,6 +244,28 @@ macro_rules! inspect_tests {
     };
 }
 
+/// Creates one test for every case about [`erase`](crate::Store::erase) and [`forget`](crate::Store::forget), like
+/// [`store_tests!`].
+///
+/// ```
+/// mod memory {
+///     tower_idempotency::forget_tests!(tower_idempotency::MemoryStore::new());
+/// }
+/// # fn main() {}
+/// ```
+#[macro_export]
+macro_rules! forget_tests {
+    ($store:expr) => {
+        $crate::store_tests! { @tests($store)
+            erasing_replaces_the_response_and_nothing_else
+            an_erased_record_ends_with_its_retention
+            no_claim_is_acquired_while_a_record_is_erased
+            a_forgotten_key_is_claimed_as_new
+            only_a_completed_record_with_its_token_is_erased_or_forgotten
+        }
+    };
+}
+
 /// Creates one test for every case about [`TransactionalStore`](crate::store::TransactionalStore), like
 /// [`store_tests!`].
 ///
@@ -336,6 +361,7 @@ mod tests {
             include_str!("testing/transacting.rs"),
             include_str!("testing/receipts.rs"),
             include_str!("testing/fencing.rs"),
+            include_str!("testing/forgetting.rs"),
         ];
         for line in files.into_iter().flat_map(str::lines) {
             if let Some((case, _)) = line.strip_prefix("pub async fn ").and_then(|rest| rest.split_once('(')) {

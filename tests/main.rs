@@ -183,6 +183,13 @@ mod transactions {
     mod steps;
 }
 
+/// Erasing responses, forgetting keys, and responses of which only the status is stored.
+mod forgetting {
+    mod keys;
+    mod marks;
+    mod wrappers;
+}
+
 /// How often requests wait for their store.
 mod round_trips;
 
@@ -243,6 +250,8 @@ mod ecosystem {
 /// The program `idempotency`, as an operator runs it.
 mod cli {
     mod commands;
+    mod forgetting;
+    mod half_done;
     mod manners;
     mod program;
     mod safeguards;

@@ -15,7 +15,7 @@ use crate::{
     layer::{
         IdempotencyLayer,
         failure::{Unguarded, attempt_or_unguarded},
-        outcome::Outcome,
+        outcome::{Outcome, StatusOnly},
     },
     run::{Attempt, StepError},
 };
@@ -115,6 +115,16 @@ impl IntoResponse for Unguarded {
 
 /// Adds the outcome to the extensions of the response.
 impl IntoResponseParts for Outcome {
+    type Error = Infallible;
+
+    fn into_response_parts(self, mut response: ResponseParts) -> Result<ResponseParts, Infallible> {
+        response.extensions_mut().insert(self);
+        Ok(response)
+    }
+}
+
+/// Adds the mark to the extensions of the response.
+impl IntoResponseParts for StatusOnly {
     type Error = Infallible;
 
     fn into_response_parts(self, mut response: ResponseParts) -> Result<ResponseParts, Infallible> {

@@ -18,6 +18,7 @@ use crate::{
         body::{Body, without_marker},
         config::{Config, Shared},
         framing::{has, has_no_body},
+        outcome::StatusOnly,
     },
     response::{Encoder, StoredResponse},
 };
@@ -138,6 +139,9 @@ where
 
 /// Creates the record of a response that is already complete.
 pub(crate) fn whole(config: &Config, response: &Response<Bytes>) -> StoredResponse {
+    if StatusOnly::is_in(response.extensions()) {
+        return StoredResponse::not_replayable(response.status());
+    }
     StoredResponse::filtered(response, config.is_replayed(response.headers()))
 }
 

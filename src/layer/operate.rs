@@ -1,4 +1,4 @@
-//! What an application can do with a running layer: drain it, and look up, settle or release keys.
+//! What an application can do with a running layer: drain it, and look up, settle, release, erase or forget keys.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -6,9 +6,10 @@ use bytes::Bytes;
 use http::Response;
 
 use crate::{
+    key::Scope,
     layer::{IdempotencyLayer, capture::whole, framing::frame},
     response::StoredResponse,
-    run::{KeyStatus, Settled},
+    run::{Erased, KeyStatus, Settled},
     store::{RecordId, Store, StoreError},
 };
 
@@ -103,5 +104,53 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Fails if the store does.
     pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.release(id).await
+    }
+
+    /// Drops the response and the receipts of a completed key, and keeps its status. The key expires when it would
+    /// have. Until then a retry does not run, and gets [`NotReplayable`](crate::Rejection::NotReplayable).
+    ///
+    /// A running or interrupted key stays as it is. The [guide](crate::guide::operating#erase-a-customers-data) says
+    /// what else remains, such as the copies of a `CachedStore` in other processes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does, or if the record cannot be read. You can repeat the call. [`StoreError::is_rejected`]
+    /// if the store does not implement [`Store::erase`].
+    pub async fn erase(&self, id: &RecordId) -> Result<Settled, StoreError> {
+        self.shared.engine.erase(id).await
+    }
+
+    /// [Erases](Self::erase) each completed key of a scope, one after the other, and counts the records that it leaves.
+    /// If it meets expired records, it purges the store.
+    ///
+    /// A key that is claimed meanwhile may be missed, so stop the requests of this scope first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does. [`StoreError::is_rejected`] if the store cannot erase or [list](Store::as_inspect) its
+    /// records.
+    ///
+    /// # Cancel safety
+    ///
+    /// A call that fails or is dropped has erased some of the responses. You can repeat it.
+    pub async fn erase_scope(&self, scope: &Scope) -> Result<Erased, StoreError> {
+        self.shared.engine.erase_scope(scope).await
+    }
+
+    /// Removes a completed key, so **its next request runs again**, as attempt 1 and with all its steps.
+    ///
+    /// The steps of the same request get the same keys for gateways as before. See the
+    /// [guide](crate::guide::operating#run-a-completed-key-again).
+    ///
+    /// A running or interrupted key stays as it is. [`Settled::Completed`] means that the key was forgotten and has run
+    /// again in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does, or if the record cannot be read. The key may be forgotten all the same, so check that it
+    /// has not run again before you repeat the call. [`StoreError::is_rejected`] if the store does not implement
+    /// [`Store::forget`].
+    pub async fn forget(&self, id: &RecordId) -> Result<Settled, StoreError> {
+        self.shared.engine.forget(id).await
     }
 }

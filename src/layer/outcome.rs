@@ -1,6 +1,6 @@
 //! What a response says about its request.
 
-use http::{HeaderMap, StatusCode, response};
+use http::{Extensions, HeaderMap, StatusCode, response};
 
 use crate::{
     deprecated::names::marked_outcome,
@@ -107,6 +107,34 @@ impl Outcome {
     }
 }
 
+/// Marks a response of which only the status is stored, such as one with a new API key.
+///
+/// The client gets the whole response. A retry does not run, and gets
+/// [`NotReplayable`](crate::Rejection::NotReplayable). The mark does not change the [`Outcome`], and the results of steps
+/// and receipts are stored as usual.
+///
+/// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response.
+///
+/// ```
+/// # #[cfg(feature = "axum")] {
+/// use axum::{http::StatusCode, response::IntoResponse};
+/// use tower_idempotency::StatusOnly;
+///
+/// fn created(api_key: String) -> impl IntoResponse {
+///     (StatusCode::CREATED, StatusOnly, api_key)
+/// }
+/// # let _ = created(String::new());
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StatusOnly;
+
+impl StatusOnly {
+    pub(super) fn is_in(extensions: &Extensions) -> bool {
+        extensions.get::<Self>().is_some()
+    }
+}
+
 /// In the extensions of a response while the user's outcome function looks at it.
 #[derive(Clone)]
 struct LayerDefault(Outcome);
@@ -195,6 +223,8 @@ impl Shared {
         stored: StoredResponse,
     ) -> Report {
         let meaning = meaning(head, trailers);
+        let stored =
+            if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
         let commits = match &self.config.deprecated.commit_when {
             Some(commits) => self.engine.transactions.is_some() && (commits.0)(head),
             None => matches!(meaning, Meaning::Success | Meaning::Verdict),

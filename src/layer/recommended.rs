@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use http::StatusCode;
+use http::{StatusCode, response};
 
 use crate::{
-    layer::{IdempotencyLayer, config::Shared, fingerprinter::Fingerprinter},
+    layer::{IdempotencyLayer, config::Shared, fingerprinter::Fingerprinter, outcome::StatusOnly},
     observe::{self, Event},
     store::RecordId,
 };
@@ -100,9 +100,10 @@ impl Shared {
         }
     }
 
-    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols.
-    pub(super) fn warn_of_only_status(&self, id: &RecordId, status: StatusCode) {
-        if self.engine.policy.is_recommended && status != StatusCode::SWITCHING_PROTOCOLS {
+    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked response.
+    pub(super) fn warn_of_only_status(&self, id: &RecordId, head: &response::Parts) {
+        let is_expected = head.status == StatusCode::SWITCHING_PROTOCOLS || StatusOnly::is_in(&head.extensions);
+        if self.engine.policy.is_recommended && !is_expected {
             self.warnings.only_status.emit(&Event::OnlyStatusStored(id));
         }
     }

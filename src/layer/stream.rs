@@ -27,7 +27,7 @@ use crate::{
         body::{Body, Piece, without_marker},
         capture::{Flow, SHORT},
         config::Shared,
-        outcome::meaning,
+        outcome::{StatusOnly, meaning},
     },
     observe,
     response::StoredResponse,
@@ -42,7 +42,7 @@ where
     B::Error: Into<BoxError>,
 {
     if run.has_ended() {
-        shared.warn_of_only_status(run.id(), head.status);
+        shared.warn_of_only_status(run.id(), head);
     } else {
         observe::set_outcome(observe::Outcome::Streaming);
     }
@@ -97,9 +97,10 @@ where
                     false => None,
                 };
                 let keep = shared.config.is_replayed(&head.headers);
-                let whole = flow.record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
+                let record = flow.record.filter(|_| !StatusOnly::is_in(&head.extensions));
+                let whole = record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
                 if whole.is_none() {
-                    shared.warn_of_only_status(run.id(), status);
+                    shared.warn_of_only_status(run.id(), &head);
                 }
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
                 let report = Report::new(Ending::Complete(stored), meaning(&head, flow.trailers.as_deref()));
@@ -111,7 +112,7 @@ where
             // Only the client's leaving has ended this run, and that must not make the handler run twice. The other
             // policies rerun nothing unasked.
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
-                shared.warn_of_only_status(run.id(), status);
+                shared.warn_of_only_status(run.id(), &head);
                 let cut_off = Ending::Complete(StoredResponse::not_replayable(status));
                 let _ = run.end(Report::new(cut_off, Meaning::Success), || ()).await;
             }

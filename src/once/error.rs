@@ -45,7 +45,8 @@ pub enum OnceError<E> {
     Refused(Rejection),
     /// The work was done earlier, but its result does not have the type that you asked for. Another version of your
     /// program may have written it. The call that did the work gets this too, if its result cannot be read back from
-    /// JSON or comes back changed. The work does not run again.
+    /// JSON or comes back changed. So does each call of a key that was settled with an error status. The work does not run
+    /// again.
     Unreadable {
         /// The stored result.
         json: Bytes,
@@ -59,7 +60,7 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
         match self {
             Self::Failed(error) => error.fmt(f),
             Self::Refused(Rejection::NotReplayable { .. }) => f.write_str(
-                "the work was done earlier, but its result was too large to keep, or cannot be written as JSON",
+                "the work was done earlier, but its result was erased, was too large to keep, or cannot be written as JSON",
             ),
             Self::Refused(rejection) => f.write_str(match rejection {
                 Rejection::KeyMalformed(error) => return write!(f, "the work did not run, because {error}"),

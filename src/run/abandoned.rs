@@ -10,7 +10,7 @@ use crate::{
     task::Catch,
 };
 
-/// The result of settling or releasing a key.
+/// The result of settling, releasing, erasing or forgetting a key.
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -34,7 +34,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Settled {
-    /// The record was abandoned, and is now settled or released.
+    /// The key is now settled, released, erased or forgotten.
     Done,
     /// There is no record. Nothing was changed.
     Absent,
@@ -45,6 +45,8 @@ pub enum Settled {
     /// The key was not released, because a transaction has committed a [receipt](crate::Attempt::commit_once). Settle the
     /// key, or let a retry finish it. Its record is kept until then.
     HasReceipt,
+    /// The key has no response to erase or forget, because its run was interrupted. Nothing was changed.
+    Abandoned,
 }
 
 impl From<Fenced> for Settled {

@@ -5,7 +5,11 @@
 //! cached, because the repeated call may carry a different response than the store has. A cached copy expires before
 //! its record does, because its time counts from before the call.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use http::Extensions;
@@ -22,13 +26,13 @@ use crate::{
 
 /// Answers retries of requests that this process completed, without asking the store again.
 ///
-/// This is safe because a completed record never changes before it expires. So a cached copy gives the same result as
+/// This is safe because no request changes a completed record. So a cached copy gives the same result as
 /// the store, with the same token, fingerprint and response. Everything else still goes to the store: claims of new
 /// keys, records that are in flight or abandoned, and requests that other instances completed. The cache is worth its
 /// memory if the store is remote and retries usually reach the instance that sent the first response.
 ///
-/// A copy is kept for as long as its record, but for [`max_age`](Self::max_age) at most. If you delete a record from
-/// the store by hand, the copy is still replayed until then.
+/// A copy is kept for as long as its record, but for [`max_age`](Self::max_age) at most. Erasing or forgetting a key
+/// through this store removes its copy. If another process does that, the copy is still replayed until then.
 ///
 /// The cache uses at most [`max_bytes`](Self::max_bytes). Clones share it.
 ///
@@ -182,6 +186,16 @@ impl<S: Store> Store for CachedStore<S> {
         self.store.replace_token(id, claim).await
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        let _evicting = Evicting(&self.known, id);
+        self.store.erase(id, token, replacement).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        let _evicting = Evicting(&self.known, id);
+        self.store.forget(id, token).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.store.as_inspect()
     }
@@ -244,6 +258,26 @@ const OVERHEAD: u64 = 256;
 #[derive(Debug)]
 struct Known {
     records: Cache<RecordId, Entry, Bytes>,
+    /// How often a record was erased or forgotten. A completion that overlaps with that is not cached, because its reply
+    /// may arrive after its response was erased.
+    evictions: RwLock<u64>,
+}
+
+/// Removes the copy of a record when a call that may have changed the record ends, fails or is dropped.
+struct Evicting<'a>(&'a Known, &'a RecordId);
+
+impl Drop for Evicting<'_> {
+    fn drop(&mut self) {
+        let mut evictions = self.0.evictions.write().unwrap_or_else(PoisonError::into_inner);
+        *evictions += 1;
+        self.0.records.remove_if(self.1, |entry| is_completed(&entry.record));
+    }
+}
+
+/// A claim whose completion is on its way.
+struct Completing {
+    entry: Entry,
+    evictions: u64,
 }
 
 /// A record that was claimed here, so that its completion knows the claim, or a copy of a completed record.
@@ -272,7 +306,7 @@ impl Known {
     fn new(max_bytes: u64) -> Self {
         // Assumes that an average entry has a small response.
         let expected = usize::try_from(max_bytes / (2 * OVERHEAD)).unwrap_or(usize::MAX).clamp(1, 1 << 20);
-        Self { records: Cache::with_weighter(expected, max_bytes, Bytes) }
+        Self { records: Cache::with_weighter(expected, max_bytes, Bytes), evictions: RwLock::default() }
     }
 
     /// Returns the copy of a completed record, unless the copy has expired.
@@ -291,15 +325,17 @@ impl Known {
     ///
     /// This removes the claim from the cache. If the completion fails or is dropped, its result is unknown, and the
     /// repeated call may carry a different response than the store has.
-    fn completing(&self, id: &RecordId, token: Token, age: Duration) -> Option<Entry> {
+    fn completing(&self, id: &RecordId, token: Token, age: Duration) -> Option<Completing> {
         let is_this = |entry: &Entry| !is_completed(&entry.record) && entry.record.token == token;
         let (_, claimed) = self.records.remove_if(id, is_this)?;
-        Some(Entry { until: Instant::now().checked_add(age)?, ..claimed })
+        let entry = Entry { until: Instant::now().checked_add(age)?, ..claimed };
+        Some(Completing { entry, evictions: *self.evictions.read().unwrap_or_else(PoisonError::into_inner) })
     }
 
     /// Caches the response if this is known to be the first completion of its claim.
-    fn done(&self, id: &RecordId, completing: Option<Entry>, response: &StoredResponse) {
-        if let Some(mut entry) = completing {
+    fn done(&self, id: &RecordId, completing: Option<Completing>, response: &StoredResponse) {
+        let evictions = self.evictions.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(Completing { mut entry, .. }) = completing.filter(|completing| completing.evictions == *evictions) {
             entry.record.state = State::Completed(response.clone());
             self.records.insert(id.clone(), entry);
         }

@@ -266,6 +266,15 @@ impl<S: Store> Store for EncryptedStore<S> {
         self.store.replace_token(id, claim).await
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        let sealed = self.encrypt(id, token, replacement)?;
+        self.store.erase(id, token, &sealed).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.store.forget(id, token).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.store.as_inspect()
     }

@@ -299,6 +299,17 @@ impl Store for MemoryStore {
         Ok(purged)
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        let content = Content::completed(id, replacement);
+        let mut shard = self.shard_of(id);
+        Ok(shard.erase(id, token, content, self.now(), &self.room))
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        let mut shard = self.shard_of(id);
+        Ok(shard.remove_completed(id, token, self.now(), &self.room))
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }

@@ -26,6 +26,7 @@ use crate::store::{
 
 mod adapter;
 mod completions;
+mod forgetting;
 mod protocol;
 mod receipts;
 mod repair;

@@ -24,6 +24,7 @@ use crate::store::{
 };
 
 mod adapter;
+mod forgetting;
 mod function;
 mod pooler;
 mod protocol;

@@ -31,6 +31,7 @@ mod check;
 mod claims;
 mod connect;
 mod driver;
+mod forgetting;
 mod listing;
 mod managed;
 mod record;

@@ -26,6 +26,7 @@ use crate::store::{
 
 mod adapter;
 mod file;
+mod forgetting;
 mod receipts;
 mod repair;
 mod schema;

@@ -84,9 +84,10 @@ pub enum Operation {
     Claim,
     /// [`Store::renew`].
     Renew,
-    /// [`Store::complete`], and the [commit](StoreTransaction::commit) of a transaction that the handler has used.
+    /// [`Store::complete`], [`Store::erase`], and the [commit](StoreTransaction::commit) of a transaction that the
+    /// handler has used.
     Complete,
-    /// [`Store::release`].
+    /// [`Store::release`] and [`Store::forget`].
     Release,
     /// [`Store::lookup`], [`Store::receipts`], [`Store::find_receipt`] and [`Inspect::list`].
     Lookup,
@@ -291,6 +292,14 @@ impl<S: Store> Store for Faulty<S> {
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         self.plans.run(Operation::Claim, self.inner.replace_token(id, claim)).await
+    }
+
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        self.plans.run(Operation::Complete, self.inner.erase(id, token, replacement)).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.plans.run(Operation::Release, self.inner.forget(id, token)).await
     }
 
     fn as_inspect(&self) -> Option<&dyn Inspect> {

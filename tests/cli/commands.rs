@@ -76,7 +76,8 @@ async fn check(program: &Program, store: impl Store + Clone, is_sql: bool) {
     purges(program, is_sql);
     handles_long_keys(program, &store).await;
     settles(program, store.clone()).await;
-    releases(program, store).await;
+    releases(program, store.clone()).await;
+    super::forgetting::erases_and_forgets(program, store).await;
 }
 
 async fn handles_long_keys(program: &Program, store: &impl Store) {

@@ -190,3 +190,38 @@ async fn the_addresses_of_the_service_work_and_missing_tls_is_named() {
     Program::on(&format!("{url}?application_name=anna@shop")).says(&["migrate"]);
     Program::on(&format!("{url}?sslmode=require")).refuses(&["stats"], 1, "sqlx/tls-rustls");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_steps_of_a_record_show_which_encryption_key_may_settle_it() {
+    let (program, store, folder) = on_sqlite().await;
+    let service = Service::start(EncryptedStore::new(store, EncryptionKeys::new(1, [1; 32]))).await;
+    assert_eq!(service.charge("k").await.status, 504);
+    let file = folder.path().join("key");
+    let program = program.with(&["--encryption-key", &format!("1:{}", file.display())]);
+    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--yes"];
+    fs::write(&file, [2; 32]).unwrap();
+    program.refuses(&settle, 2, "does not decrypt");
+    fs::write(&file, [1; 32]).unwrap();
+    let other = folder.path().join("other");
+    fs::write(&other, [2; 32]).unwrap();
+    let other = format!("--encryption-key=2:{}", other.display());
+    program.refuses(&[&settle[..], &[&other]].concat(), 2, "first --encryption-key");
+    program.says(&settle);
+    assert_eq!(service.charge("k").await.status, 201);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settling_warns_before_it_makes_an_error_final() {
+    let (program, store, _folder) = on_sqlite().await;
+    claimed(&store, &id("", "k"), Duration::ZERO).await;
+    program.refuses(&["settle", "k", "--status", "503"], 2, "this error becomes final");
+    let ran = program.run(&["settle", "k", "--status", "503", "--yes"]);
+    assert!(ran.code == Some(0) && ran.error.contains("this error becomes final"), "{ran:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_of_once_is_not_settled_with_an_error() {
+    let (program, store, _folder) = on_sqlite().await;
+    Once::new(store).key("", "k").run(async |_| Err::<(), _>("timeout")).await.unwrap_err();
+    program.refuses(&["settle", "k", "--status", "402", "--body", "null", "--yes"], 2, "use --result");
+}

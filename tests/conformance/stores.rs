@@ -31,6 +31,7 @@ mod mysql {
 
     tower_idempotency::store_tests!(store(pool(or_skip!(Server::shared())).await).await);
     tower_idempotency::inspect_tests!(store(pool(or_skip!(Server::shared())).await).await);
+    tower_idempotency::forget_tests!(store(pool(or_skip!(Server::shared())).await).await);
     tower_idempotency::transaction_tests!(orders(pool(or_skip!(Server::shared())).await).await);
 
     mod in_a_strange_session_with_the_table_elsewhere {
@@ -60,6 +61,7 @@ mod mysql {
 
             tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
             tower_idempotency::inspect_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
+            tower_idempotency::forget_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
         }
     }
 }
@@ -80,6 +82,7 @@ mod postgres {
 
     tower_idempotency::store_tests!(store(pool(or_skip!(Server::shared())).await).await);
     tower_idempotency::inspect_tests!(store(pool(or_skip!(Server::shared())).await).await);
+    tower_idempotency::forget_tests!(store(pool(or_skip!(Server::shared())).await).await);
     tower_idempotency::transaction_tests!(orders(pool(or_skip!(Server::shared())).await).await);
 
     mod as_text_in_a_strange_session {
@@ -99,6 +102,7 @@ mod postgres {
         }
 
         tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await);
+        tower_idempotency::forget_tests!(store(or_skip!(Server::shared())).await);
     }
 
     mod behind_pgbouncer {
@@ -133,6 +137,7 @@ mod sqlite {
 
     tower_idempotency::store_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::inspect_tests!(store(Folder::new().into_pool().await).await);
+    tower_idempotency::forget_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::transaction_tests!(orders(Folder::new().into_pool().await).await);
 
     mod two_on_one_file {
@@ -220,6 +225,7 @@ mod redis {
 
     tower_idempotency::store_tests!(or_skip!(store().await));
     tower_idempotency::inspect_tests!(or_skip!(lone_store().await));
+    tower_idempotency::forget_tests!(or_skip!(store().await));
 
     mod with_a_replica {
         use super::*;
@@ -233,6 +239,7 @@ mod redis {
         }
 
         tower_idempotency::store_tests!(or_skip!(store().await));
+        tower_idempotency::forget_tests!(or_skip!(store().await));
     }
 
     // One test each, because a cluster takes seconds to agree on itself.
@@ -242,6 +249,8 @@ mod redis {
         let cluster = or_skip!(Cluster::start(false));
         let store = RedisStore::cluster(cluster.connect_patiently().await);
         join_all(testing::CASES.iter().map(|case| case.run(&store))).await;
+        testing::erasing_replaces_the_response_and_nothing_else(&store).await;
+        testing::a_forgotten_key_is_claimed_as_new(&store).await;
         let records: Vec<i64> = cluster.primaries.iter().map(|node| node.command(&["DBSIZE"])).collect();
         assert!(records.iter().all(|records| *records > 0), "every primary has some: {records:?}");
         testing::a_list_tells_what_became_of_each_record(&store).await;
@@ -258,6 +267,8 @@ mod redis {
         let store = RedisStore::cluster(cluster.connect_patiently().await);
         let store = store.wait_for_replicas(1, Duration::from_secs(30), cluster.connect_patiently().await);
         join_all(testing::CASES.iter().map(|case| case.run(&store))).await;
+        testing::erasing_replaces_the_response_and_nothing_else(&store).await;
+        testing::a_forgotten_key_is_claimed_as_new(&store).await;
         let records: Vec<i64> = cluster.replicas.iter().map(|node| node.command(&["DBSIZE"])).collect();
         assert!(records.iter().all(|records| *records > 0), "every replica has some: {records:?}");
     }

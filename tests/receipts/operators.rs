@@ -4,7 +4,10 @@ use std::{env, fs, process::Command};
 
 use http::Request;
 use serde_json::{Value, json};
-use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyKey, Scope, Settled, Store, store::RecordId};
+use tower_idempotency::{
+    EncryptedStore, EncryptionKeys, IdempotencyKey, Scope, Settled, Store,
+    store::{Fenced, RecordId},
+};
 
 use super::app::{Shop, charge, charge_and_fail, layer, send};
 use crate::support::{
@@ -52,6 +55,52 @@ async fn the_program_releases_no_key_with_a_receipt_that_it_may_not_read() {
         assert!(printed.contains("idempotency_keys_receipts"), "{printed}");
         assert_eq!((shop.post("k", charge).await, shop.charges().await.len()), (200, 1));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erasing_and_forgetting_remove_receipts_without_a_right_on_them() {
+    for shop in Shop::each().await {
+        let is_file = shop.url.starts_with("sqlite");
+        let clerk = if is_file { shop.clone() } else { super::sessions::clerk(&shop).await.0 };
+        for key in ["erased", "forgotten", "other"] {
+            assert_eq!(shop.post(key, charge).await, 200);
+        }
+        shop.post("interrupted", charge_and_fail).await;
+        let receipts = async || shop.pool.column("select 'r' from idempotency_keys_receipts", 0).await.len();
+        assert_eq!(receipts().await, 4);
+        assert_eq!(clerk.layer().erase(&id("erased")).await.unwrap(), Settled::Done);
+        assert_eq!(receipts().await, 3);
+        assert_eq!(clerk.layer().forget(&id("forgotten")).await.unwrap(), Settled::Done);
+        assert_eq!(receipts().await, 2);
+        let token = shop.store.lookup(&id("interrupted")).await.unwrap().unwrap().token;
+        assert_eq!(clerk.store.erase(&id("interrupted"), token, &answer("")).await.unwrap(), Fenced::Lost);
+        assert_eq!(receipts().await, 2);
+        assert_eq!((shop.post("erased", charge).await, shop.post("forgotten", charge).await), (409, 200));
+        assert_eq!(shop.charges().await, ["erased", "forgotten", "forgotten", "interrupted", "other"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receipt_alone_makes_a_record_half_done_and_shows_which_encryption_key_may_settle_it() {
+    let folder = crate::support::sqlite::Folder::new();
+    let file = folder.path().join("key");
+    let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
+    shop.pool.migrate_receipts().await.unwrap();
+    let (store, first) = (EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32])), shop.clone());
+    send(layer(store.clone()), "k", move |attempt| charge_and_fail(first.clone(), attempt)).await;
+    // As after a crash that follows the commit.
+    shop.pool.run("update idempotency_keys set response_body = null").await;
+    let with_key = |key, command: &str| {
+        fs::write(&file, [key; 32]).unwrap();
+        idempotency(&shop, &format!("{command} --encryption-key 1:{}", file.display()))
+    };
+    assert!(idempotency(&shop, "list --half-done").ends_with(" (encrypted or unreadable)\n"));
+    assert!(with_key(7, "list --half-done").ends_with(" charge\n"));
+    let settle = "settle k --scope tenant --status 201 --yes";
+    assert!(idempotency(&shop, settle).contains("add --encryption-key"));
+    assert!(with_key(8, settle).contains("does not decrypt"));
+    assert!(with_key(7, settle).starts_with("settled"));
+    assert_eq!(send(layer(store), "k", async |_| ()).await, 201);
 }
 
 #[tokio::test(flavor = "multi_thread")]

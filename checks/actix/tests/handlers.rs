@@ -7,7 +7,7 @@ use actix_web::{
     http::StatusCode,
 };
 use futures_util::{TryFutureExt, future::join_all};
-use tower_idempotency::{Outcome, Scope, SqliteTransaction, TransactionError};
+use tower_idempotency::{Outcome, Scope, SqliteTransaction, StatusOnly, TransactionError};
 
 use crate::support::*;
 
@@ -26,6 +26,17 @@ async fn a_retry_gets_the_first_response_and_other_content_is_refused() {
     for (path, headers, body) in [("/a", KEY, "11"), ("/b", KEY, "10"), ("/a?b", KEY, "10"), ("/a", &stranger, "10")] {
         assert_eq!(server.post(path, headers, body).await.status, 400);
     }
+}
+
+#[actix_web::test]
+async fn of_a_marked_response_only_the_status_is_stored() {
+    let server = guarded(&layer(), async || {
+        let mut response = HttpResponse::Created().body("sk_live_7");
+        response.extensions_mut().insert(StatusOnly);
+        response
+    });
+    let (first, retry) = (server.post("/", KEY, "").await, server.post("/", KEY, "").await);
+    assert_eq!((first.status, &*first.body, retry.status), (201, "sk_live_7", 409));
 }
 
 #[actix_web::test]

@@ -7,13 +7,19 @@ use tower_idempotency::{EncryptedStore, EncryptionKeys, store::Inspect};
 
 use crate::{failure::Failure, options::Options, quote::word};
 
+pub(crate) struct Keys {
+    /// Only the key that encrypts.
+    pub(crate) first: EncryptionKeys,
+    pub(crate) all: EncryptionKeys,
+}
+
 /// Wraps a store so that responses are encrypted and decrypted.
 pub(crate) fn wrap(store: Arc<dyn Inspect>, keys: EncryptionKeys) -> Arc<dyn Inspect> {
     Arc::new(EncryptedStore::new(store, keys).accept_plain())
 }
 
 /// Reads the keys from the options.
-pub(crate) fn keys(options: &Options) -> Result<Option<EncryptionKeys>, Failure> {
+pub(crate) fn keys(options: &Options) -> Result<Option<Keys>, Failure> {
     let (mut keys, mut numbers) = (None, BTreeSet::new());
     for text in &options.encryption_key {
         let (number, key) = read(text).map_err(Failure::Usage)?;
@@ -21,8 +27,8 @@ pub(crate) fn keys(options: &Options) -> Result<Option<EncryptionKeys>, Failure>
             return Err(Failure::Usage(format!("there are two encryption keys with the number {number}")));
         }
         keys = Some(match keys {
-            None => EncryptionKeys::new(number, key),
-            Some(keys) => EncryptionKeys::also_read(keys, number, key),
+            None => Keys { first: EncryptionKeys::new(number, key), all: EncryptionKeys::new(number, key) },
+            Some(Keys { first, all }) => Keys { first, all: all.also_read(number, key) },
         });
     }
     Ok(keys)

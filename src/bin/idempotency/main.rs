@@ -1,4 +1,4 @@
-//! The program `idempotency`, which operators use to list, settle, release and purge the records of a store.
+//! The program `idempotency`, which operators use to list, settle, release, erase and purge the records of a store.
 
 mod confirm;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
@@ -6,12 +6,15 @@ mod connect;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod failure;
+mod forget;
+mod half_done;
 mod maintain;
 mod options;
 mod outcome;
 mod output;
 mod quote;
 mod read;
+mod sealing;
 mod settle;
 mod store;
 
@@ -43,11 +46,13 @@ async fn run(options: &Options) -> Result<(), Failure> {
     match &options.command {
         Command::Migrate(tables) => maintain::migrate(options, tables.receipts, output).await?,
         Command::Schema(tables) => maintain::schema(options, tables.receipts, output).await?,
-        Command::List(selection) => read::list(options, selection, output).await?,
+        Command::List(listing) => read::list(options, listing, output).await?,
         Command::Stats(selection) => read::stats(options, selection, output).await?,
         Command::Show(selection) => read::show(options, selection, output).await?,
         Command::Settle(settlement) => settle::settle(options, settlement, output).await?,
         Command::Release(release) => settle::release(options, release, output).await?,
+        Command::Erase(erasure) => forget::erase(options, erasure, output).await?,
+        Command::Forget(id) => forget::forget(options, &id.record(), output).await?,
         Command::Purge => maintain::purge(options, output).await?,
     }
     Ok(output.flush()?)

@@ -29,7 +29,7 @@ Exit codes:
   3    nothing was changed, because of the state of the record or because you declined
   130  interrupted";
 
-/// Lists, settles, releases and purges the idempotency records of a service.
+/// Lists, settles, releases, erases and purges the idempotency records of a service.
 #[derive(Debug, Parser)]
 #[command(name = "idempotency", version, after_help = AFTER)]
 pub(crate) struct Options {
@@ -78,7 +78,7 @@ pub(crate) enum Command {
     ///
     /// LEASE shows how long a running request keeps its key if its process has died. A negative value shows how long
     /// ago an interrupted request lost its key. The scope `-` means that the service sets no scope.
-    List(Selection),
+    List(Listing),
     /// Count the records, and show the oldest ones that are in flight or abandoned.
     Stats(Selection),
     /// Show one record.
@@ -95,6 +95,15 @@ pub(crate) enum Command {
     /// response, because its retries would run again. A key with finished steps needs --erase-steps. A key with a
     /// receipt is never released.
     Release(Release),
+    /// Drop the response of one key, or those of a whole scope. The keys stay, so retries do not run.
+    ///
+    /// The status stays, and retries get 409 (not-replayable) until the key expires. Running and interrupted records
+    /// keep their steps. A service with a cache may replay its copy for a few more minutes.
+    Erase(Erasure),
+    /// Remove a completed key, so that its next request RUNS AGAIN, as attempt 1 and with all its steps.
+    ///
+    /// Steps send the same keys to gateways as before. A running or interrupted key is refused.
+    Forget(Id),
     /// Remove expired records. Redis does this by itself.
     Purge,
 }
@@ -106,8 +115,18 @@ pub(crate) struct Tables {
     pub(crate) receipts: bool,
 }
 
-/// Selects records.
 #[derive(Debug, Args)]
+pub(crate) struct Listing {
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+
+    /// Include only interrupted records that have a step or a receipt, and print their names.
+    #[arg(long, conflicts_with = "status")]
+    pub(crate) half_done: bool,
+}
+
+/// Selects records.
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Selection {
     /// Include only records with this status. Can be repeated.
     #[arg(long, value_name = "STATUS")]
@@ -197,6 +216,21 @@ pub(crate) struct Release {
     /// Also erase the steps that have finished, so the next retry runs them again. Undo their effects first.
     #[arg(long)]
     pub(crate) erase_steps: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Erasure {
+    /// The key, as the client sent it.
+    #[arg(value_name = "KEY", value_parser = quote::parse_key, required_unless_present = "all")]
+    pub(crate) key: Option<IdempotencyKey>,
+
+    /// The scope: the tenant, account or user, as the service names it.
+    #[arg(long, value_name = "SCOPE", allow_hyphen_values = true)]
+    pub(crate) scope: Option<String>,
+
+    /// Erase all responses of the scope, in place of one key. Use an empty scope if the service sets none.
+    #[arg(long, requires = "scope", conflicts_with = "key")]
+    all: bool,
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

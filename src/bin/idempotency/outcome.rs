@@ -13,15 +13,10 @@ use http::{
 };
 use tower_idempotency::{
     StoredResponse,
-    store::{Filter, Inspect, Record, RecordId, State},
+    store::{Filter, Inspect, Record, RecordId, State, Summary},
 };
 
-use crate::{
-    failure::Failure,
-    options::Settlement,
-    quote::word,
-    store::{Backend, PAGE},
-};
+use crate::{failure::Failure, options::Settlement, quote::word, store::PAGE};
 
 /// How many stored responses are read to find out what the service writes.
 const SAMPLE: usize = 100;
@@ -66,10 +61,14 @@ pub(crate) async fn check_json(
     response: &Response<Bytes>,
 ) -> Result<Option<&'static str>, Failure> {
     let (headers, body) = (response.headers(), response.body());
+    // With an input, the fingerprint of `Once` looks like that of a request.
+    let is_once = record.fingerprint.as_bytes() == &[0; 32];
+    if is_once && response.status().as_u16() >= 400 {
+        return Err(Failure::Usage("the key belongs to Once, which cannot read an error; use --result".to_owned()));
+    }
     let reason = match headers.get(CONTENT_TYPE) {
         _ if parse_json(body).is_ok() => return Ok(None),
-        // With an input, the fingerprint of `Once` looks like that of a request.
-        _ if record.fingerprint.as_bytes() == &[0; 32] => "the key belongs to Once",
+        _ if is_once => "the key belongs to Once",
         Some(kind) if kind == JSON && !body.is_empty() && !headers.contains_key(CONTENT_ENCODING) => {
             "the content-type is JSON"
         }
@@ -108,40 +107,14 @@ fn expect_json(body: &[u8], reason: &str) -> Result<(), Failure> {
     })
 }
 
-/// Refuses to store a response that the service could not read, because only one of the two encrypts, or because their
-/// keys differ. While the service turns encryption on or rotates its keys, the store has several kinds of responses.
-pub(crate) async fn check_encryption(backend: &Backend, record: &Record) -> Result<(), Failure> {
-    let usage = |message: &str| Err(Failure::Usage(message.to_owned()));
-    let stored = sample(backend.without_keys.as_ref().unwrap_or(&backend.store), Filter::new()).await?;
-    let (sealed, plain): (Vec<_>, Vec<_>) = stored.iter().partition(|(_, response)| response.is_sealed());
-    if backend.without_keys.is_none() {
-        if !sealed.is_empty() || plain.is_empty() && record.steps.as_ref().is_some_and(StoredResponse::is_sealed) {
-            return usage("the service encrypts its responses and cannot read a plain one; add --encryption-key");
-        }
-        return Ok(());
-    }
-    if sealed.is_empty() && !plain.is_empty() {
-        return usage(
-            "the service does not encrypt its responses and cannot read an encrypted one; leave out --encryption-key",
-        );
-    }
-    let mut outcome = Ok(());
-    for (id, _) in sealed {
-        match backend.store.lookup(id).await {
-            Ok(Some(_)) => return Ok(()),
-            Ok(None) => {}
-            Err(error) => outcome = Err(error.into()),
-        }
-    }
-    outcome
-}
-
 /// Returns some of the stored responses that can be read.
-async fn sample(store: &dyn Inspect, filter: Filter) -> Result<Vec<(RecordId, StoredResponse)>, Failure> {
+pub(crate) async fn sample(store: &dyn Inspect, filter: Filter) -> Result<Vec<(RecordId, StoredResponse)>, Failure> {
     let (filter, mut after, mut found) = (filter.completed(), None, Vec::new());
     loop {
         let page = store.list(&filter, after.as_ref(), PAGE).await?;
-        let ids = page.records.into_iter().filter_map(|record| Some(RecordId::new(record.scope?, record.key)));
+        // A list leaves out a long scope.
+        let id = |record: Summary| Some(RecordId::new(record.scope.or(filter.wanted_scope().cloned())?, record.key));
+        let ids = page.records.into_iter().filter_map(id);
         for id in ids.take(SAMPLE - found.len()) {
             match store.lookup(&id).await {
                 Ok(Some(Record { state: State::Completed(response), .. })) => found.push((id, response)),

@@ -1,12 +1,12 @@
 //! The output of the commands: lines for people or JSON for programs. Escape sequences in it cannot reach the terminal.
 
 use std::{
-    fmt::{Display, Write as _},
+    fmt::{self, Display, Write as _},
     io::{self, BufWriter, IsTerminal, Stdout, Write},
     time::Duration,
 };
 
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 use tower_idempotency::{
     Scope,
     store::{Phase, RecordId, Summary},
@@ -34,7 +34,7 @@ impl Output {
     }
 
     /// Prints a document as one line of ASCII. Other characters are escaped.
-    pub(crate) fn document(&mut self, document: &Value) -> io::Result<()> {
+    pub(crate) fn document(&mut self, document: &impl Display) -> io::Result<()> {
         writeln!(self.out, "{}", ascii(&document.to_string()))
     }
 
@@ -48,6 +48,37 @@ impl Output {
 
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
+    }
+}
+
+/// JSON as text. A `Value` would round numbers that do not fit 64 bits, such as amounts with many digits.
+pub(crate) struct Exact(String);
+
+impl Exact {
+    pub(crate) fn parse(json: &str) -> Option<Self> {
+        serde_json::from_str::<&RawValue>(json).ok().map(|raw| Self(raw.get().to_owned()))
+    }
+
+    pub(crate) fn list(items: impl Iterator<Item = Self>) -> Self {
+        Self(format!("[{}]", items.map(|item| item.0).collect::<Vec<_>>().join(",")))
+    }
+
+    /// Adds a member to an object that has others already.
+    pub(crate) fn with(self, name: &str, value: &Self) -> Self {
+        let members = self.0.strip_suffix('}').expect("only objects get members");
+        Self(format!("{members},{}:{value}}}", Value::from(name)))
+    }
+}
+
+impl From<Value> for Exact {
+    fn from(value: Value) -> Self {
+        Self(value.to_string())
+    }
+}
+
+impl Display for Exact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 

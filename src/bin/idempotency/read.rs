@@ -10,28 +10,37 @@ use tower_idempotency::{
 
 use crate::{
     failure::Failure,
-    options::{Options, Selection, Show, Status},
-    output::{self, Output, format_duration, print_error, seconds},
+    half_done::HalfDone,
+    options::{Listing, Options, Selection, Show, Status},
+    output::{self, Exact, Output, format_duration, print_error, seconds},
     quote::{self, scope, word},
     store,
 };
 
 /// Prints records one page at a time.
-pub(crate) async fn list(options: &Options, selection: &Selection, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn list(options: &Options, listing: &Listing, output: &mut Output) -> Result<(), Failure> {
     let backend = store::open(options).await?;
-    let filter = filter(selection, backend.is_sql)?;
+    let mut selection = listing.selection.clone();
+    selection.status.extend(listing.half_done.then_some(Status::Abandoned));
+    let filter = filter(&selection, backend.is_sql)?;
     let (mut after, mut found, mut unreadable) = (None, 0, 0);
     loop {
         let page = backend.store.list(&filter, after.as_ref(), store::PAGE).await?;
-        if found == 0 && !page.records.is_empty() && !output.is_json {
-            output.line(&output::heading())?;
-        }
         for summary in &page.records {
-            output.print(&output::row(summary), &output::record(summary))?;
+            let (row, document) = if listing.half_done {
+                let Some(done) = HalfDone::of(&*backend.store, summary, filter.wanted_scope()).await? else { continue };
+                (done.row(summary), done.document(summary))
+            } else {
+                (output::row(summary), output::record(summary))
+            };
+            if found == 0 && !output.is_json {
+                output.line(&if listing.half_done { HalfDone::heading() } else { output::heading() })?;
+            }
+            output.print(&row, &document)?;
+            found += 1;
         }
         // The reader gets each page at once, and a closed pipe ends the list here.
         output.flush()?;
-        found += page.records.len();
         unreadable += page.unreadable;
         after = page.next;
         if after.is_none() {
@@ -116,11 +125,16 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
     let Some(found) = store.lookup(&id).await? else { return Err(absent(&id)) };
     let receipts = receipts(&*store, &id, &found).await?;
     if output.is_json {
-        let mut document = record(&id, &found, selection.body);
+        let mut document = Exact::from(record(&id, &found, selection.body));
+        if found.steps.is_some() {
+            let describe = |steps: Vec<_>| Exact::list(steps.iter().map(|stored| step(stored, selection.body)));
+            document = document.with("steps", &found.decode_steps().map_or(Value::Null.into(), describe));
+        }
         if !receipts.is_empty() {
-            let described =
-                receipts.iter().map(|receipt| receipt.as_ref().map(|receipt| step(receipt, selection.body)));
-            document["receipts"] = described.collect();
+            let describe = |receipt: &Option<_>| {
+                receipt.as_ref().map_or(Value::Null.into(), |receipt| step(receipt, selection.body))
+            };
+            document = document.with("receipts", &Exact::list(receipts.iter().map(describe)));
         }
         return Ok(output.document(&document)?);
     }
@@ -208,7 +222,7 @@ pub(crate) fn absent(id: &RecordId) -> Failure {
 fn kind(response: &StoredResponse) -> &'static str {
     match response.is_sealed() {
         true => ", encrypted (--encryption-key decrypts it)",
-        false if !response.is_replayable() => ", too large to store, or a stream: retries get 409 (not-replayable)",
+        false if !response.is_replayable() => ", only the status is stored: retries get 409 (not-replayable)",
         false => "",
     }
 }
@@ -238,19 +252,15 @@ fn record(id: &RecordId, record: &Record, with_body: bool) -> Value {
             document["response"] = described(response, with_body);
         }
     }
-    if record.steps.is_some() {
-        let describe = |steps: Vec<_>| steps.iter().map(|stored| step(stored, with_body)).collect();
-        document["steps"] = record.decode_steps().map_or(Value::Null, describe);
-    }
     document
 }
 
-fn step(step: &StoredStep, with_body: bool) -> Value {
-    let mut document = json!({ "name": step.name(), "is_finished": step.is_finished() });
-    if let (true, Some(result)) = (with_body, step.result().and_then(|json| serde_json::from_str(json).ok())) {
-        document["result"] = result;
+fn step(step: &StoredStep, with_body: bool) -> Exact {
+    let document = Exact::from(json!({ "name": step.name(), "is_finished": step.is_finished() }));
+    match step.result().filter(|_| with_body).and_then(Exact::parse) {
+        Some(result) => document.with("result", &result),
+        None => document,
     }
-    document
 }
 
 fn described(stored: &StoredResponse, with_body: bool) -> Value {

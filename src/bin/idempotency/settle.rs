@@ -16,20 +16,25 @@ use crate::{
     output::{Output, format_duration, print_error},
     quote,
     read::{absent, receipts},
+    sealing::check_encryption,
     store,
 };
 
 /// The shortest retention that `settle` chooses by itself.
 const MIN_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
+const FINAL_ERROR: &str = "this error becomes final, so no retry finishes the work, and a client that sends a new key \
+    repeats what has taken effect";
+
 pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &mut Output) -> Result<(), Failure> {
     let id = settlement.id.record();
     let backend = store::open(options).await?;
     let record = abandoned(&backend.store, &id).await?;
-    outcome::check_encryption(&backend, &record).await?;
+    check_encryption(&backend, id.scope(), Some(&id)).await?;
     let store = backend.store;
     let response = outcome::response(settlement)?;
     let warning = outcome::check_json(&*store, &id, &record, &response).await?;
+    let warning = warning.or((response.status().as_u16() >= 400).then_some(FINAL_ERROR));
     let retention = match settlement.retention {
         Some(retention) => retention,
         None => retention(&*store, &id).await?,
@@ -42,12 +47,12 @@ pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &
         format_duration(retention),
         warning.map_or(String::new(), |warning| format!("Warning: {warning}. ")),
     );
-    confirm(options, &question)?;
-    expect_same(&store, &id, &record).await?;
-    expect_done(&id, IdempotencyLayer::new(store).retention(retention).settle(&id, &response).await?)?;
     if let Some(warning) = warning.filter(|_| options.yes) {
         print_error(format_args!("warning: {warning}"));
     }
+    confirm(options, &question)?;
+    expect_same(&store, &id, &record).await?;
+    expect_done(&id, IdempotencyLayer::new(store).retention(retention).settle(&id, &response).await?)?;
     let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "settled" });
     Ok(output.print(&format!("settled: retries of {key} get {status}"), &document)?)
 }

@@ -38,21 +38,32 @@ const NO_RECEIPTS: &str = "only SQL stores keep receipts";
 /// An open store.
 pub(crate) struct Backend {
     pub(crate) store: Arc<dyn Inspect>,
-    /// The same store without the encryption keys, if there are any. It returns responses as they are stored.
-    pub(crate) without_keys: Option<Arc<dyn Inspect>>,
+    /// The same store with only the key that encrypts, if there is one.
+    pub(crate) with_first_key: Option<Arc<dyn Inspect>>,
+    without_keys: Arc<dyn Inspect>,
     /// SQL stores record when a record was created, and have to be purged. Redis does neither.
     pub(crate) is_sql: bool,
 }
 
+impl Backend {
+    /// Returns the store without the encryption keys, which returns responses as they are stored.
+    pub(crate) fn as_stored(&self) -> &dyn Inspect {
+        &*self.without_keys
+    }
+}
+
 /// Connects to the store.
 pub(crate) async fn open(options: &Options) -> Result<Backend, Failure> {
-    let (store, without_keys) = (connect(options).await?, None);
+    let without_keys = connect(options).await?;
+    let (store, with_first_key) = (Arc::clone(&without_keys), None);
     #[cfg(feature = "encryption")]
-    let (store, without_keys) = match encryption::keys(options)? {
-        Some(keys) => (encryption::wrap(Arc::clone(&store), keys), Some(store)),
-        None => (store, without_keys),
+    let (store, with_first_key) = match encryption::keys(options)? {
+        Some(encryption::Keys { first, all }) => {
+            (encryption::wrap(Arc::clone(&store), all), Some(encryption::wrap(store, first)))
+        }
+        None => (store, with_first_key),
     };
-    Ok(Backend { store, without_keys, is_sql: target(options)?.is_sql() })
+    Ok(Backend { store, with_first_key, without_keys, is_sql: target(options)?.is_sql() })
 }
 
 async fn connect(options: &Options) -> Result<Arc<dyn Inspect>, Failure> {

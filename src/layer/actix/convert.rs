@@ -9,7 +9,11 @@ use actix_web::{
 };
 use http::{HeaderMap, Request, Response, StatusCode, Version, request};
 
-use crate::{layer::outcome::Outcome, run::Attempt, store::StoreError};
+use crate::{
+    layer::outcome::{Outcome, StatusOnly},
+    run::Attempt,
+    store::StoreError,
+};
 
 const SAME_STATUSES: &str = "both versions of `http` allow the statuses 100 to 999";
 
@@ -34,6 +38,9 @@ pub(super) fn from_actix<B>(head: &HttpResponse<()>, body: B) -> Response<B> {
     *response.headers_mut() = headers(head.headers());
     if let Some(outcome) = head.extensions().get::<Outcome>() {
         response.extensions_mut().insert(*outcome);
+    }
+    if head.extensions().contains::<StatusOnly>() {
+        response.extensions_mut().insert(StatusOnly);
     }
     response
 }
@@ -71,6 +78,9 @@ pub(super) fn overwrite(mut target: HttpResponse<()>, response: Response<impl Me
     }
     if let Some(outcome) = head.extensions.remove::<Outcome>() {
         target.extensions_mut().insert(outcome);
+    }
+    if let Some(mark) = head.extensions.remove::<StatusOnly>() {
+        target.extensions_mut().insert(mark);
     }
     if let Some(cause) = head.extensions.remove::<StoreError>() {
         target.extensions_mut().insert(cause);

@@ -145,6 +145,24 @@ impl Shard {
         Fenced::Applied
     }
 
+    pub(super) fn erase(&mut self, id: &RecordId, token: Token, content: Content, now: Moment, room: &Room) -> Fenced {
+        let Some(entry) = self.held(id, token, now).filter(|entry| entry.content.is_completed()) else {
+            return Fenced::Lost;
+        };
+        room.resize(entry.content.scope(), entry.content.len(), content.len());
+        entry.content = content;
+        Fenced::Applied
+    }
+
+    /// Its expiry stays in the heap, where it finds no record when it is due.
+    pub(super) fn remove_completed(&mut self, id: &RecordId, token: Token, now: Moment, room: &Room) -> Fenced {
+        if self.held(id, token, now).is_none_or(|entry| !entry.content.is_completed()) {
+            return Fenced::Lost;
+        }
+        drop(self.remove(id.table_hash, |entry| entry.content.is_of(id), room));
+        Fenced::Applied
+    }
+
     pub(super) fn lookup(&mut self, id: &RecordId, now: Moment) -> Option<Record> {
         self.find(id).filter(|entry| now < entry.expires_at).map(|entry| entry.read(now))
     }

@@ -126,6 +126,13 @@ pub(super) struct Statements {
     ///
     /// Values: scope, key, token.
     pub(super) release: Arc<str>,
+    /// Removes a completed record and inserts it again, so the foreign key removes its receipts, which the user may not
+    /// delete. The record has to be locked before.
+    ///
+    /// Values: response, scope, key, token.
+    pub(super) erase: Arc<str>,
+    /// Values: scope, key, token.
+    pub(super) forget: Arc<str>,
     /// Changes the key of a record that is about to be released. The foreign key refuses that if the record has a receipt.
     ///
     /// Values: new key, scope, key, token.
@@ -191,6 +198,18 @@ impl Statements {
             release: named(
                 "delete from {table} where scope = ? and idempotency_key = ? and token = ? \
                  and status = 'STARTED' and expires_at > utc_timestamp(6)",
+            ),
+            erase: named(
+                "replace into {table} (scope, idempotency_key, status, attempt, token, request_hash, response_status, \
+                 response_body, created_at, updated_at, lease_until, expires_at, purge_at) \
+                 select scope, idempotency_key, status, attempt, token, request_hash, response_status, \
+                 ?, created_at, utc_timestamp(6), lease_until, expires_at, purge_at \
+                 from {table} where scope = ? and idempotency_key = ? and token = ? \
+                 and status = 'COMPLETED' and expires_at > utc_timestamp(6)",
+            ),
+            forget: named(
+                "delete from {table} where scope = ? and idempotency_key = ? and token = ? \
+                 and status = 'COMPLETED' and expires_at > utc_timestamp(6)",
             ),
             rename: named(
                 "update {table} set idempotency_key = ? where scope = ? and idempotency_key = ? and token = ? \

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::forgetting::{ERASE, FORGET};
 use crate::store::{Token, sql::rows::is_late};
 
 /// The start of each statement. It shows administrators in `pg_stat_activity` and in logs which application a statement
@@ -361,6 +362,8 @@ pub(super) struct Statements {
     /// Returns a row while the marked transaction is open. It tells whether the handler has taken a role.
     pub(super) is_open: Statement,
     pub(super) release: Statement,
+    pub(super) erase: Statement,
+    pub(super) forget: Statement,
     pub(super) confirm: Statement,
     pub(super) lookup: Statement,
     pub(super) receipts: Statement,
@@ -435,6 +438,8 @@ impl Statements {
             complete_in_transaction: unmarked(&in_transaction),
             is_open: unmarked(&format!(" select 1::int8, ({HAS_ROLE})::int4 where {OPEN}")),
             release: batch(RELEASE),
+            erase: one(ERASE),
+            forget: one(FORGET),
             confirm: one(CONFIRM),
             lookup: one(LOOKUP),
             receipts: batch(&RECEIPTS.replace("{receipts}", &receipts_of(table))),

@@ -75,6 +75,14 @@ impl<C: RedisConnection> Store for RedisStore<C> {
         Ok(0)
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        self.writes.erase(id, token, replacement).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.writes.forget(id, token).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }
@@ -136,19 +144,26 @@ impl<C: RedisConnection> Backend for Writes<C> {
     async fn send(&self, connection: &mut C, calls: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
         let (replies, replicas) = match (self.wait, calls) {
             (None, [call]) => (vec![self.reply(connection, call).await?], 0),
-            _ => self.pipeline(connection, calls).await?,
+            _ => {
+                let commands = calls.iter().map(|call| self.command(call)).collect();
+                self.pipeline(connection, commands, calls.iter().any(|call| call.is_resent)).await?
+            }
         };
+        self.quit_if_demoted(connection, &replies).await;
+        Ok(calls.iter().zip(replies).map(|(call, reply)| self.outcome(call, reply, replicas)).collect())
+    }
+}
+
+impl<C: RedisConnection> Writes<C> {
+    pub(super) async fn quit_if_demoted(&self, connection: &mut C, replies: &[RedisResult<Value>]) {
         if !self.is_cluster && replies.iter().any(|reply| reply.as_ref().is_err_and(is_read_only)) {
             // One is enough for all calls on the connection, and more could end the next connection.
             if let Ok(_quitting) = self.quitting.try_lock() {
                 quit(connection).await;
             }
         }
-        Ok(calls.iter().zip(replies).map(|(call, reply)| self.outcome(call, reply, replicas)).collect())
     }
-}
 
-impl<C: RedisConnection> Writes<C> {
     /// Returns whether a claim needs only one command, because its record is probably new.
     fn is_plain(&self, call: &Call, claim: &Claim) -> bool {
         !call.is_resent && claim.replaces.is_none() && self.wait.is_none() && expires(claim.lease) > 0
@@ -211,12 +226,7 @@ impl<C: RedisConnection> Writes<C> {
 
     /// Converts a reply into the result of its call. `replicas` is the number of replicas that have the write.
     fn outcome(&self, call: &Call, reply: RedisResult<Value>, replicas: u32) -> WriteResult {
-        let durable = |written| match self.wait {
-            Some(Wait { replicas: wanted, timeout }) if replicas < wanted => Err(StoreError::unavailable(format!(
-                "{replicas} of {wanted} replicas confirmed the write within {timeout:?}"
-            ))),
-            _ => Ok(written),
-        };
+        let durable = |written| self.expect_replicas(replicas).map(|()| written);
         let by_script = || StoreError::unavailable("the write needs a script").with(Retry::Resend);
         match (&call.write, reply) {
             // A server without memory refuses the command even if the record exists.
@@ -271,6 +281,16 @@ impl<C: RedisConnection> Writes<C> {
         }
     }
 
+    /// Fails if fewer replicas have a write than the store waits for.
+    pub(super) fn expect_replicas(&self, replicas: u32) -> Result<(), StoreError> {
+        match self.wait {
+            Some(Wait { replicas: wanted, timeout }) if replicas < wanted => Err(StoreError::unavailable(format!(
+                "{replicas} of {wanted} replicas confirmed the write within {timeout:?}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Sends one call, and returns its reply.
     async fn reply(&self, connection: &mut C, call: &Call) -> Result<RedisResult<Value>, StoreError> {
         match interruptible(!call.is_resent, connection.req_packed_command(&self.command(call))).await {
@@ -279,20 +299,26 @@ impl<C: RedisConnection> Writes<C> {
         }
     }
 
-    /// Sends calls in one pipeline, followed by a `WAIT` if necessary. Returns the replies, and the number of replicas
+    /// Sends writes in one pipeline, followed by a `WAIT` if necessary. Returns the replies, and the number of replicas
     /// that have the writes.
-    async fn pipeline(&self, connection: &mut C, calls: &[Call]) -> Result<(Vec<RedisResult<Value>>, u32), StoreError> {
-        let mut pipeline = Pipeline::with_capacity(calls.len() + 1);
+    pub(super) async fn pipeline(
+        &self,
+        connection: &mut C,
+        commands: Vec<Cmd>,
+        is_resent: bool,
+    ) -> Result<(Vec<RedisResult<Value>>, u32), StoreError> {
+        let count = commands.len();
+        let mut pipeline = Pipeline::with_capacity(count + 1);
         pipeline.ignore_errors();
-        for call in calls {
-            pipeline.add_command(self.command(call));
+        for command in commands {
+            pipeline.add_command(command);
         }
         let mut time_limit = BATCH_TIMEOUT;
         if let Some(Wait { replicas, timeout }) = self.wait {
             pipeline.cmd("WAIT").arg(replicas).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
             time_limit += timeout;
         }
-        let sent = interruptible(!calls.iter().any(|call| call.is_resent), pipeline.query_async(connection));
+        let sent = interruptible(!is_resent, pipeline.query_async(connection));
         let replies: RedisResult<Vec<RedisResult<Value>>> =
             timeout(time_limit, sent).await.map_err(|_| StoreError::unavailable("Redis did not reply in time"))?;
         let mut replies = replies.map_err(disconnected)?;
@@ -302,7 +328,7 @@ impl<C: RedisConnection> Writes<C> {
             Some(Ok(_)) => return Err(StoreError::unavailable("WAIT replied with something other than a number")),
             None => 0,
         };
-        if replies.len() != calls.len() {
+        if replies.len() != count {
             return Err(StoreError::unavailable("some commands got no reply"));
         }
         Ok((replies, replicas))
@@ -316,7 +342,7 @@ fn disconnected(error: RedisError) -> StoreError {
 }
 
 /// Starts the command for a script on one key. It includes the text, so the server does not have to know the script.
-fn eval(script: &Script, key: &str, bytes: usize) -> Cmd {
+pub(super) fn eval(script: &Script, key: &str, bytes: usize) -> Cmd {
     let mut command = Cmd::with_capacity(7, script.text.len() + bytes);
     command.arg("EVAL").arg(&script.text).arg(1).arg(key);
     command

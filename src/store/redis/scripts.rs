@@ -24,6 +24,8 @@ pub(super) struct Scripts {
     pub(super) renew: Script,
     pub(super) complete: Script,
     pub(super) release: Script,
+    pub(super) erase: Script,
+    pub(super) forget: Script,
     pub(super) list: Script,
 }
 
@@ -114,6 +116,22 @@ redis.call('DEL', KEYS[1])
 return 1
 ";
 
+/// Arguments: the start of the completed record up to its token, and its new end from the status on.
+const ERASE: &str = r"#!lua flags=allow-oom
+local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
+if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
+redis.call('SET', KEYS[1], head .. ARGV[2], 'KEEPTTL')
+return 1
+";
+
+/// Argument: the start of the completed record up to its token.
+const FORGET: &str = r"
+local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
+if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
+redis.call('DEL', KEYS[1])
+return 1
+";
+
 /// Arguments: a cursor of SCAN, a pattern, and about how many names to read.
 ///
 /// Returns the next cursor, and for each record its name, its text up to the response, its length and its expiry. Keys
@@ -170,6 +188,8 @@ impl Scripts {
             renew: script(RENEW),
             complete: script(COMPLETE),
             release: script(RELEASE),
+            erase: script(ERASE),
+            forget: script(FORGET),
             list: script(LIST),
         }
     }

@@ -134,6 +134,14 @@ impl Store for SqliteStore {
         task.await.map_err(StoreError::unavailable)?
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        self.table.erase(id, token, replacement).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.table.forget(id, token).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }

@@ -74,7 +74,7 @@ impl Table {
         self.receipts.read(self, &self.home, id, token, name_hash).await
     }
 
-    fn receipts_name(&self) -> String {
+    pub(super) fn receipts_name(&self) -> String {
         format!("\"{}_receipts\"", self.table)
     }
 

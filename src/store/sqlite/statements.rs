@@ -204,7 +204,7 @@ fn batch(kinds: usize) -> String {
     text
 }
 
-fn fill(text: &str, table: &str) -> Arc<str> {
+pub(super) fn fill(text: &str, table: &str) -> Arc<str> {
     let is_late = is_late("{steps}", "t.response_body", |mark| format!("x'{mark}'"));
     let mut text = text.replace("{is_late}", &is_late).replace("{steps}", "substr($6, m.value ->> 6, m.value ->> 7)");
     for list in ["$1", "$2", "$3", "$4", "$5"] {

@@ -143,6 +143,14 @@ impl<S: Store> Store for Watched<S> {
         self.process.write("the new token".into(), self.store.replace_token(id, claim)).await
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        self.store.erase(id, token, replacement).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.store.forget(id, token).await
+    }
+
     /// A search in the background would change the order of the calls that a trial repeats.
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         None

@@ -1,0 +1,94 @@
+//! The commands that change a completed record: `erase` and `forget`.
+
+use serde_json::json;
+use tower_idempotency::{
+    Erased, IdempotencyLayer, Scope, Settled,
+    store::{Fenced, Inspect, RecordId, State, Token},
+};
+
+use crate::{
+    confirm::confirm,
+    failure::Failure,
+    options::{Erasure, Options},
+    output::{Output, print_error},
+    quote,
+    read::absent,
+    sealing::check_encryption,
+    store::{self, Backend},
+};
+
+pub(crate) async fn erase(options: &Options, erasure: &Erasure, output: &mut Output) -> Result<(), Failure> {
+    let scope = Scope::new(erasure.scope.as_deref().unwrap_or_default());
+    let backend = store::open(options).await?;
+    let Some(key) = &erasure.key else { return erase_scope(options, backend, &scope, output).await };
+    let (id, key) = (RecordId::new(scope, key.clone()), quote::key(key));
+    completed(backend.as_stored(), &id).await?;
+    check_encryption(&backend, id.scope(), None).await?;
+    confirm(options, &format!("Retries with the key {key} will get 409 (not-replayable). Erase its response?"))?;
+    match IdempotencyLayer::new(backend.store).erase(&id).await? {
+        Settled::Done => {}
+        outcome => return Err(unchanged(&id, outcome)),
+    }
+    let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "erased" });
+    Ok(output.print(&format!("erased: only the status of {key} is left, and its retries do not run"), &document)?)
+}
+
+async fn erase_scope(options: &Options, backend: Backend, scope: &Scope, output: &mut Output) -> Result<(), Failure> {
+    let name = quote::scope(Some(scope));
+    check_encryption(&backend, scope, None).await?;
+    confirm(options, &format!("Retries in the scope {name} will get 409 (not-replayable). Erase all its responses?"))?;
+    let erased = IdempotencyLayer::new(backend.store).erase_scope(scope).await?;
+    let Erased { completed, in_flight, abandoned, unreadable, .. } = erased;
+    if erased.left() > 0 {
+        print_error(format_args!(
+            "warning: {} records were not erased: {in_flight} in flight, {abandoned} abandoned, {unreadable} unreadable",
+            erased.left()
+        ));
+    }
+    let document = json!({
+        "scope": scope.as_str(),
+        "erased": completed,
+        "in_flight": in_flight,
+        "abandoned": abandoned,
+        "unreadable": unreadable,
+    });
+    Ok(output.print(&format!("erased {completed} responses in the scope {name}"), &document)?)
+}
+
+pub(crate) async fn forget(options: &Options, id: &RecordId, output: &mut Output) -> Result<(), Failure> {
+    let backend = store::open(options).await?;
+    let (store, key) = (backend.as_stored(), quote::key(id.key()));
+    let token = completed(store, id).await?;
+    let effect = format!("next request with {key} runs again as attempt 1");
+    confirm(options, &format!("The {effect}, and repeats all that the first one did. Forget this key?"))?;
+    // Forgets only the run that the operator was asked about.
+    if store.forget(id, token).await? == Fenced::Lost {
+        return Err(Failure::Unchanged(format!(
+            "the record of the key {key} was removed or replaced in the meantime; `idempotency show` tells you more"
+        )));
+    }
+    let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "forgotten" });
+    Ok(output.print(&format!("forgotten: the {effect}"), &document)?)
+}
+
+/// Returns the token of the completed record. If there is none, this fails before the operator is asked anything.
+async fn completed(store: &dyn Inspect, id: &RecordId) -> Result<Token, Failure> {
+    let record = store.lookup(id).await?.ok_or_else(|| absent(id))?;
+    match record.state {
+        State::Completed(_) => Ok(record.token),
+        State::Abandoned { .. } => Err(unchanged(id, Settled::Abandoned)),
+        State::InFlight { .. } => Err(unchanged(id, Settled::InFlight)),
+    }
+}
+
+fn unchanged(id: &RecordId, outcome: Settled) -> Failure {
+    let reason = match outcome {
+        Settled::Absent => return absent(id),
+        Settled::Abandoned => "its run was interrupted; settle or release it",
+        _ => "its request is still running",
+    };
+    Failure::Unchanged(format!(
+        "nothing was changed. The key {} has no response, because {reason}",
+        quote::key(id.key())
+    ))
+}

@@ -1,0 +1,57 @@
+//! Erases and forgets completed records. These writes are rare, so they are not batched.
+
+use redis::{Cmd, Value};
+
+use super::{
+    RedisConnection,
+    adapter::{Writes, eval, store_error},
+    record::{self, COMPLETED, outcome},
+    scripts::{SCRIPTS, Script},
+};
+use crate::{
+    response::StoredResponse,
+    store::{Fenced, RecordId, StoreError, Token, error::Retry},
+};
+
+impl<C: RedisConnection> Writes<C> {
+    pub(super) async fn erase(
+        &self,
+        id: &RecordId,
+        token: Token,
+        replacement: &StoredResponse,
+    ) -> Result<Fenced, StoreError> {
+        let mut command = self.on_completed(&SCRIPTS.erase, id, token);
+        command.arg(outcome(replacement));
+        self.change_completed(command).await
+    }
+
+    pub(super) async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.change_completed(self.on_completed(&SCRIPTS.forget, id, token)).await
+    }
+
+    fn on_completed(&self, script: &Script, id: &RecordId, token: Token) -> Cmd {
+        let mut command = eval(script, &record::name(&self.prefix, id), 0);
+        command.arg(format!("{COMPLETED}{}", token.as_uuid().hyphenated()));
+        command
+    }
+
+    /// Sends a script on the connection for writes, waits for the replicas, and resends it once if the connection broke.
+    async fn change_completed(&self, command: Cmd) -> Result<Fenced, StoreError> {
+        let (writes, mut connection) = (self.clone(), self.connection.clone());
+        let change = async move {
+            let (mut replies, replicas) = match writes.pipeline(&mut connection, vec![command.clone()], false).await {
+                Err(error) if error.retry() == Retry::Resend => {
+                    writes.pipeline(&mut connection, vec![command], true).await?
+                }
+                sent => sent?,
+            };
+            writes.quit_if_demoted(&mut connection, &replies).await;
+            match replies.pop().transpose().map_err(store_error)? {
+                Some(Value::Int(0)) => Ok(Fenced::Lost),
+                Some(Value::Int(1)) => writes.expect_replicas(replicas).map(|()| Fenced::Applied),
+                _ => Err(StoreError::unavailable("Redis replied with something other than 0 or 1")),
+            }
+        };
+        self.home.run(change).await
+    }
+}

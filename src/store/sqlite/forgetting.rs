@@ -1,0 +1,74 @@
+//! Erases and forgets completed records. These writes are rare, so they are not batched.
+
+use std::sync::Arc;
+
+use sqlx::{Arguments, Error, sqlite::SqliteArguments};
+
+use super::{file::Table, statements::fill};
+use crate::{
+    response::StoredResponse,
+    store::{Fenced, RecordId, StoreError, Token, sql::rows::identity},
+};
+
+/// Finds a record that is completed and has this token.
+const OWNED: &str =
+    "scope = $1 and idempotency_key = $2 and token = $3 and status = 'COMPLETED' and expires_at > {now}";
+
+/// Precedes `ERASE` if there is a table of receipts.
+const ERASE_RECEIPTS: &str = "
+delete from main.{receipts}
+where scope = $1 and idempotency_key = $2 and exists (select 1 from main.{table} where {owned});";
+
+const ERASE: &str = "
+update main.{table} set response_body = $4, updated_at = {now} where {owned} returning id;
+commit;";
+
+/// A trigger removes the receipts.
+const FORGET: &str = "
+delete from main.{table} where {owned} returning id;
+commit;";
+
+impl Table {
+    pub(super) async fn erase(
+        self: &Arc<Self>,
+        id: &RecordId,
+        token: Token,
+        replacement: &StoredResponse,
+    ) -> Result<Fenced, StoreError> {
+        let receipts = if self.keeps_receipts().await? { ERASE_RECEIPTS } else { "" };
+        self.change_completed(&format!("{receipts}{ERASE}"), id, token, Some(replacement.clone())).await
+    }
+
+    pub(super) async fn forget(self: &Arc<Self>, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.change_completed(FORGET, id, token, None).await
+    }
+
+    async fn change_completed(
+        self: &Arc<Self>,
+        statements: &str,
+        id: &RecordId,
+        token: Token,
+        replacement: Option<StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        let statements = statements.replace("{owned}", OWNED).replace("{receipts}", &self.receipts_name());
+        let (statements, table, id) = (fill(&statements, &self.name()), Arc::clone(self), id.clone());
+        // In a task, because a caller that is not polled for a while would hold the connection that writes.
+        let task = self.home.spawn(async move {
+            table.check_once().await?;
+            let ((scope, key), mut arguments) = (identity(&id), SqliteArguments::default());
+            let rows = async {
+                for text in [&*scope, key] {
+                    arguments.add(text).map_err(Error::Encode)?;
+                }
+                arguments.add(&token.as_uuid().as_bytes()[..]).map_err(Error::Encode)?;
+                if let Some(replacement) = &replacement {
+                    arguments.add(&replacement.as_encoded()[..]).map_err(Error::Encode)?;
+                }
+                table.transact(&mut table.writer_between_batches().await?, &statements, arguments).await
+            };
+            let rows = rows.await.map_err(|error| table.failed(error))?;
+            Ok(if rows.is_empty() { Fenced::Lost } else { Fenced::Applied })
+        });
+        task.await.map_err(StoreError::unavailable)?
+    }
+}

@@ -1,0 +1,76 @@
+//! `erase` and `forget` ask first, and leave what the service needs.
+
+use std::{fs, time::Duration};
+
+use serde_json::json;
+use tower_idempotency::{EncryptedStore, EncryptionKeys, Store};
+
+use crate::cli::{
+    commands::on_sqlite,
+    program::{Program, SCOPE, Service, claimed, id},
+};
+
+/// Runs on each store, as a part of the tests of all commands.
+pub(crate) async fn erases_and_forgets(program: &Program, store: impl Store) {
+    let service = Service::start(store).await;
+    assert_eq!(service.charge("cut").await.status, 504);
+    assert_eq!(service.charge("gone").await.text(), "attempt 1");
+    for command in ["erase", "forget"] {
+        program.refuses(&[command, "cut", "--scope", SCOPE, "--yes"], 3, "interrupted");
+        program.refuses(&[command, "gone", "--yes"], 3, "no record");
+        program.refuses(&[command, "gone", "--scope", SCOPE], 2, "add --yes");
+    }
+    assert_eq!(service.charge("gone").await.text(), "attempt 1");
+    let erased = program.json(&["erase", "gone", "--scope", SCOPE, "--yes"]);
+    assert_eq!(erased, [json!({ "scope": SCOPE, "key": "gone", "outcome": "erased" })]);
+    assert_eq!(service.charge("gone").await.problem(), "not-replayable");
+    let forgotten = program.json(&["forget", "gone", "--scope", SCOPE, "--yes"]);
+    assert_eq!(forgotten, [json!({ "scope": SCOPE, "key": "gone", "outcome": "forgotten" })]);
+    assert_eq!((service.charge("gone").await.status.as_u16(), service.runs.total()), (201, 3));
+
+    assert_eq!(program.run(&["erase", "--all", "--scope", SCOPE, "--yes"]).code, Some(0));
+    assert_eq!(service.charge("gone").await.problem(), "not-replayable");
+    let half_done = program.json(&["list", "--half-done"]);
+    assert_eq!((half_done.len(), &half_done[0]["steps"][0]["name"]), (1, &json!("reserve")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erasing_a_scope_has_to_be_asked_for_and_reports_what_is_left() {
+    let (program, store, _folder) = on_sqlite().await;
+    claimed(&store, &id(SCOPE, "running"), Duration::from_secs(3600)).await;
+    let service = Service::start(store).await;
+    for key in ["cut", "a", "b"] {
+        service.charge(key).await;
+    }
+    for unclear in [&["erase", "--scope", SCOPE][..], &["erase", "--all"], &["erase", "a", "--all", "--scope", SCOPE]] {
+        assert_eq!(program.run(&[unclear, &["--yes"]].concat()).code, Some(2));
+    }
+    program.refuses(&["erase", "--all", "--scope", SCOPE], 2, "add --yes");
+    assert_eq!(service.charge("a").await.status, 201);
+    let ran = program.run(&["erase", "--all", "--scope", SCOPE, "--yes", "--json"]);
+    let counts = json!({ "scope": SCOPE, "erased": 2, "in_flight": 1, "abandoned": 1, "unreadable": 0 });
+    assert_eq!(ran.out.parse::<serde_json::Value>().unwrap(), counts);
+    assert!(ran.error.contains("2 records were not erased"), "{ran:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erasing_needs_the_encryption_key_of_the_service_and_forgetting_does_not() {
+    let (program, store, folder) = on_sqlite().await;
+    let service = Service::start(EncryptedStore::new(store, EncryptionKeys::new(1, [1; 32]))).await;
+    for key in ["cut", "k"] {
+        service.charge(key).await;
+    }
+    let [right, wrong] = [1, 2].map(|number| {
+        let file = folder.path().join(number.to_string());
+        fs::write(&file, [number; 32]).unwrap();
+        format!("--encryption-key={number}:{}", file.display())
+    });
+    for what in ["k", "--all"] {
+        program.refuses(&["erase", what, "--scope", SCOPE, "--yes"], 2, "add --encryption-key");
+        program.refuses(&["erase", what, "--scope", SCOPE, "--yes", &wrong, &right], 2, "first --encryption-key");
+    }
+    program.says(&["erase", "k", "--scope", SCOPE, "--yes", &right]);
+    assert_eq!(service.charge("k").await.problem(), "not-replayable");
+    program.says(&["forget", "k", "--scope", SCOPE, "--yes"]);
+    assert_eq!(service.charge("k").await.status, 201);
+}
