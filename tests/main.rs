@@ -263,6 +263,7 @@ mod examples {
 
     mod checked;
     mod metrics;
+    mod orders;
     mod payments;
     mod postgres;
     mod servers;

@@ -67,7 +67,7 @@ export class Page {
     page.tab.on("console", (message) => {
       // Chromium itself notes each refusal and each lost connection, which are what the page is about.
       const isAnswer =
-        message.text().startsWith("Failed to load resource") && /\/(charges|crash)$/.test(message.location().url);
+        message.text().startsWith("Failed to load resource") && /\/(charges|crash|orders)$/.test(message.location().url);
       if (!isAnswer) page.#faults.push(`printed ${message.text()}`);
     });
     await page.tab.goto(origin);

@@ -66,6 +66,20 @@ for (const [store, options] of stores) {
       assert.equal((await server.ledger()).length, 3);
       assert.equal((await page.rows()).length, 3);
 
+      await page.markOld();
+      await page.button("Never retry").click();
+      await page.tab.getByText("Charged, not booked").waitFor();
+      const booked = await page.card();
+      assert.deepEqual(booked.sums, ["Booked from 1 request"]);
+      const recovered = (await server.ledger())[3].id.slice(0, 11);
+      assert.match(booked.text, new RegExp(`1 × 500 interrupted[^]+its recovery booked ${recovered}`));
+      assert.equal((await page.rows())[0], `${recovered} 19.99 EUR cus_7 attempt 2`);
+
+      const refunded = await page.press("Refund it");
+      assert.deepEqual(refunded.sums, ["Refunded from 1 request"]);
+      assert.match(refunded.text, /its recovery made the refund re_/);
+      assert.equal((await server.ledger()).length, 4);
+
       assert.ok(await page.button("Crash the server").isDisabled());
       assert.match(await page.button("Crash the server").innerText(), /Off\. Start the server with -- --allow-crash/);
     }),

@@ -40,7 +40,14 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    fn is_valid(&self) -> bool {
+    /// The key stays free, so the client can correct its request and send it with the same key.
+    pub(crate) const INVALID: Problem = Problem(
+        StatusCode::BAD_REQUEST,
+        Outcome::NothingDone,
+        "Send JSON with an amount in cents, a currency such as \"EUR\", and a customer_id of 1 to 64 bytes.",
+    );
+
+    pub(crate) fn is_valid(&self) -> bool {
         self.amount > 0
             && self.currency.len() == 3
             && self.currency.bytes().all(|letter| letter.is_ascii_alphabetic())
@@ -51,13 +58,20 @@ impl Order {
 /// A charge in the ledger.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Charge {
-    id: String,
+    pub(crate) id: String,
     #[serde(flatten)]
     order: Order,
     /// Milliseconds since 1970, or seconds in a charge that the release d6770f4 made.
     pub(crate) created_at: u64,
     /// 1 for the first run of a key, 2 if that was interrupted, and `null` for a charge without a key.
     attempt: Option<u32>,
+}
+
+impl Charge {
+    pub(crate) fn new(id: String, order: Order, attempt: Option<&Attempt>) -> Self {
+        let created_at = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
+        Self { id, order, created_at, attempt: attempt.map(Attempt::number) }
+    }
 }
 
 /// Makes a charge. The layer runs this once for each key, and sends the response again to every retry.
@@ -67,25 +81,13 @@ pub(crate) async fn create(
     headers: HeaderMap,
     order: Result<Json<Order>, JsonRejection>,
 ) -> Result<impl IntoResponse, Problem> {
-    let Some(Json(order)) = order.ok().filter(|Json(order)| order.is_valid()) else {
-        // The key stays free, so the client can correct its request and send it with the same key.
-        return Err(Problem(
-            StatusCode::BAD_REQUEST,
-            Outcome::NothingDone,
-            "Send JSON with an amount in cents, a currency such as \"EUR\", and a customer_id of 1 to 64 bytes.",
-        ));
-    };
+    let Json(order) = order.ok().filter(|order| order.is_valid()).ok_or(Order::INVALID)?;
 
     // This is the place to call your payment gateway. If `attempt.is_rerun()`, an earlier run was interrupted and may have
     // charged: ask the gateway first.
     sleep(shop.delay.max(requested_delay(&headers))).await;
 
-    let charge = Charge {
-        id: format!("ch_{}", Uuid::new_v4().simple()),
-        order,
-        created_at: SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64),
-        attempt: attempt.as_ref().map(Attempt::number),
-    };
+    let charge = Charge::new(format!("ch_{}", Uuid::new_v4().simple()), order, attempt.as_ref());
     shop.ledger.insert(&charge, attempt.as_ref()).await?;
     Ok((StatusCode::CREATED, [(header::LOCATION, format!("/v1/charges/{}", charge.id))], Json(charge)))
 }

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! This prints the address of a page with buttons, and some `curl` lines. `-- --help` lists the options. [`serve`] puts the
-//! layer around the route, and [`charges::create`] is the handler behind it.
+//! layer around the route, and [`charges::create`] is the handler behind it. [`orders`] shows how a payment
+//! is finished or refunded if nobody retries it.
 //!
 //! The keys and the charges can also live in a database. Then they survive a crash:
 //!
@@ -17,6 +18,7 @@ mod accounts;
 mod charges;
 mod ledger;
 mod options;
+mod orders;
 mod page;
 mod store;
 
@@ -92,6 +94,7 @@ async fn serve<S: Store>(
         .route("/v1/charges/{id}", get(charges::find))
         // The same handler without the layer, for comparison. Here each request makes a charge.
         .route("/v1/unguarded/charges", post(charges::create))
+        .merge(orders::routes(layer.clone(), &shop))
         .merge(page::routes(options, address)?)
         .with_state(shop);
 

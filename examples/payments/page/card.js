@@ -20,10 +20,11 @@ export class Card {
   sent = 0;
   #words = element("div", { className: "words" });
   #card = element("li");
-  #lanes = [{ path: "/v1/charges", title: "With the layer" }];
+  #lanes;
 
   /** With `compare`, each request is also sent to the route without the layer. */
-  constructor(title, compare = false) {
+  constructor(title, compare = false, path = "/v1/charges") {
+    this.#lanes = [{ path, title: "With the layer" }];
     if (compare) this.#lanes.push({ path: "/v1/unguarded/charges", title: "Without the layer" });
     for (const lane of this.#lanes)
       Object.assign(lane, { sent: 0, charges: 0, responses: [], section: element("section") });
@@ -53,6 +54,11 @@ export class Card {
     }
   }
 
+  /** Shows this in place of the number of charges, which the responses do not tell after a crash. */
+  headline(text) {
+    this.#card.querySelector(".sum b").textContent = text;
+  }
+
   /** Shows these words below the responses, in place of earlier ones, and scrolls to the card if it is out of view. */
   say(...words) {
     this.#words.replaceChildren(...words.filter(Boolean).map((text) => element("p", {}, text)));
@@ -78,12 +84,13 @@ async function sendIn(lane, payment, options) {
   return response;
 }
 
-/** Sends one request. `delay` asks for a charge that takes so many milliseconds. */
-async function exchange(path, { key, amount, customer }, { delay, signal } = {}) {
+/** Sends one request. `delay` asks for a charge that takes so many milliseconds, and `crash` for a crash. */
+async function exchange(path, { key, amount, customer, refund }, { delay, crash, signal } = {}) {
   const { quote } = document.body.dataset;
   const headers = { "Content-Type": "application/json", "Idempotency-Key": quote + key + quote };
   if (delay) headers["Demo-Delay-Ms"] = String(delay);
-  const body = JSON.stringify({ amount, currency: "EUR", customer_id: customer });
+  if (crash) headers["Demo-Crash"] = "yes";
+  const body = JSON.stringify({ amount, currency: "EUR", customer_id: customer, refund_if_interrupted: refund });
   const sent = { path, headers, body };
   try {
     const response = await fetch(path, { method: "POST", headers, body, signal });
@@ -123,7 +130,7 @@ function show({ title, sent, charges, responses, section }) {
 /** The raw messages of one exchange, for all that ended alike. */
 function details(responses) {
   const [{ kind, status, sent, raw }] = responses;
-  const title = status ? `${status} ${MEANINGS[kind]}` : "no response";
+  const title = status ? `${status} ${status === 500 ? "interrupted" : MEANINGS[kind]}` : "no response";
   const copy = element("button", { type: "button" }, "Copy as curl");
   copy.addEventListener("click", async () => {
     const command = curl(sent);

@@ -6,11 +6,16 @@ const form = document.getElementById("form").elements;
 /** The last payment, the last one that was charged, and the card of the last press of "Pay". */
 let last, paid, card;
 
-/** A new payment. All of its requests carry the same key. */
-function newPayment() {
+/** The payment in the form, with a new key. All of its requests carry the same key. */
+function readPayment() {
   const bytes = crypto.getRandomValues(new Uint8Array(8));
   const key = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-  last = { key, amount: Math.round(form.amount.valueAsNumber * 100), customer: form.customer.value };
+  return { key, amount: Math.round(form.amount.valueAsNumber * 100), customer: form.customer.value };
+}
+
+/** A new payment that "Retry" can send again. */
+function newPayment() {
+  last = readPayment();
   form.retry.disabled = form.change.disabled = false;
   return last;
 }
@@ -83,7 +88,41 @@ const actions = {
       again?.kind === "charged" && "The payment before the crash was charged twice.",
     );
   },
+
+  book: () => abandon("Never retry", false),
+  refund: () => abandon("Refund it", true),
 };
+
+/** Lets an order crash after its charge, and then only watches. */
+async function abandon(title, refund) {
+  const card = new Card(title, false, "/v1/orders");
+  const mine = { ...readPayment(), refund };
+  const { status, detail } = await card.send(mine, { crash: true });
+  if (status !== 500) return end(card, detail);
+  const crashed = "The card was charged, and the handler crashed before it booked the charge. Nobody retries.";
+  card.headline("Charged, not booked");
+  card.say(crashed, "The layer waits a few seconds for a retry…");
+  const { state, response } = await outcomeOf(mine);
+  if (!state) return end(card, crashed, "The order was not recovered. Keys in memory are lost if the server stops.");
+  const isBooked = state === "booked";
+  card.headline(isBooked ? "Booked" : response.refund ? "Refunded" : "No new charge");
+  await end(
+    card,
+    crashed,
+    isBooked && `The layer found the half-done order, and its recovery booked ${response.id.slice(0, 11)}.`,
+    response.refund && `The layer found the half-done order, and its recovery made the refund ${response.refund.slice(0, 11)}.`,
+  );
+}
+
+/** Waits, for a minute at most, until an order has a stored response. */
+async function outcomeOf({ key }) {
+  for (const deadline = performance.now() + 60_000; performance.now() < deadline; ) {
+    await new Promise((done) => setTimeout(done, 500));
+    const order = await fetch(`v1/orders/${key}`).then((response) => response.json()).catch(() => ({}));
+    if (order.response || order.status === 404) return order;
+  }
+  return {};
+}
 
 async function end(card, ...words) {
   await refresh();
