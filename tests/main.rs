@@ -220,6 +220,7 @@ mod faults {
     mod ground;
     mod instance;
     mod messages;
+    mod recovery;
     mod report;
 }
 

@@ -1,4 +1,4 @@
-//! A process of the payments example that ends with the tests, and can be killed, stopped, paused and started again.
+//! A process of a shop that ends with the tests, and can be killed, stopped, paused and started again.
 
 use std::{
     env, fs,
@@ -38,7 +38,8 @@ pub(crate) type Address = Arc<Mutex<Option<String>>>;
 
 #[derive(Debug)]
 pub(crate) struct Instance {
-    arguments: Vec<String>,
+    /// The program and its arguments.
+    command: Vec<String>,
     environment: Vec<(String, String)>,
     address: Address,
     running: Option<Running>,
@@ -51,8 +52,18 @@ struct Running {
 }
 
 impl Instance {
+    /// An instance of the payments example.
     pub(crate) fn new(arguments: Vec<String>, environment: Vec<(String, String)>) -> Self {
-        Self { arguments, environment, address: Address::default(), running: None }
+        let program = [env!("CARGO_BIN_EXE_payments"), "--listen", "127.0.0.1:0"].map(str::to_owned);
+        let command = program.into_iter().chain(arguments).collect();
+        Self { command, environment, address: Address::default(), running: None }
+    }
+
+    /// An instance that is this ignored test.
+    pub(crate) fn of_test(name: &str, environment: Vec<(String, String)>) -> Self {
+        let program = env::current_exe().unwrap();
+        let command = [program.to_str().unwrap(), "--exact", name, "--ignored", "--nocapture", "--quiet"];
+        Self { command: command.map(str::to_owned).into(), environment, address: Address::default(), running: None }
     }
 
     pub(crate) fn address(&self) -> Address {
@@ -63,7 +74,7 @@ impl Instance {
     pub(crate) fn start(&mut self) {
         let end = Instant::now() + PATIENCE;
         loop {
-            let running = Running::spawn(&self.arguments, &self.environment);
+            let running = Running::spawn(&self.command, &self.environment);
             match running.wait_for("listening on http://") {
                 Ok(address) => {
                     *self.address.lock().unwrap() = Some(address);
@@ -82,6 +93,13 @@ impl Instance {
         running.signal(Signal::SIGKILL);
         running.ended();
         self.start();
+    }
+
+    /// Kills the process and starts it again, unless another one has already taken its place.
+    pub(crate) fn kill_if_it_is(&mut self, process: u32) {
+        if self.running.as_ref().is_some_and(|running| running.process.as_raw() == process.cast_signed()) {
+            self.kill();
+        }
     }
 
     /// Tells the process to stop, and returns the code that it ended with.
@@ -124,8 +142,7 @@ pub(crate) async fn with<T: Send + 'static>(
 impl Running {
     fn spawn(arguments: &[String], environment: &[(String, String)]) -> Self {
         let mut command = Command::new("sh");
-        command.args(["-c", SUPERVISOR, "supervisor"]).arg(env!("CARGO_BIN_EXE_payments"));
-        command.args(["--listen", "127.0.0.1:0"]).args(arguments).envs(environment.iter().cloned());
+        command.args(["-c", SUPERVISOR, "supervisor"]).args(arguments).envs(environment.iter().cloned());
         let supervisor = example::Running::start(command.stdin(Stdio::piped()).stderr(Stdio::null()));
         let mut running = Self { supervisor, process: Pid::from_raw(0) };
         let process = running.wait_for("pid ").unwrap();

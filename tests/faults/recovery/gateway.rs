@@ -1,0 +1,145 @@
+//! A payment gateway that takes keys, remembers everything, and kills its callers at chosen points.
+//!
+//! It also keeps the books of shops without transactions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use axum::{Router, body::Bytes, routing::post};
+use serde::{Deserialize, Serialize};
+use tokio::{net::TcpListener, task::JoinSet, time::sleep};
+
+use super::shop::Route;
+use crate::faults::instance::{Shared, with};
+
+/// Where an instance is killed. It gets no reply to its call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Point {
+    /// Within the step `charge`, before the gateway acts.
+    Charging,
+    /// Within the step `charge`, after the gateway has acted.
+    Charged,
+    /// After the booking was written, and before its transaction or step has ended.
+    Booked,
+    /// Within the step `refund`, after the gateway has acted.
+    Refunded,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Call {
+    pub(super) order: usize,
+    pub(super) action: Action,
+    pub(super) record: String,
+    pub(super) attempt: u32,
+    pub(super) process: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Action {
+    /// Returns the charge for this key.
+    Charge(String),
+    /// Makes one refund for each key.
+    Refund(String),
+    /// Writes the row of this charge unless it has one, as a unique index does. Returns the state in the row.
+    Write { charge: String, state: String },
+    /// Only tells that the booking is in the open transaction.
+    Inserted,
+}
+
+/// All that is known of one request.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Order {
+    pub(super) route: Route,
+    pub(super) has_key: bool,
+    /// The kills that are still to come.
+    pub(super) kills: VecDeque<Point>,
+    pub(super) killed_attempts: Vec<u32>,
+    /// The key of its record, once it has called.
+    pub(super) key: Option<String>,
+    pub(super) charges: BTreeSet<String>,
+    pub(super) refunds: BTreeSet<String>,
+    rows: BTreeMap<String, String>,
+    /// Whether the client got 201.
+    pub(super) is_confirmed: bool,
+}
+
+pub(super) struct Gateway {
+    pub(super) url: String,
+    listener: Option<TcpListener>,
+    orders: Arc<Mutex<Vec<Order>>>,
+    server: JoinSet<()>,
+}
+
+impl Gateway {
+    pub(super) async fn bind() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        Self { url, listener: Some(listener), orders: Arc::default(), server: JoinSet::new() }
+    }
+
+    pub(super) fn serve(&mut self, instances: &[Shared]) {
+        // Weak, so that an open connection keeps no process alive.
+        let instances: Vec<_> = instances.iter().map(Arc::downgrade).collect();
+        let orders = Arc::clone(&self.orders);
+        let respond = async move |axum::extract::Path(instance): axum::extract::Path<usize>, call: Bytes| {
+            let call: Call = serde_json::from_slice(&call).unwrap();
+            let (process, latency) = (call.process, Duration::from_millis(call.order as u64 % 20));
+            let reply = orders.lock().unwrap()[call.order].take(call);
+            match (&reply, instances[instance].upgrade()) {
+                (None, Some(instance)) => with(&instance, move |instance| instance.kill_if_it_is(process)).await,
+                _ => sleep(latency).await,
+            }
+            reply.ok_or(http::StatusCode::GONE)
+        };
+        let (listener, app) = (self.listener.take().unwrap(), Router::new().route("/{instance}", post(respond)));
+        self.server.spawn(async { axum::serve(listener, app).await.unwrap() });
+    }
+
+    /// Returns the number of a new order.
+    pub(super) fn expect(&self, route: Route, has_key: bool, kills: &[Point]) -> usize {
+        let mut orders = self.orders();
+        orders.push(Order { route, has_key, kills: kills.iter().copied().collect(), ..Order::default() });
+        orders.len() - 1
+    }
+
+    pub(super) fn orders(&self) -> MutexGuard<'_, Vec<Order>> {
+        self.orders.lock().unwrap()
+    }
+}
+
+impl Order {
+    pub(super) fn bookings(&self) -> impl Iterator<Item = String> {
+        self.rows.iter().filter(|(_, state)| *state == "booked").map(|(charge, _)| charge.clone())
+    }
+
+    /// Acts on a call. Returns the reply, or `None` if the caller is to be killed.
+    fn take(&mut self, call: Call) -> Option<String> {
+        self.key = Some(call.record);
+        let (point, reply) = match call.action {
+            Action::Charge(key) => {
+                self.pass(Point::Charging, call.attempt)?;
+                self.charges.insert(format!("ch_{key}"));
+                (Point::Charged, format!("ch_{key}"))
+            }
+            Action::Refund(key) => {
+                self.refunds.insert(key);
+                (Point::Refunded, String::new())
+            }
+            Action::Write { charge, state } => (Point::Booked, self.rows.entry(charge).or_insert(state).clone()),
+            Action::Inserted => (Point::Booked, String::new()),
+        };
+        self.pass(point, call.attempt).map(|()| reply)
+    }
+
+    fn pass(&mut self, point: Point, attempt: u32) -> Option<()> {
+        if self.kills.front() != Some(&point) {
+            return Some(());
+        }
+        self.kills.pop_front();
+        self.killed_attempts.push(attempt);
+        None
+    }
+}
