@@ -9,7 +9,7 @@ use std::{
 use reqwest::{Client, StatusCode};
 use serde_json::Value;
 
-use crate::support::{example::Running, root};
+use crate::support::{calls::until, example::Running, root};
 
 /// The example at work on a port of its own.
 struct Shop {
@@ -46,7 +46,9 @@ fn value(metrics: &str, series: &str) -> u64 {
 async fn exported() -> BTreeMap<String, String> {
     let shop = Shop::open();
     shop.order("a", "3 umbrellas").await;
-    let metrics = shop.metrics().await;
+    // The gauges of half-done records come with the first search.
+    let searched = async || Some(shop.metrics().await).filter(|metrics| metrics.contains("half_done_oldest_seconds"));
+    let metrics = until("the store was searched", searched).await;
     let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     types.map(|(name, kind)| (name.to_owned(), kind.to_owned())).collect()
 }

@@ -5,6 +5,7 @@ mod deliveries;
 mod drivers;
 mod endings;
 mod exporter;
+mod half_done;
 mod older;
 mod recommended;
 mod subscriber;
