@@ -23,9 +23,10 @@ impl<S> IdempotencyLayer<S> {
     /// [receipt](Attempt::commit_once). A background task finds it, [waits for a retry](Self::recover_after), and then
     /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says. The function gets an [`Attempt`] with the
     /// same steps, gateway keys and transaction as a retry. The request itself is not stored, so save what the function
-    /// needs in a step.
+    /// needs in a step. The function is cloned for each call, so an `async move` closure can use a pool.
     ///
-    /// * `Ok` stores the response for later retries, and commits the [transaction](Self::transactional).
+    /// * `Ok` stores the response for later retries, for at least seven days, and commits the
+    ///   [transaction](Self::transactional).
     /// * `Err`, a panic, or a response that asks for a retry, such as a 5xx, leaves the record for another try. The error
     ///   is logged.
     ///
@@ -55,13 +56,13 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the name is blank.
     #[must_use]
     #[track_caller]
-    pub fn recover<F>(mut self, name: &str, function: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
+    pub fn recover<F>(mut self, name: &str, function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<Response<Bytes>, BoxError>> + Send + 'static,
     {
         let config = Arc::new(self.shared.config.clone());
         self.engine_mut().set_recovery(Recovery::new(name, move |attempt| {
-            let (response, config) = (function(attempt), Arc::clone(&config));
+            let (response, config) = (function.clone()(attempt), Arc::clone(&config));
             async move {
                 let (head, body) = response.await?.into_parts();
                 let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);

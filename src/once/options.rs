@@ -34,13 +34,17 @@ impl Once {
     /// Panics if the name is blank.
     #[must_use]
     #[track_caller]
-    pub fn recover<T, F>(mut self, name: &str, function: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
+    pub fn recover<T, F>(
+        mut self,
+        name: &str,
+        function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
+    ) -> Self
     where
         T: Serialize,
         F: Future<Output = Result<T, BoxError>> + Send + 'static,
     {
         EngineMut(&mut self.engine).set_recovery(Recovery::new(name, move |attempt| {
-            let result = function(attempt);
+            let result = function.clone()(attempt);
             async move { Ok(stored_result(serde_json::to_string(&result.await?)?)) }
         }));
         self

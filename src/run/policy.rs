@@ -27,7 +27,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
 
 /// The minimum time for which a half-done record is kept, if a task searches for such records.
-const SHORTEST_HALF_DONE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub(super) const SHORTEST_HALF_DONE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
 const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);

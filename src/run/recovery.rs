@@ -16,7 +16,7 @@ use tower::BoxError;
 pub(super) use self::search::Search;
 use super::{
     Attempt, Claimant, Ending, Engine, Function, Meaning, OnOutage, Ownership, Recognize, Report, Run, Work,
-    ownership::Tenure,
+    ownership::Tenure, policy::SHORTEST_HALF_DONE,
 };
 use crate::{
     fingerprint::Digest,
@@ -64,6 +64,8 @@ impl Engine {
         let Some(mut recovery) = self.policy.recovery.clone() else { return };
         let mut engine = self.for_runs_without_retries();
         (engine.policy.is_recovering, engine.policy.outage) = (true, OnOutage::Refuse);
+        // The record was to be kept so long, and its recovery must not let a late retry run again any sooner.
+        engine.policy.retention = engine.policy.retention.max(SHORTEST_HALF_DONE);
         let mut claimant = Claimant::new(&Arc::new(engine), id, abandoned.fingerprint, MustFinish::default());
         claimant.claim.replaces = Some(abandoned.token);
         // If it has no turn, it leaves the record as it is.

@@ -59,7 +59,7 @@ pub(super) async fn refund(attempt: Attempt, refunds: Runs) -> Result<Response<B
 pub(super) fn refunding<S>(layer: IdempotencyLayer<S>, name: &str) -> (IdempotencyLayer<S>, Runs) {
     let refunds = Runs::default();
     let own = refunds.clone();
-    (layer.recover(name, move |attempt| refund(attempt, own.clone())), refunds)
+    (layer.recover(name, async move |attempt| refund(attempt, own).await), refunds)
 }
 
 pub(super) async fn is_completed(layer: &IdempotencyLayer<impl Store>, key: &str) -> bool {

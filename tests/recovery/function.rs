@@ -17,8 +17,9 @@ async fn a_charge_that_nobody_retries_is_refunded_after_five_minutes() {
     assert_eq!(refunds.total(), 0);
     sleep(3 * MINUTE).await;
     assert_eq!(refunds.total(), 2);
-    assert_eq!(pay(&layer, "k").await, (410, format!("refunded {charge}")));
     assert!(matches!(layer.status(&id("idle")).await.unwrap(), KeyStatus::Interrupted));
+    sleep(6 * DAY).await;
+    assert_eq!(pay(&layer, "k").await, (410, format!("refunded {charge}")));
 }
 
 #[tokio::test(start_paused = true)]
