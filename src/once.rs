@@ -144,9 +144,7 @@ impl Once {
     ///
     /// Fails if the store does. [`StoreError::is_rejected`] if the work is done, but its result is not a `T`.
     pub async fn status<T: DeserializeOwned>(&self, id: &RecordId) -> Result<KeyStatus<T>, StoreError> {
-        self.engine
-            .status(id, |stored| future::decode(stored.status(), &stored.body()).map_err(StoreError::rejected))
-            .await
+        self.engine.status(id, |stored| serde_json::from_slice(&stored.body()).map_err(StoreError::rejected)).await
     }
 
     /// Stores the result of interrupted work, after you have found out what it did. Later calls get this result, so it

@@ -45,8 +45,7 @@ pub enum OnceError<E> {
     Refused(Rejection),
     /// The work was done earlier, but its result does not have the type that you asked for. Another version of your
     /// program may have written it. The call that did the work gets this too, if its result cannot be read back from
-    /// JSON or comes back changed. So does each call of a key that was settled with an error status. The work does not run
-    /// again.
+    /// JSON or comes back changed. The work does not run again.
     Unreadable {
         /// The stored result.
         json: Bytes,

@@ -137,10 +137,10 @@ impl<T, E> OnceFuture<T, E> {
                 Performed::Unguarded | Performed::Worked { .. } => {
                     (job.result.expect("the work has returned").map(Ran::Now), None)
                 }
-                Performed::Verdict(response) => (read(response.status(), response.into_body()), None),
+                Performed::Verdict(response) => (read(response.into_body()), None),
                 Performed::Reply(Reply::Stored(stored)) => {
                     observe::set_outcome(observe::Outcome::Replayed);
-                    (read(stored.status(), stored.body()), None)
+                    (read(stored.body()), None)
                 }
                 Performed::Reply(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
             };
@@ -250,16 +250,8 @@ fn explain<E>(error: OnceError<E>, claimant: Option<&Claimant>, cause: Option<St
     DetailedError { error, retry_after, attempt, cause }
 }
 
-fn read<T: DeserializeOwned, E>(status: StatusCode, json: Bytes) -> Result<Ran<T>, OnceError<E>> {
-    decode(status, &json).map(Ran::Earlier).map_err(|error| OnceError::Unreadable { json, error })
-}
-
-/// The body of an error is no result, even if it has the right type.
-pub(super) fn decode<T: DeserializeOwned>(status: StatusCode, json: &[u8]) -> serde_json::Result<T> {
-    if status.as_u16() >= 400 {
-        return Err(serde_json::Error::custom(format_args!("its key was settled with the error {status}")));
-    }
-    serde_json::from_slice(json)
+fn read<T: DeserializeOwned, E>(json: Bytes) -> Result<Ran<T>, OnceError<E>> {
+    serde_json::from_slice(&json).map(Ran::Earlier).map_err(|error| OnceError::Unreadable { json, error })
 }
 
 fn refuse<E>(rejection: Rejection) -> OnceError<E> {

@@ -155,14 +155,12 @@ async fn a_store_with_only_the_required_methods_refuses_and_keeps_its_response()
 }
 
 #[tokio::test]
-async fn once_does_not_take_a_settled_error_for_a_result() {
+async fn once_reads_the_result_of_a_settled_key_whatever_its_status() {
     let layer = layer(MemoryStore::new());
     let once = Once::from(layer.clone());
     interrupt(&once, "tenant", "k").await;
     let declined = Response::builder().status(402).body("\"declined\"".into()).unwrap();
     assert_eq!(layer.settle(&id("k"), &declined).await.unwrap(), Settled::Done);
-    let ran = work(&once, "tenant", "k").await;
-    assert!(matches!(&ran, Err(OnceError::Unreadable { error, .. }) if error.to_string().contains("402")), "{ran:?}");
-    let status: Result<KeyStatus<String>, _> = once.status(&id("k")).await;
-    assert!(status.unwrap_err().is_rejected());
+    assert_eq!(work(&once, "tenant", "k").await.unwrap(), Ran::Earlier("declined".to_owned()));
+    assert_eq!(once.status(&id("k")).await.unwrap(), KeyStatus::Completed("declined".to_owned()));
 }

@@ -64,7 +64,9 @@ pub(crate) async fn check_json(
     // With an input, the fingerprint of `Once` looks like that of a request.
     let is_once = record.fingerprint.as_bytes() == &[0; 32];
     if is_once && response.status().as_u16() >= 400 {
-        return Err(Failure::Usage("the key belongs to Once, which cannot read an error; use --result".to_owned()));
+        return Err(Failure::Usage(
+            "the key belongs to Once, which would take this error for a result; use --result".to_owned(),
+        ));
     }
     let reason = match headers.get(CONTENT_TYPE) {
         _ if parse_json(body).is_ok() => return Ok(None),
