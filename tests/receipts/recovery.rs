@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use tower_idempotency::{Attempt, KeyStatus, Once};
 
 use super::app::Shop;
-use crate::support::{sockets::until, sqlite::PATIENCE};
+use crate::support::{calls::until, sqlite::PATIENCE};
 
 fn instance(shop: &Shop) -> Once {
     let once = Once::new(shop.store.clone()).store_timeout(PATIENCE).lease(Duration::from_secs(1));
@@ -32,7 +32,8 @@ async fn a_crash_after_a_receipt_is_recovered() {
         crashed.await.unwrap();
         let once = instance(&shop).recover_after(Duration::from_millis(100));
         let id = once.key("orders", "k").id().unwrap();
-        let is_recovered = async || once.status(&id).await.unwrap() == KeyStatus::Completed("anna".to_owned());
+        let is_recovered =
+            || async { (once.status(&id).await.unwrap() == KeyStatus::Completed("anna".to_owned())).then_some(()) };
         until("the function stores the result of the receipt", is_recovered).await;
         assert_eq!(shop.charges().await, ["anna"]);
     }

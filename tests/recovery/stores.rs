@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tower_idempotency::{MySqlTransaction, PostgresTransaction, SqliteTransaction};
 
 use super::app::*;
-use crate::support::{fresh::Fresh, sql::Home};
+use crate::support::{calls::until, fresh::Fresh, sql::Home};
 
 const SOON: Duration = Duration::from_millis(100);
 
@@ -18,7 +18,7 @@ async fn three_instances_refund_each_charge_once() {
             assert_eq!(pay(layer, &key.to_string()).await.0, 504);
         }
         for key in (0..20).map(|key| key.to_string()) {
-            until("the charge is refunded", async || is_completed(layer, &key).await).await;
+            until("the charge is refunded", || async { is_completed(layer, &key).await.then_some(()) }).await;
             assert_eq!(pay(layer, &key).await.0, 410);
         }
         assert_eq!(instances.iter().map(|(_, refunds)| refunds.total()).sum::<usize>(), 20);
@@ -45,7 +45,7 @@ async fn the_writes_of_the_function_commit_with_its_response() {
             }
         });
         pay(&layer, "k").await;
-        until("the order is booked", async || is_completed(&layer, "k").await).await;
+        until("the order is booked", || async { is_completed(&layer, "k").await.then_some(()) }).await;
         assert_eq!(pool.column("select cast(attempt as char) from orders", 0).await, ["3"]);
     }
 }

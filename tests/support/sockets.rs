@@ -231,12 +231,3 @@ pub(crate) fn eventually(condition: impl Fn() -> bool) -> impl Future<Output = (
         }
     }
 }
-
-/// The same for a condition that asks a server.
-pub(crate) async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < PATIENCE, "it does not come true that {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
