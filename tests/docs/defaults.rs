@@ -34,6 +34,7 @@ fn setters() -> BTreeMap<String, String> {
         "src/layer/options/requests.rs",
         "src/layer/options/responses.rs",
         "src/layer/options/runs.rs",
+        "src/layer/recovery.rs",
         "src/layer/scope.rs",
         "src/layer/senders.rs",
     ]
@@ -58,6 +59,7 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
         ("response_limit", _) => layer.response_limit(bytes()),
         ("lease", _) => layer.lease(time()),
         ("retention", _) => layer.retention(time()),
+        ("recover_after", _) => layer.recover_after(time()),
         ("store_timeout", _) => layer.store_timeout(time()),
         ("stream_grace_period", _) => layer.stream_grace_period(time()),
         ("key_syntax", "KeySyntax::new()") => layer.key_syntax(KeySyntax::new()),
@@ -96,6 +98,7 @@ fn every_documented_default_is_the_real_one() {
             (_, "no preset") if defaults.contains(" preset: None") => continue,
             // It sets the field of `scope`.
             ("scope_async" | "scope_cookie", "none") if defaults.contains(" scope: None") => continue,
+            ("recover", "none") if defaults.contains(" recovery: None") => continue,
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
             // `http::stream_ends` measures it.

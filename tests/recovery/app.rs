@@ -6,7 +6,7 @@ pub(super) use std::{
 };
 
 pub(super) use http::Response;
-pub(super) use tokio::time::sleep;
+pub(super) use tokio::time::{advance, sleep};
 pub(super) use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, MemoryStore, OnAbandoned, Once, Store};
 
 pub(super) use crate::support::sockets::{PATIENCE, Runs};

@@ -18,7 +18,7 @@ async fn a_charge_that_nobody_retries_is_refunded_after_five_minutes() {
     sleep(3 * MINUTE).await;
     assert_eq!(refunds.total(), 2);
     assert!(matches!(layer.status(&id("idle")).await.unwrap(), KeyStatus::Interrupted));
-    sleep(6 * DAY).await;
+    advance(6 * DAY).await;
     assert_eq!(pay(&layer, "k").await, (410, format!("refunded {charge}")));
 }
 
@@ -29,7 +29,8 @@ async fn a_restarted_service_recovers_without_a_request_and_with_its_last_option
     sleep(10 * MINUTE).await;
     let (layer, refunds) = refunding(layer(store), "payments");
     let layer = layer.on_abandoned(OnAbandoned::Refuse).retention(30 * DAY);
-    sleep(29 * DAY).await;
+    sleep(MINUTE).await;
+    advance(29 * DAY).await;
     assert_eq!((refunds.total(), pay(&layer, "k").await.0), (1, 410));
 }
 
@@ -75,7 +76,7 @@ async fn each_function_gets_only_the_records_of_its_own_layer() {
     };
     let once = Once::from(payments.clone());
     once.key("shop", "e").run(work).await.unwrap_err();
-    sleep(DAY).await;
+    sleep(60 * MINUTE).await;
     assert_eq!([paid.total(), paid_out.total()], [1, 2]);
     assert!(!is_completed(&base, "d").await && !is_completed(&base, "e").await);
 }

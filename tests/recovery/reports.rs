@@ -12,7 +12,7 @@ async fn the_recommended_layer_keeps_half_done_records_for_seven_days_also_witho
     for key in ["k", "", "idle"] {
         pay(&layer, key).await;
     }
-    sleep(7 * DAY - MINUTE).await;
+    advance(7 * DAY - MINUTE).await;
     let kept = store.list(&Filter::new(), None, 1000).await.unwrap().records;
     assert!(kept.len() == 2 && kept.iter().all(|record| record.key.as_str() != "idle"), "{kept:?}");
 }
