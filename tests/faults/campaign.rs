@@ -12,6 +12,7 @@ use std::{
 
 use fastrand::Rng;
 use tokio::{
+    sync::{Semaphore, SemaphorePermit},
     task::{JoinHandle, JoinSet},
     time::{Instant, sleep, timeout},
 };
@@ -52,6 +53,13 @@ pub(crate) fn duration() -> Duration {
 /// Whether `scripts/faults` runs the campaign.
 pub(crate) fn is_long() -> bool {
     env::var_os("FAULTS_SECONDS").is_some()
+}
+
+/// Waits until few other campaigns run. With a dozen at once on two processors, requests take longer than their leases.
+pub(crate) async fn take_turn() -> Option<SemaphorePermit<'static>> {
+    static TURNS: Semaphore = Semaphore::const_new(4);
+    // `scripts/faults` chooses how many run at once.
+    if is_long() { None } else { TURNS.acquire().await.ok() }
 }
 
 /// The seed of the schedule and of the clients; what the machine does in between is its own affair.
@@ -164,11 +172,12 @@ pub(crate) struct Campaign {
     pub(crate) ground: Arc<Ground>,
     instances: Vec<Shared>,
     pub(crate) crowd: Arc<Crowd>,
+    _turn: Option<SemaphorePermit<'static>>,
 }
 
 impl Campaign {
     pub(crate) async fn start(ground: Ground, manners: Manners) -> Self {
-        let ground = Arc::new(ground);
+        let (ground, turn) = (Arc::new(ground), take_turn().await);
         let clocks = clocks(&ground);
         let mut instances = Vec::new();
         for (number, clock) in clocks.into_iter().enumerate() {
@@ -179,7 +188,7 @@ impl Campaign {
             instances.push(instance);
         }
         let addresses = instances.iter().map(|instance| instance.lock().unwrap().address()).collect();
-        let campaign = Self { ground, instances, crowd: Arc::new(Crowd::new(addresses, manners)) };
+        let campaign = Self { ground, instances, crowd: Arc::new(Crowd::new(addresses, manners)), _turn: turn };
         campaign.check_the_clocks(clocks).await;
         campaign
     }

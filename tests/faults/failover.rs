@@ -84,23 +84,23 @@ async fn fail_over(ground: Ground, replication: Replication, seed: u64) -> Vec<S
     if is_long() {
         faults = campaign.break_things(random.fork(), Duration::from_secs(2)).await;
     }
-    until_paid(&campaign).await;
+    until_paid(&campaign, "before the failover").await;
     campaign.ground.until_the_replica_has_tables().await;
     campaign.ground.replica().link.silence(true);
     match replication {
         // This is the length of the fault. Leases last 500 ms.
         Replication::Synchronous => sleep(Duration::from_millis(random.u64(..1000))).await,
-        Replication::Asynchronous => until_paid(&campaign).await,
+        Replication::Asynchronous => until_paid(&campaign, "without the replica").await,
     }
     campaign.ground.fail_over().await;
     faults.push("Failover".to_owned());
-    until_paid(&campaign).await;
+    until_paid(&campaign, "after the failover").await;
     campaign.verdict(clients, seed, faults).await
 }
 
 /// Waits until more keys have got their first response than there are clients.
-async fn until_paid(campaign: &Campaign) {
+async fn until_paid(campaign: &Campaign, when: &str) {
     let paid = || campaign.crowd.answers.seen().keys.values().filter(|answers| !answers.is_empty()).count();
     let goal = paid() + 60;
-    until("clients pay", async || (paid() >= goal).then_some(())).await;
+    until(&format!("clients pay {when}"), async || (paid() >= goal).then_some(())).await;
 }

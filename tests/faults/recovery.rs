@@ -26,7 +26,7 @@ use self::{
 };
 use crate::{
     faults::{
-        campaign::{INSTANCES, duration, is_long, seed},
+        campaign::{INSTANCES, duration, is_long, seed, take_turn},
         fault::Fault,
         ground::{Ground, Mode},
         instance::{Address, Instance, Shared, with},
@@ -68,6 +68,7 @@ fn modes() -> impl Iterator<Item = Mode> {
 }
 
 async fn run(ground: Ground) {
+    let _turn = take_turn().await;
     let (seed, campaign) = (seed(), Campaign::start(ground).await);
     let is_over = AtomicBool::new(false);
     let clients = join_all((0..CLIENTS).map(|number| campaign.pay_until(&is_over, seed ^ (number + 1))));
