@@ -43,7 +43,8 @@ async fn a_step_that_was_cut_off_gets_the_same_key_for_the_gateway() {
         async move {
             let steps = attempt.steps().await?;
             assert_eq!(Vec::from_iter(steps.iter().map(|step| (step.name(), step.is_finished()))), [("charge", false)]);
-            attempt.step("charge", async |key| Ok::<_, String>(keys.lock().unwrap().push(key))).await?;
+            let key = attempt.step("charge", async |key| Ok::<_, String>(key)).await?;
+            keys.lock().unwrap().push(key);
             Ok(7)
         }
     });
