@@ -89,8 +89,8 @@ async fn is_left_to_recovery(setup: &Setup, store: &MemoryStore, ledger: &Ledger
     let id = RecordId::new("shop".into(), IdempotencyKey::new(&setup.key).unwrap());
     for _ in 0..30 {
         let Some(record) = store.lookup(&id).await.unwrap() else { return false };
-        let is_half_done =
-            !record.decode_steps().unwrap().is_empty() || ledger.lock().receipts.contains_key(&setup.key);
+        let is_half_done = !record.decode_steps().unwrap().is_empty()
+            || ledger.lock().receipts.get(&setup.key).is_some_and(|all| !all.is_empty());
         match record.state {
             State::InFlight { .. } => {}
             State::Abandoned { since } if is_half_done => {
