@@ -142,7 +142,7 @@ impl<'a> Call<'a> {
                                connection can write";
             return Err(Failure::Store(StoreError::rejected(WHY)));
         }
-        run.load_steps().await?;
+        run.load_steps().await.inspect_err(|_| run.journal().unread.push(name.to_owned()))?;
         let must_announce: fn(&Journal, &str) -> bool = match part {
             // Retries have to be refused before a new step of a recovery can take effect.
             _ if policy.is_recovering => Journal::is_unnamed,

@@ -27,6 +27,8 @@ pub(in crate::run) struct Journal {
     skipped: HashSet<String>,
     /// The names whose latest call has reported a failure of the engine.
     failed: HashSet<String>,
+    /// The steps that failed because those of earlier attempts could not be read. The journal does not have them yet.
+    pub(super) unread: Vec<String>,
     /// Whether a name was used twice. No later call makes up for that.
     has_clash: bool,
     /// How many finished steps a write contained that timed out. In a store that keeps no versions, it may still arrive
@@ -129,6 +131,15 @@ impl Journal {
                 self.missing.pop_first();
             }
             self.keep_from_retries();
+        }
+        // If a later step finishes without them, the next attempt would take them for renamed ones.
+        if self.missing.is_empty() {
+            for unread in std::mem::take(&mut self.unread) {
+                if !self.positions.contains_key(&unread) {
+                    self.keep_from_retries();
+                    self.position(&unread);
+                }
+            }
         }
         let index = self.position(name);
         let Step { stored, stage, .. } = &mut self.steps[index];
