@@ -44,7 +44,7 @@ pub(crate) mod sql {
     use super::Ledger;
     use crate::charges::{Charge, Problem};
 
-    /// Reads the table of the release d6770f4, which has a column for each field.
+    /// Reads the table of version 0.1.0, which has a column for each field.
     const OLDER: &str = "select id, amount, currency, customer_id, created_at, attempt from charges order by position";
     type OlderRow = (String, i64, String, String, i64, Option<i64>);
 

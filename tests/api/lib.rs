@@ -6,11 +6,11 @@
 #![allow(dead_code, deprecated, unused_imports, clippy::all, reason = "frozen code that is only compiled")]
 
 #[rustfmt::skip]
-mod release_61e1f3f;
+mod release_0_1_0;
 #[rustfmt::skip]
-mod release_6393538;
+mod release_0_1_1;
 #[rustfmt::skip]
-mod release_d6770f4;
+mod release_0_1_2;
 
 mod prelude {
     pub(crate) use std::{

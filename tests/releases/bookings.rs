@@ -1,4 +1,4 @@
-//! The part of the shop that has items and receipts, which came with 6393538.
+//! The part of the shop that has items and receipts, which came with 0.1.2.
 
 use std::sync::{Mutex, OnceLock};
 

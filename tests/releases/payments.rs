@@ -41,13 +41,13 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
 /// The example runs in transactional mode.
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_61e1f3f_shares_its_payments_in_both_directions() {
+async fn a_build_of_0_1_1_shares_its_payments_in_both_directions() {
     share_payments_with("61e1f3f").await;
 }
 
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_6393538_shares_its_payments_in_both_directions() {
+async fn a_build_of_0_1_2_shares_its_payments_in_both_directions() {
     share_payments_with("6393538").await;
 }
 

@@ -12,38 +12,38 @@ use super::{
 const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
 #[tokio::test]
-async fn records_of_d6770f4_work_with_and_without_migrate() {
+async fn records_of_0_1_0_work_with_and_without_migrate() {
     retry_from_dumps("d6770f4").await;
 }
 
 #[tokio::test]
-async fn records_of_61e1f3f_work_with_and_without_migrate() {
+async fn records_of_0_1_1_work_with_and_without_migrate() {
     retry_from_dumps("61e1f3f").await;
 }
 
 /// Its interrupted runs have items and receipts, which must not run again.
 #[tokio::test]
-async fn records_of_6393538_work_with_and_without_migrate() {
+async fn records_of_0_1_2_work_with_and_without_migrate() {
     retry_from_dumps("6393538").await;
 }
 
-/// So 61e1f3f can read them. This test needs no build of the release.
+/// So 0.1.1 can read them. This test needs no build of the release.
 #[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_61e1f3f_wrote() {
+async fn new_records_have_the_bytes_that_0_1_1_wrote() {
     compare_new_records("61e1f3f", 31).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_6393538_wrote() {
+async fn new_records_have_the_bytes_that_0_1_2_wrote() {
     compare_new_records("6393538", 52).await;
 }
 
 #[tokio::test]
-async fn no_caller_gets_a_record_that_61e1f3f_wrote_for_another() {
+async fn no_caller_gets_a_record_that_0_1_1_wrote_for_another() {
     let (shop, _database) = shop_after("61e1f3f").await;
     let modes = ["plain header", "plain json", "plain multipart", "plain custom"].map(|mode| Order::new(mode, "paid"));
     for order in modes.into_iter().chain(["paid", "running", "interrupted"].map(|ending| Order::new("plain", ending))) {
-        // The fingerprint of d6770f4 does not tell the first three from the owner.
+        // The fingerprint of 0.1.0 does not tell the first three from the owner.
         for caller in [
             &[("cookie", "session=bob")][..],
             &[("x-api-key", "bob")],
@@ -71,7 +71,7 @@ async fn a_record_stays_in_its_scope() {
 }
 
 #[tokio::test]
-async fn a_record_of_d6770f4_knows_its_caller_by_authorization_alone() {
+async fn a_record_of_0_1_0_knows_its_caller_by_authorization_alone() {
     let (shop, _database) = shop_after("d6770f4").await;
     let order = Order::new("plain", "paid");
     for other in ["Bearer bob", ""] {
@@ -93,9 +93,9 @@ async fn an_interrupted_record_can_be_settled_or_released() {
     }
 }
 
-/// Otherwise 61e1f3f could not continue the run, or would send the gateway other keys.
+/// Otherwise 0.1.1 could not continue the run, or would send the gateway other keys.
 #[tokio::test]
-async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_61e1f3f() {
+async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_1() {
     let order = Order::new("plain", "interrupted");
     for store in STORES {
         let mut results = Vec::new();
@@ -116,14 +116,14 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_61e1
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_61e1f3f_shares_a_store_in_both_directions() {
+async fn a_build_of_0_1_1_shares_a_store_in_both_directions() {
     share_stores_with("61e1f3f").await;
 }
 
 /// Each version finishes the runs that the other one interrupted after steps, items and receipts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_6393538_shares_a_store_in_both_directions() {
+async fn a_build_of_0_1_2_shares_a_store_in_both_directions() {
     share_stores_with("6393538").await;
 }
 

@@ -42,7 +42,7 @@ const REQUESTS: &[(&str, &str, &str, Headers, &str)] = &[
     ("cookies", "POST", "/charges", &[("cookie", "b=1;  a=2"), ("x-api-key", "k"), ("cookie", "c=3")], "text"),
 ];
 
-/// Requests for the options of 6393538. Each has a key in its header and in its body.
+/// Requests for the options of 0.1.2. Each has a key in its header and in its body.
 const EVENTS: &[(&str, &str, Headers, &str)] = &[
     ("string", "/charges", &[JSON], r#"{"id":"evt \u0031","data":{"a/b":"x:y%"},"amount":10.50}"#),
     ("integer", "/v1/charges?b=x+y&a=%31", &[JSON], r#"{ "data": { "a/b": -7 }, "id": 9007199254740993, "to": "é" }"#),
@@ -102,7 +102,7 @@ async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_rele
 }
 
 #[tokio::test]
-async fn semantic_fingerprints_are_those_of_6393538() {
+async fn semantic_fingerprints_are_those_of_0_1_2() {
     let modes = [("semantic", Fingerprinter::new().semantic()), ("body", Fingerprinter::new().semantic_body())];
     let form: Headers = &[("content-type", "application/x-www-form-urlencoded")];
     let form = ("url-encoded", "POST", "/charges?z=1&a=x+y&a=%32", form, "b=%C3%A9&a=x+y&a");
@@ -119,7 +119,7 @@ async fn semantic_fingerprints_are_those_of_6393538() {
 }
 
 #[tokio::test]
-async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_6393538() {
+async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_0_1_2() {
     let senders: [(_, SetUp); 6] = [
         ("plain", |layer| layer),
         ("header", |layer| layer.key_source(KeySource::header(HeaderName::from_static("idempotency-key")))),
@@ -140,7 +140,7 @@ async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_6393538()
 }
 
 #[tokio::test]
-async fn stored_items_and_their_keys_are_those_of_6393538() {
+async fn stored_items_and_their_keys_are_those_of_0_1_2() {
     let store = Arc::new(MemoryStore::new());
     let work = Once::new(store.clone()).key_from("orders", 7001).input("two chairs");
     let id = work.id().unwrap();

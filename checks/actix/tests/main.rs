@@ -7,8 +7,8 @@ mod forms;
 mod handlers;
 #[rustfmt::skip]
 #[allow(opaque_hidden_inferred_bound, reason = "it names the types of the extractors")]
-#[path = "../../../tests/api/release_6393538_actix.rs"]
-mod release_6393538;
+#[path = "../../../tests/api/release_0_1_2_actix.rs"]
+mod release_0_1_2;
 mod outer;
 mod recommended;
 mod scopes;

@@ -26,7 +26,7 @@ impl Hashing {
         })
     }
 
-    /// Returns the fingerprint that the release d6770f4 stored for a request. It is compared, but never stored.
+    /// Returns the fingerprint that version 0.1.0 stored for a request. It is compared, but never stored.
     ///
     /// It ignores all credentials but `Authorization`, so it must never match a newer record. The flag ensures that,
     /// because it is the opposite of the one in [`new`](Self::new) and follows only delimited fields. Inputs can be equal

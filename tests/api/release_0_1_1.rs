@@ -1,4 +1,4 @@
-//! Every public item of the release 61e1f3f, generated from its rustdoc JSON.
+//! Every public item of the release 0.1.1, generated from its rustdoc JSON.
 
 mod abandoned {
     use crate::prelude::*;

@@ -1,6 +1,6 @@
-//! The public items of the release d6770f4 that differ from those of 61e1f3f, generated from its rustdoc JSON.
+//! The public items of the release 0.1.0 that differ from those of 0.1.1, generated from its rustdoc JSON.
 //!
-//! Where the two conflict, 61e1f3f stands. `docs/upgrading.md` lists those items, and they are left out here.
+//! Where the two conflict, 0.1.1 stands. `docs/upgrading.md` lists those items, and they are left out here.
 
 mod ask {
     use crate::prelude::*;

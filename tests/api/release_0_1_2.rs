@@ -1,4 +1,4 @@
-//! What the release 6393538 adds to the public items of the earlier ones, generated from its rustdoc JSON.
+//! What the release 0.1.2 adds to the public items of the earlier ones, generated from its rustdoc JSON.
 
 mod attempt {
     use crate::prelude::*;
