@@ -1,14 +1,56 @@
-//! Erases results, and forgets keys so that their work runs again.
+//! What an application can do with a running `Once`: drain it, and look up, settle, release, erase or forget keys.
 
-use super::Once;
+use std::{sync::Arc, time::Duration};
+
+use serde_core::{Serialize, de::DeserializeOwned};
+
+use super::{Once, future};
 use crate::{
     key::Scope,
-    run::{Erased, Settled},
+    run::{Erased, KeyStatus, Settled},
     store::{RecordId, StoreError},
 };
 
-/// Erasing and forgetting. [`OnceKey::id`](crate::OnceKey::id) gives you the `id`.
+/// Operating a running `Once`. [`OnceKey::id`](crate::OnceKey::id) gives you the `id` of a key.
 impl Once {
+    /// Returns what became of a key, and runs nothing. Inputs are not compared.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does. [`StoreError::is_rejected`] if the work is done, but its result is not a `T`.
+    pub async fn status<T: DeserializeOwned>(&self, id: &RecordId) -> Result<KeyStatus<T>, StoreError> {
+        self.engine.status(id, |stored| serde_json::from_slice(&stored.body()).map_err(StoreError::rejected)).await
+    }
+
+    /// Stores the result of interrupted work, after you have found out what it did. Later calls get this result, so it
+    /// must have the type that they expect.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does, or if the result cannot be written as JSON.
+    pub async fn settle<T: Serialize + ?Sized>(&self, id: &RecordId, result: &T) -> Result<Settled, StoreError> {
+        let json = serde_json::to_string(result).map_err(StoreError::rejected)?;
+        self.engine.settle(id, future::stored_result(json)).await
+    }
+
+    /// Frees the key of interrupted work, after you have found out that it did nothing. The next call runs as attempt 1,
+    /// **and runs finished steps again**.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does.
+    pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
+        self.engine.release(id).await
+    }
+
+    /// Waits until all work has ended and its results are stored, for at most `deadline`. Returns how many runs are
+    /// left. See [`IdempotencyLayer::drain`](crate::IdempotencyLayer::drain).
+    #[must_use = "what is left is lost when the runtime ends"]
+    pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
+        let executions = Arc::clone(&self.engine.executions);
+        async move { executions.drain(deadline).await }
+    }
+
     /// Drops the result of finished work, and keeps its key. Later calls do not run, and get
     /// [`NotReplayable`](crate::Rejection::NotReplayable).
     ///

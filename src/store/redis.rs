@@ -26,10 +26,12 @@ use redis::{
 
 use crate::store::batch::Batcher;
 
+// First, because rustdoc shows methods in the order of their modules.
+mod connect;
+
 mod adapter;
 mod check;
 mod claims;
-mod connect;
 mod driver;
 mod forgetting;
 mod listing;
@@ -132,14 +134,6 @@ pub struct RedisStore<C: RedisConnection = ConnectionManager> {
 }
 
 impl<C: RedisConnection> RedisStore<C> {
-    /// Stores records on one server, under names that begin with `idempotency:`. Sends nothing yet.
-    ///
-    /// Prefer [`connect`](RedisStore::connect), because the store cannot replace a connection that you give it.
-    #[must_use]
-    pub fn new(connection: C) -> Self {
-        Self::with(connection, None)
-    }
-
     fn with(connection: C, cluster: Option<Cluster>) -> Self {
         let prefix = DEFAULT_PREFIX.into();
         let writes = Writes {
@@ -198,17 +192,6 @@ impl<C: RedisConnection> RedisStore<C> {
             writes.connection = connection;
             writes.wait = Some(Wait { replicas, timeout });
         })
-    }
-}
-
-impl RedisStore<ClusterConnection> {
-    /// Stores records in a cluster. Each record is one key, so each step affects one slot.
-    ///
-    /// If a slot moves to another node, calls follow it. If a primary is lost, calls to its slots fail until a replica
-    /// is promoted. Prefer [`connect_cluster`](RedisStore::connect_cluster), which also replaces silent connections.
-    #[must_use]
-    pub fn cluster(connection: ClusterConnection) -> Self {
-        Self::with(connection.clone(), Some(Cluster::Given(connection)))
     }
 }
 

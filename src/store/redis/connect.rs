@@ -1,12 +1,22 @@
-//! The constructors of a store that opens its own connections.
+//! The constructors of the store.
 
 use std::{error::Error, io, sync::Arc};
 
 use futures_util::TryFutureExt;
-use redis::{IntoConnectionInfo, RedisError, cluster::ClusterClient};
+use redis::{IntoConnectionInfo, RedisError, cluster::ClusterClient, cluster_async::ClusterConnection};
 
-use super::{Cluster, RedisStore, driver::ServerOrCluster, managed::ManagedRedis, sentinel};
+use super::{Cluster, RedisConnection, RedisStore, driver::ServerOrCluster, managed::ManagedRedis, sentinel};
 use crate::store::StoreError;
+
+impl<C: RedisConnection> RedisStore<C> {
+    /// Stores records on one server, under names that begin with `idempotency:`. Sends nothing yet.
+    ///
+    /// Prefer [`connect`](RedisStore::connect), because the store cannot replace a connection that you give it.
+    #[must_use]
+    pub fn new(connection: C) -> Self {
+        Self::with(connection, None)
+    }
+}
 
 impl RedisStore<ManagedRedis> {
     /// Connects to one server, such as `redis://user:password@host:6379`, and [again](ManagedRedis) when necessary.
@@ -105,6 +115,17 @@ impl RedisStore<ManagedRedis> {
     async fn managed(connection: ManagedRedis) -> Result<Self, StoreError> {
         let is_cluster = connection.is_cluster().await.map_err(StoreError::unavailable)?;
         Ok(Self::with(connection.clone(), is_cluster.then_some(Cluster::Managed(connection))))
+    }
+}
+
+impl RedisStore<ClusterConnection> {
+    /// Stores records in a cluster. Each record is one key, so each step affects one slot.
+    ///
+    /// If a slot moves to another node, calls follow it. If a primary is lost, calls to its slots fail until a replica
+    /// is promoted. Prefer [`connect_cluster`](RedisStore::connect_cluster), which also replaces silent connections.
+    #[must_use]
+    pub fn cluster(connection: ClusterConnection) -> Self {
+        Self::with(connection.clone(), Some(Cluster::Given(connection)))
     }
 }
 

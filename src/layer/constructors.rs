@@ -1,0 +1,56 @@
+//! Creates a layer, with or without transactions.
+
+use std::{marker::PhantomData, sync::Arc};
+
+use crate::{
+    layer::{IdempotencyLayer, config::Shared},
+    run::Engine,
+    store::{Store, TransactionalStore},
+};
+
+impl<S: Store> IdempotencyLayer<S> {
+    /// Creates a layer with this store and the default configuration.
+    #[must_use]
+    pub fn new(store: S) -> Self {
+        let store = Arc::new(store);
+        let mut shared = Shared::new(Engine::new(Arc::clone(&store) as _, None));
+        shared.config.deprecated.store = Some(store);
+        Self { shared: Arc::new(shared), store: PhantomData }
+    }
+
+    /// Creates a layer like [`new`](Self::new) that also commits a handler's writes to the store's database. The writes
+    /// and the response commit together, or neither does.
+    ///
+    /// **A successful response commits the writes, even after an early `return Ok(..)`**, where sqlx alone would roll
+    /// back. To undo them, return an error or call `rollback` on the transaction.
+    ///
+    /// The handler gets the transaction from its [`Attempt`](crate::Attempt::transaction). The documentation of each
+    /// store shows how to use it. The layer commits it when the response is complete and before it is sent, if the
+    /// status is 2xx or 3xx and the response is stored. Otherwise the layer rolls it back: after any other response, an
+    /// error, a panic or an incomplete body. The key then ends as it does without a transaction. To commit with an
+    /// error status or a gRPC error too, add [`Outcome::Done`](crate::Outcome::Done) to the extensions of the response.
+    ///
+    /// If the commit fails, all writes are rolled back, and the client gets
+    /// [`NotCommitted`](crate::Rejection::NotCommitted) (503) instead of the response. The run counts as interrupted,
+    /// because the handler may have called another service. The extensions of the 503 contain the cause as a
+    /// [`StoreError`](crate::store::StoreError), for your log. If it is not known whether the commit failed, the store
+    /// finds out, and a retry gets the response or runs again.
+    ///
+    /// A run without a record ([`OnOutage::Proceed`](crate::OnOutage::Proceed)) has no transaction.
+    ///
+    /// ```
+    /// # use tower_idempotency::{IdempotencyLayer, store::TransactionalStore};
+    /// # fn guard(store: impl TransactionalStore) {
+    /// let layer = IdempotencyLayer::transactional(store);
+    /// # let _ = layer;
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn transactional(store: S) -> Self
+    where
+        S: TransactionalStore,
+    {
+        let store = Arc::new(store);
+        Self { shared: Arc::new(Shared::new(Engine::new(Arc::clone(&store) as _, Some(store)))), store: PhantomData }
+    }
+}

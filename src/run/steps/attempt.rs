@@ -1,0 +1,219 @@
+//! The methods of `Attempt` that run and read steps.
+
+use std::convert::Infallible;
+
+use serde_core::{Serialize, de::DeserializeOwned};
+
+use super::{call::Call, error::StepError};
+use crate::{fingerprint::Digest, run::Attempt, store::StoredStep};
+
+/// Steps, which never run again once they have finished.
+impl Attempt {
+    /// Runs a part of the work that must not be repeated, such as a call to a payment gateway, and stores its result.
+    ///
+    /// If the run is interrupted later, the next attempt gets this result, and the step does not run again.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")]
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() {
+    /// use tower_idempotency::{Attempt, MemoryStore, Once, Ran, StepError};
+    ///
+    /// async fn charge(key: String) -> Result<String, &'static str> {
+    ///     println!("the gateway charges the customer, once for each key: {key}");
+    ///     Ok("ch_1".into())
+    /// }
+    ///
+    /// async fn order(attempt: Attempt) -> Result<String, StepError<&'static str>> {
+    ///     let charge = attempt.step("charge", charge).await?;
+    ///     // Something goes wrong in the first attempt. The second one continues here, with the same charge.
+    ///     if attempt.number() == 1 { Err(StepError::Failed("no label")) } else { Ok(charge) }
+    /// }
+    ///
+    /// let once = Once::new(MemoryStore::new());
+    /// assert!(once.key("orders", "7001").run(order).await.is_err());
+    /// assert_eq!(once.key("orders", "7001").run(order).await.unwrap(), Ran::Now("ch_1".to_owned()));
+    /// # }
+    /// # #[cfg(not(feature = "memory"))]
+    /// # fn main() {}
+    /// ```
+    ///
+    /// # If the process dies within a step
+    ///
+    /// Then nobody knows whether the step took effect, and the next attempt runs it again. So send the key of the step
+    /// to the gateway, which charges only once for each key. The key has 32 hexadecimal digits, which the common
+    /// gateways accept. It is the same for every attempt of a request, and different for each step. See also
+    /// [`stable_key`](Self::stable_key).
+    ///
+    /// # Names
+    ///
+    /// Give each step of a run its own name of 1 to 255 bytes. Names can appear in logs, so leave personal data out.
+    /// That includes steps within other steps and items. A name that is used twice gets [`StepError::Changed`] in every
+    /// attempt.
+    ///
+    /// The next attempt finds finished steps by their names. If it skips one and begins a new step, it gets
+    /// [`StepError::Changed`] after 5 seconds, because the finished step may have been renamed. So before you rename
+    /// steps, let interrupted runs finish. Use [`item`](Self::item) in loops, and [`skip_step`](Self::skip_step) to leave
+    /// a step out.
+    ///
+    /// To retry a failed step, call it again with the same name, so it gets the same key. If your handler takes another
+    /// path after a failure, such as a second gateway, return the failure as an `Ok` value. The next attempt then takes
+    /// the same path.
+    ///
+    /// # Transactions
+    ///
+    /// A step that uses the [transaction](Self::transaction) of the run counts only if that commits, and otherwise runs
+    /// again. So call a gateway in one step, and write in another or outside of steps.
+    ///
+    /// A step uses the transaction if it calls `begin` or borrows the guard (`&mut *tx`), or if a spawned task does so
+    /// meanwhile. **A connection that you borrowed before the step is not noticed**, so pass the guard into the step.
+    /// A retry could skip a [receipt](Self::commit_once) or a nested `Once` whose writes were rolled back, so these must
+    /// not use the transaction. If one does, it fails, and the transaction does not commit.
+    /// On SQLite, no step can begin while the transaction is open, because only one connection can write.
+    ///
+    /// # Results and limits
+    ///
+    /// A result has to come back from JSON unchanged, apart from fields that serde skips. The results of a run can have
+    /// 1 MiB together, or the [`response_limit`](crate::IdempotencyLayer::response_limit) if that is higher. Otherwise
+    /// the step counts as finished and returns [`StepError::BadResult`].
+    ///
+    /// Each step costs one write to the store, and each attempt after the first costs one read. Each write contains all
+    /// results of the run, so keep them short, and see [`max_steps`](crate::IdempotencyLayer::max_steps). Results are
+    /// stored until the run has a response, and after an interruption for the
+    /// [retention](crate::IdempotencyLayer::retention).
+    ///
+    /// Without a store that responds, a layer with [`OnOutage::Proceed`](crate::OnOutage::Proceed) runs the steps and
+    /// keeps no results.
+    ///
+    /// # Errors
+    ///
+    /// See [`StepError`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, it is not known whether the step took effect. Unless the step finishes in another
+    /// call, the key is not freed, and an error response counts as an interruption.
+    pub fn step<'a, T, E, W, F>(
+        &'a self,
+        name: &str,
+        work: W,
+    ) -> impl Future<Output = Result<T, StepError<E>>> + use<'a, T, E, W, F>
+    where
+        T: Serialize + DeserializeOwned,
+        W: FnOnce(String) -> F,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.run_step(name.to_owned(), false, work)
+    }
+
+    /// Runs a [`step`](Self::step) for one item of a loop. A later attempt may take the items in any order, and may
+    /// leave some out.
+    ///
+    /// Name the item by what identifies it, never by its position. Nothing notices if you rename an item, so it would
+    /// run again. An item has the same key and result as a step of its name, and the steps within it are items too.
+    ///
+    /// ```
+    /// use std::collections::HashSet;
+    /// use tower_idempotency::{Attempt, StepError};
+    /// # async fn refund(_: u64, _: String) -> std::io::Result<()> { Ok(()) }
+    ///
+    /// async fn refund_all(attempt: Attempt, open: HashSet<u64>) -> Result<(), StepError<std::io::Error>> {
+    ///     for line in open {
+    ///         attempt.item(&format!("refund {line}"), |key| refund(line, key)).await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`StepError`].
+    pub fn item<'a, T, E, W, F>(
+        &'a self,
+        name: &str,
+        work: W,
+    ) -> impl Future<Output = Result<T, StepError<E>>> + use<'a, T, E, W, F>
+    where
+        T: Serialize + DeserializeOwned,
+        W: FnOnce(String) -> F,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.run_step(name.to_owned(), true, work)
+    }
+
+    /// Says that this attempt leaves out a [`step`](Self::step) on purpose, so later steps do not take it for renamed.
+    /// If the step has finished, it stays finished.
+    pub fn skip_step(&self, name: &str) {
+        if let Some(run) = &self.run {
+            run.journal().skip(name);
+        }
+    }
+
+    /// Returns the steps and receipts of all attempts so far, in the order in which they began, and runs nothing. A
+    /// [recovery](crate::IdempotencyLayer::recover) learns from this what is left to do.
+    ///
+    /// A step is saved when it finishes. So after a crash, the step that follows the listed ones may have taken effect too.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does, or if another run has taken over the key.
+    pub async fn steps(&self) -> Result<Vec<StoredStep>, StepError<Infallible>> {
+        let Some(run) = &self.run else { return Ok(Vec::new()) };
+        run.load_steps().await?;
+        Ok(run.journal().visible().collect())
+    }
+
+    /// Returns the result of a step or receipt, or `None` if it has not finished, and runs nothing.
+    ///
+    /// `None` does not mean that the step had no effect. To find out, call the [`step`](Self::step) again, so the gateway
+    /// gets the same key.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result of this
+    /// type.
+    pub async fn step_result<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StepError<Infallible>> {
+        let finished = self.steps().await?.into_iter().find(|step| step.name() == name && step.is_finished());
+        // Without the text of the error, because that quotes the result.
+        let unreadable = || StepError::Changed(format!("the step {name:?} has finished without a result of this type"));
+        let read =
+            |step: StoredStep| step.result().and_then(|json| serde_json::from_str(json).ok()).ok_or_else(unreadable);
+        finished.map(read).transpose()
+    }
+
+    /// Returns a key for a gateway that is made of the scope, the key and this name alone: 32 hexadecimal digits.
+    ///
+    /// The key that a [`step`](Self::step) passes to its work also depends on the fingerprint. So once the record is
+    /// gone, a retry with a new cookie or reordered JSON is charged again. This key stays the same, but it does so for
+    /// a corrected request too, and for all callers of a layer without a scope.
+    ///
+    /// The two keys differ, so let interrupted runs finish before you change from one to the other.
+    #[must_use]
+    pub fn stable_key(&self, name: &str) -> String {
+        let record = Digest::of_two(self.scope().as_str().as_bytes(), self.key().as_str().as_bytes()).digits(64);
+        Digest::of_two(record.as_bytes(), name.as_bytes()).digits(32)
+    }
+
+    async fn run_step<T, E, W, F>(&self, name: String, is_item: bool, work: W) -> Result<T, StepError<E>>
+    where
+        T: Serialize + DeserializeOwned,
+        W: FnOnce(String) -> F,
+        F: Future<Output = Result<T, E>>,
+    {
+        let work = async { work(self.step_key(&name)).await };
+        if !self.is_protected() {
+            return work.await.map_err(StepError::Failed);
+        }
+        let call = Call::new(self, &name, is_item).ok_or(StepError::Lost)?;
+        // Boxed, because each future around the work would contain it again.
+        let result = call.run(Box::pin(work)).await;
+        call.report(result)
+    }
+
+    /// Returns the key of a step for another service. A corrected request has another one.
+    fn step_key(&self, name: &str) -> String {
+        let run = Digest::of_two(self.scope().as_str().as_bytes(), self.key().as_str().as_bytes()).digits(64);
+        let run = Digest::of_two(run.as_bytes(), self.fingerprint.as_bytes()).digits(64);
+        Digest::of_two(run.as_bytes(), name.as_bytes()).digits(32)
+    }
+}
