@@ -1,4 +1,4 @@
-//! The examples of `docs/senders.md` that need other libraries, and their tests. `scripts/check-senders` runs them.
+//! The examples of `docs/senders.md` that need other libraries, and their tests. `scripts/check-libraries` runs them.
 
 pub mod recipes {
     pub mod lambda;
