@@ -1,0 +1,93 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  # New releases of dependencies, advisories and nightly Rust arrive without a commit.
+  schedule:
+    - cron: "17 4 * * 1"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  CARGO_INCREMENTAL: 0
+
+# The jobs run on Debian, where the scripts install the servers themselves. The version of Rust is fixed, because each
+# release of clippy brings new warnings. `--init` collects the servers that the tests kill.
+jobs:
+  test:
+    name: test (${{ matrix.dependencies }} dependencies)
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    strategy:
+      fail-fast: false
+      matrix:
+        dependencies: [locked, newest]
+    steps:
+      - uses: actions/checkout@v4
+      - if: matrix.dependencies == 'newest'
+        run: cargo update
+        env:
+          CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS: allow
+      - run: scripts/test
+
+  check:
+    name: ${{ matrix.group }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [lint, licences, features, docs, newest, oldest, models, releases, servers, libraries]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # `releases` builds earlier releases from the history. 0 fetches all of it.
+          fetch-depth: ${{ matrix.group == 'releases' && '0' || '1' }}
+      # The checkout belongs to another user than that of the container.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+      # The script uses it to fetch its tools, and older versions of Rust.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+          generate-run-shell: false
+      # Debian's Node.js is too old for Playwright.
+      - if: matrix.group == 'servers' || matrix.group == 'libraries'
+        uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - run: scripts/check ${{ matrix.group }}
+
+  nightly-docs:
+    name: docs (nightly, as on docs.rs)
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    env:
+      RUSTUP_TOOLCHAIN: nightly
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install nightly --profile default
+      - run: scripts/check docs
+
+  advisories:
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
