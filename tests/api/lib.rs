@@ -1,7 +1,10 @@
 //! Programs for each release. If they stop compiling, so does a user's program: fix the crate, and never these files.
 //!
 //! They call each function with its signature, require each trait of each type, match each enum, and implement each
-//! trait. Nothing here runs. A release adds a file for what is new in it.
+//! trait. Nothing here runs.
+//!
+//! From 0.1.3 on, `scripts/freeze-api` generates the files of a release, with all its items. No script reproduces the
+//! earlier files, which also cover the hidden names of 0.1.0 and the calls that the generator has to leave out.
 
 #![allow(dead_code, deprecated, unused_imports, clippy::all, reason = "frozen code that is only compiled")]
 
@@ -11,6 +14,8 @@ mod release_0_1_0;
 mod release_0_1_1;
 #[rustfmt::skip]
 mod release_0_1_2;
+#[rustfmt::skip]
+mod release_0_1_3;
 
 mod prelude {
     pub(crate) use std::{

@@ -1,4 +1,4 @@
-//! The public items of the release 0.1.0 that differ from those of 0.1.1, generated from its rustdoc JSON.
+//! The public items of version 0.1.0 that differ from those of 0.1.1.
 //!
 //! Where the two conflict, 0.1.1 stands. `docs/upgrading.md` lists those items, and they are left out here.
 

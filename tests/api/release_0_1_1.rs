@@ -1,4 +1,4 @@
-//! Every public item of the release 0.1.1, generated from its rustdoc JSON.
+//! The public items of version 0.1.1.
 
 mod abandoned {
     use crate::prelude::*;

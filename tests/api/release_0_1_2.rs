@@ -1,4 +1,4 @@
-//! What the release 0.1.2 adds to the public items of the earlier ones, generated from its rustdoc JSON.
+//! The public items that version 0.1.2 adds to those of the earlier ones.
 
 mod attempt {
     use crate::prelude::*;

@@ -1,4 +1,4 @@
-//! The public items of the release 0.1.2 that need the feature `actix-web`. `checks/actix` compiles them.
+//! The public items of version 0.1.2 that need the feature `actix-web`. `checks/actix` compiles them.
 
 #![allow(dead_code, clippy::all, reason = "frozen code that is only compiled")]
 

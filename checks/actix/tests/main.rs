@@ -9,6 +9,9 @@ mod handlers;
 #[allow(opaque_hidden_inferred_bound, reason = "it names the types of the extractors")]
 #[path = "../../../tests/api/release_0_1_2_actix.rs"]
 mod release_0_1_2;
+#[rustfmt::skip]
+#[path = "../../../tests/api/release_0_1_3_actix.rs"]
+mod release_0_1_3;
 mod outer;
 mod recommended;
 mod scopes;
