@@ -27,17 +27,19 @@
 //! use tower_idempotency::client::{BufferLayer, KeyLayer, RetryPolicy};
 //!
 //! async fn pay() -> Result<(), tower::BoxError> {
-//!     let http: Client<_, Full<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
+//!     let http: Client<_, Full<Bytes>> =
+//!         Client::builder(TokioExecutor::new()).build_http();
 //!     // Create it once, and clone it for each request.
 //!     let client = ServiceBuilder::new()
 //!         .layer(KeyLayer::new())
 //!         .layer(RetryLayer::new(RetryPolicy::new()))
-//!         // Applies to each attempt. A server may let a retry wait for the first response, usually for 35 s.
+//!         // Applies to each attempt. A server may let a retry wait for 35 s.
 //!         .layer(TimeoutLayer::new(Duration::from_secs(45)))
 //!         .layer(BufferLayer::new())
 //!         .service(http);
 //!
-//!     let request = Request::post("http://localhost:3000/v1/charges").body(Full::from("100 EUR"))?;
+//!     let request = Request::post("http://localhost:3000/v1/charges")
+//!         .body(Full::from("100 EUR"))?;
 //!     let response = client.clone().oneshot(request).await?;
 //!     println!("{}: {:?}", response.status(), response.into_body());
 //!     Ok(())
@@ -46,10 +48,10 @@
 //!
 //! # When it gives up
 //!
-//! If the last attempt ends with an error, a 408, a 409, a 429 or a 5xx, it is not known whether the request was executed. The
-//! same is true for any other refusal if an earlier attempt got no response. For example, the charge may have been made
-//! before the access token expired. If you then send the request again without its key, it gets a new key, and the
-//! customer may pay twice.
+//! If the last attempt ends with an error, a 408, a 409, a 429 or a 5xx, it is not known whether the request was
+//! executed. The same is true for any other refusal if an earlier attempt got no response. For example, the charge may
+//! have been made before the access token expired. If you then send the request again without its key, it gets a new
+//! key, and the customer may pay twice.
 //!
 //! After a crash, a server blocks the key for the rest of a lease. With this crate's layer, that is at most 30 s by
 //! default. The policy retries for [2 minutes](RetryPolicy::deadline), so it outlasts that. If it does give up,
@@ -118,9 +120,11 @@ use crate::{key::HEADERS, random::random_uuid};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
-/// let client = ServiceBuilder::new().layer(KeyLayer::new()).service(service_fn(async |request: Request<()>| {
-///     Ok::<_, std::convert::Infallible>(request.headers()["idempotency-key"].clone())
-/// }));
+/// let client = ServiceBuilder::new().layer(KeyLayer::new()).service(service_fn(
+///     async |request: Request<()>| {
+///         Ok::<_, std::convert::Infallible>(request.headers()["idempotency-key"].clone())
+///     },
+/// ));
 /// let key = client.oneshot(Request::post("/v1/charges").body(()).unwrap()).await.unwrap();
 /// assert_eq!(key.len(), 36);
 /// # }
@@ -146,7 +150,8 @@ impl KeyLayer {
     /// use tower_idempotency::client::{KeyLayer, RetryPolicy};
     ///
     /// let name = HeaderName::from_static("paypal-request-id");
-    /// let (keys, retries) = (KeyLayer::new().header(name.clone()), RetryPolicy::new().header(name));
+    /// let (keys, retries) =
+    ///     (KeyLayer::new().header(name.clone()), RetryPolicy::new().header(name));
     /// # let _ = (keys, retries);
     /// ```
     #[must_use]
@@ -164,9 +169,11 @@ impl KeyLayer {
     ///
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() {
-    /// let client = ServiceBuilder::new().layer(KeyLayer::new().quoted()).service(service_fn(async |request: Request<()>| {
-    ///     Ok::<_, std::convert::Infallible>(request.headers()["idempotency-key"].clone())
-    /// }));
+    /// let client = ServiceBuilder::new().layer(KeyLayer::new().quoted()).service(service_fn(
+    ///     async |request: Request<()>| {
+    ///         Ok::<_, std::convert::Infallible>(request.headers()["idempotency-key"].clone())
+    ///     },
+    /// ));
     /// let key = client.oneshot(Request::post("/v1/charges").body(()).unwrap()).await.unwrap();
     /// assert!(key.as_bytes().starts_with(b"\""));
     /// # }
@@ -195,7 +202,10 @@ impl<S> Layer<S> for KeyLayer {
 /// The service created by [`KeyLayer`].
 ///
 /// ```
-/// use hyper_util::{client::legacy::{Client, connect::HttpConnector}, rt::TokioExecutor};
+/// use hyper_util::{
+///     client::legacy::{Client, connect::HttpConnector},
+///     rt::TokioExecutor,
+/// };
 /// use tower::Layer;
 /// use tower_idempotency::client::{Key, KeyLayer};
 ///
@@ -203,7 +213,9 @@ impl<S> Layer<S> for KeyLayer {
 /// struct Shop {
 ///     http: Key<Client<HttpConnector, String>>,
 /// }
-/// let shop = Shop { http: KeyLayer::new().layer(Client::builder(TokioExecutor::new()).build_http()) };
+/// let shop = Shop {
+///     http: KeyLayer::new().layer(Client::builder(TokioExecutor::new()).build_http()),
+/// };
 /// # let _ = shop.http;
 /// ```
 #[derive(Debug, Clone)]

@@ -47,7 +47,8 @@ use crate::{
 /// # assert_eq!(removed, 0);
 ///
 /// // Or in the background, at night:
-/// let background = purge.between(Duration::from_secs(2 * 3600), Duration::from_secs(5 * 3600)).spawn();
+/// let background =
+///     purge.between(Duration::from_secs(2 * 3600), Duration::from_secs(5 * 3600)).spawn();
 /// // … and at shutdown:
 /// background.stop().await;
 /// # Ok(())
@@ -306,7 +307,10 @@ impl PurgeHandle {
 ///
 /// /// For a health check.
 /// fn is_well(status: &PurgeStatus) -> Result<(), String> {
-///     status.last_error.as_ref().map_or(Ok(()), |error| Err(format!("nothing is purged: {error}")))
+///     status
+///         .last_error
+///         .as_ref()
+///         .map_or(Ok(()), |error| Err(format!("nothing is purged: {error}")))
 /// }
 /// assert_eq!(is_well(&PurgeStatus::default()), Ok(()));
 /// ```

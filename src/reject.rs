@@ -16,19 +16,20 @@ const PROBLEM_TYPES: &str = "urn:tower-idempotency:problem:";
 
 /// The reason why the layer sent a response of its own instead of one from the handler.
 ///
-/// With most rejections, the handler did not run for this request. It did run with
-/// [`NotCommitted`](Self::NotCommitted) and [`TimedOut`](Self::TimedOut), and in two rare cases: another run took over
-/// the key in the meantime, or the result of a commit arrived late.
+/// The description of each reason ends with the status of its response. With most rejections, the handler did not run
+/// for this request. It did run with [`NotCommitted`](Self::NotCommitted) and [`TimedOut`](Self::TimedOut), and in two
+/// rare cases: another run took over the key in the meantime, or the result of a commit arrived late.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Rejection};
 ///
-/// let layer = IdempotencyLayer::new(MemoryStore::new()).rejection_response(|rejection, _| {
-///     if *rejection == Rejection::StoreUnavailable {
-///         eprintln!("{}: {}", rejection.name(), rejection.detail());
-///     }
-/// });
+/// let layer =
+///     IdempotencyLayer::new(MemoryStore::new()).rejection_response(|rejection, _| {
+///         if *rejection == Rejection::StoreUnavailable {
+///             eprintln!("{}: {}", rejection.name(), rejection.detail());
+///         }
+///     });
 /// # let _ = layer;
 /// # }
 /// ```
@@ -66,8 +67,9 @@ pub enum Rejection {
     StoreFull,
     /// The maximum number of runs is reached, so the handler did not run. 503.
     TooManyRuns,
-    /// The handler ran, but its response is not final: it is not known whether a transaction was committed, or an error
-    /// followed a step that the engine could not finish. A retry finds out, and continues the work. 503.
+    /// The handler ran, but its response is not final: it is not known whether a transaction was committed, or the
+    /// handler responded with an error after the layer could not save a step. A retry finds out what happened, and
+    /// continues the work. 503.
     NotCommitted,
     /// The record of this key cannot be read, so the handler did not run. 500.
     RecordDamaged,

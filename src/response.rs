@@ -19,7 +19,11 @@ pub(crate) use encoding::Encoder;
 /// use http::{Response, StatusCode};
 /// use tower_idempotency::StoredResponse;
 ///
-/// let response = Response::builder().status(201).header("location", "/v1/charges/7").body("{}".into()).unwrap();
+/// let response = Response::builder()
+///     .status(201)
+///     .header("location", "/v1/charges/7")
+///     .body("{}".into())
+///     .unwrap();
 /// let stored = StoredResponse::of(&response);
 /// let kept_by_a_store = stored.as_encoded().to_vec();
 ///
@@ -93,7 +97,7 @@ impl StoredResponse {
     ///
     /// # Errors
     ///
-    /// [`DamagedResponse`] if the bytes are not exactly what this or an earlier version of the crate has written.
+    /// Fails if the bytes are not exactly what this or an earlier version of the crate has written.
     pub fn from_encoded(encoded: impl Into<Bytes>) -> Result<Self, DamagedResponse> {
         encoding::read(encoded.into())
     }

@@ -1,4 +1,9 @@
-//! The `Store` trait, and the contract that each backend has to fulfil.
+//! The [`Store`] trait and its types, for writing a store of your own or for reading records.
+//!
+//! You do not need this module to use one of the [stores of this crate](crate#choose-a-store). To write your own,
+//! implement [`Store`], and check it with the conformance kit in the module `testing`. Two further traits are optional:
+//! [`Inspect`] lists records, and [`TransactionalStore`] adds transactional mode. The [glossary](crate#glossary)
+//! explains the terms.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -70,7 +75,7 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 /// * **Cancel safe.** The layer may drop any of these futures at any time. A dropped call has taken full effect or
 ///   none. It must not leave a broken connection behind, or block a record for longer than its lease.
 ///
-/// The test kit in [`testing`](crate::testing) (feature `testing`) checks this contract.
+/// The conformance kit in the module `testing`, which needs the feature of the same name, checks this contract.
 ///
 /// # Errors
 ///
@@ -84,12 +89,18 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 /// use std::time::Duration;
 ///
 /// use http::Response;
-/// use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse};
+/// use tower_idempotency::{
+///     Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse,
+/// };
 /// use tower_idempotency::store::{Claimed, Fenced, Lease, Claim, RecordId, State, Token};
 ///
 /// /// What the layer does with every store.
-/// async fn run_once(store: &dyn Store, id: &RecordId) -> Result<StoredResponse, Box<dyn std::error::Error>> {
-///     let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::from_secs(86_400) };
+/// async fn run_once(
+///     store: &dyn Store,
+///     id: &RecordId,
+/// ) -> Result<StoredResponse, Box<dyn std::error::Error>> {
+///     let lease =
+///         Lease { term: Duration::from_secs(30), unsettled: Duration::from_secs(86_400) };
 ///     let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease);
 ///     if let Claimed::Existing(record) = store.claim(id, &claim).await?
 ///         && record.token != claim.token
@@ -100,7 +111,10 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 ///         };
 ///     }
 ///     let response = StoredResponse::of(&Response::new("charged".into()));
-///     match store.complete(id, claim.token, &response, Duration::from_secs(86_400)).await? {
+///     match store
+///         .complete(id, claim.token, &response, Duration::from_secs(86_400))
+///         .await?
+///     {
 ///         Fenced::Applied => Ok(response),
 ///         Fenced::Lost => Err("another run has taken over".into()),
 ///     }
@@ -130,9 +144,9 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     ///   claim is acquired.
     /// * If the record is abandoned and `claim.replaces` is its token, it becomes in flight again, with the claim's
     ///   token and fingerprint and the attempt number raised by one. The claim is acquired. This is a takeover.
-    /// * Otherwise nothing changes, and the record is returned. This includes a record that already has the claim's own
-    ///   token, which the caller recognizes. It exists if the reply to an earlier claim was lost and the caller, the
-    ///   store or the driver sent the claim again.
+    /// * Otherwise nothing changes, and the record is returned. This also applies to a record that already has the
+    ///   claim's own token. That happens if the reply to a claim was lost and the claim was sent again, and the caller
+    ///   recognizes its token.
     ///
     /// The record expires after the lease's term plus [`Lease::unsettled`].
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError>;
@@ -142,7 +156,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// `steps` is what the run has [done so far](crate::Attempt::step). It replaces the [steps](Record::steps) of the
     /// record, which a takeover keeps. `None` keeps them as they are.
     ///
-    /// The stores of this crate keep steps that are newer than `steps`, so a write that arrives late erases nothing.
+    /// If the record has newer steps than `steps`, the stores of this crate keep the newer ones, so a write that
+    /// arrives late erases nothing.
     ///
     /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. Otherwise (absent,
     /// completed or another token) returns [`Fenced::Lost`].
@@ -183,8 +198,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 
     /// Returns whether the store is set up for [receipts](crate::Attempt::commit_once). Default: `false`.
     ///
-    /// The methods below are called only after `true`. This is called for each receipt, so remember a `true`. A
-    /// wrapper has to forward all of them.
+    /// The other methods for receipts are called only after this one has returned `true`. It is called for each
+    /// receipt, so cache a result of `true`. A wrapper around a store has to forward all methods for receipts.
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -192,8 +207,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Returns the statement with which a transaction of the application adds a receipt to a record.
     ///
     /// The statement must fail unless the record has this token and no receipt with this `name_hash` (32 hexadecimal
-    /// digits). Both must still hold when the transaction commits, at any isolation level. Nothing changes a receipt. A
-    /// takeover keeps it, and a record that is created anew has none.
+    /// digits). Both must still hold when the transaction commits, at any isolation level. A receipt never changes once
+    /// it is written. A takeover keeps the receipts of a record, and a record that is created anew has none.
     ///
     /// # Errors
     ///
@@ -216,8 +231,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         Err(receipts::unsupported())
     }
 
-    /// Reads like [`receipts`](Store::receipts), but may leave out the receipts with another `name_hash`. This follows
-    /// each commit, so a store that reads only one keeps many receipts cheap. Default: reads all.
+    /// Reads like [`receipts`](Store::receipts), but may leave out the receipts with another `name_hash`. It is called
+    /// after each commit, so reading only one receipt saves work if a record has many. The default reads all of them.
     async fn find_receipt(
         &self,
         id: &RecordId,
@@ -228,11 +243,12 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         self.receipts(id, token).await
     }
 
-    /// Gives the record with the token `claim.replaces` the token and the lease of the claim, and keeps its steps and
-    /// receipts. This is how a run finds out whether a transaction has committed.
+    /// Replaces the token and the lease of a record with those of the claim, if the record has the token
+    /// `claim.replaces`. Its steps and receipts stay. A run calls this before it reads whether a transaction has
+    /// committed, so that the transaction cannot commit later.
     ///
-    /// It waits for a transaction that has added a receipt, and delays no other record meanwhile. Afterwards, every
-    /// statement with the old token fails, at any isolation level.
+    /// If an open transaction has added a receipt, the call waits for that transaction to end, without delaying other
+    /// records. Afterwards, every statement with the old token fails, at any isolation level.
     ///
     /// Returns [`Fenced::Applied`] if the record was in flight or abandoned and had the old token. If it has the new
     /// token already, nothing changes and the result is `Applied` too. Otherwise returns [`Fenced::Lost`].
@@ -247,10 +263,10 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Replaces the response of a completed record, and removes its receipts. The token, the fingerprint, the attempt
     /// and the expiry stay as they are, and no claim finds the record absent meanwhile.
     ///
-    /// `replacement` has the status of the response and nothing else of it. Returns [`Fenced::Applied`] if the record is
-    /// completed and has this token. Otherwise returns [`Fenced::Lost`].
+    /// `replacement` contains only the status of the response. Returns [`Fenced::Applied`] if the record is completed
+    /// and has this token. Otherwise returns [`Fenced::Lost`].
     ///
-    /// The default fails with [`StoreError::is_rejected`]. A wrapper has to forward the call.
+    /// The default returns [`StoreError::rejected`]. A wrapper around a store has to forward the call.
     async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
         let _ = (id, token, replacement);
         Err(StoreError::rejected("this store cannot erase responses"))
@@ -260,7 +276,7 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     ///
     /// Returns [`Fenced::Applied`] if the record was completed and had this token. Otherwise returns [`Fenced::Lost`].
     ///
-    /// The default fails with [`StoreError::is_rejected`]. A wrapper has to forward the call.
+    /// The default returns [`StoreError::rejected`]. A wrapper around a store has to forward the call.
     async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
         let _ = (id, token);
         Err(StoreError::rejected("this store cannot forget keys"))

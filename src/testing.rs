@@ -1,5 +1,10 @@
-//! Tests for your handlers, and for a [`Store`](crate::Store) of your own: a [crash test](crash), a conformance kit,
-//! and a wrapper that injects faults.
+//! Tests for your handlers, and for a [`Store`](crate::Store) of your own.
+//!
+//! * The module [`crash`] simulates a crash of your handler at each moment, and finds what happens twice. It can retry
+//!   with the next version of your handler, so you can [test a deployment](crash#test-a-deployment).
+//! * [`Faulty`] wraps a store and makes chosen calls and commits fail, hang or take long, so you can see how your
+//!   application reacts.
+//! * The rest of this module is a conformance kit, which checks that a store keeps its contract.
 //!
 //! # Checking a store
 //!
@@ -32,11 +37,14 @@
 //! # }
 //! ```
 //!
-//! [`inspect_tests!`](crate::inspect_tests) does the same for a store that implements
-//! [`Inspect`](crate::store::Inspect), [`transaction_tests!`](crate::transaction_tests) for a
-//! [`TransactionalStore`](crate::store::TransactionalStore), and [`receipt_tests!`](crate::receipt_tests) for a store
-//! that [keeps receipts](crate::Store::keeps_receipts). [`forget_tests!`](crate::forget_tests) checks a store that
-//! implements [`erase`](crate::Store::erase) and [`forget`](crate::Store::forget).
+//! If your store can do more than the required methods, run these macros too:
+//!
+//! | If the store | Run |
+//! | --- | --- |
+//! | implements [`Inspect`](crate::store::Inspect) | [`inspect_tests!`](crate::inspect_tests) |
+//! | implements [`TransactionalStore`](crate::store::TransactionalStore) | [`transaction_tests!`](crate::transaction_tests) |
+//! | [keeps receipts](crate::Store::keeps_receipts) | [`receipt_tests!`](crate::receipt_tests) |
+//! | implements [`erase`](crate::Store::erase) and [`forget`](crate::Store::forget) | [`forget_tests!`](crate::forget_tests) |
 //!
 //! # A complete store
 //!
@@ -45,14 +53,6 @@
 //! ```
 #![doc = include_str!("../examples/custom_store.rs")]
 //! ```
-//!
-//! # Injecting faults
-//!
-//! [`crash::test`] simulates a crash of your handler at each moment, and finds what happens twice. It can retry with
-//! the next version of your handler, so you can [test a deployment](crash#test-a-deployment).
-//!
-//! [`Faulty`] wraps a store and makes chosen calls and commits fail, hang or take long, so you can see how your
-//! application reacts.
 
 #![allow(clippy::missing_panics_doc, reason = "panicking is what a case of the kit is for")]
 
@@ -85,7 +85,7 @@ pub use self::{
 };
 use crate::store::Store;
 
-/// The cases that each store has to pass, in the order of their files.
+/// The cases that each store has to pass. [`store_tests!`](crate::store_tests) creates a test for each of them.
 pub const CASES: &[Case] = crate::store_tests!(@all table());
 
 /// One case of the kit, which checks one clause of the contract.

@@ -69,7 +69,10 @@ impl<S> Layer<S> for BufferLayer {
 /// The service created by [`BufferLayer`].
 ///
 /// ```
-/// use hyper_util::{client::legacy::{Client, connect::HttpConnector}, rt::TokioExecutor};
+/// use hyper_util::{
+///     client::legacy::{Client, connect::HttpConnector},
+///     rt::TokioExecutor,
+/// };
 /// use tower::Layer;
 /// use tower_idempotency::client::{Buffer, BufferLayer};
 ///
@@ -77,7 +80,9 @@ impl<S> Layer<S> for BufferLayer {
 /// struct Shop {
 ///     http: Buffer<Client<HttpConnector, String>>,
 /// }
-/// let shop = Shop { http: BufferLayer::new().layer(Client::builder(TokioExecutor::new()).build_http()) };
+/// let shop = Shop {
+///     http: BufferLayer::new().layer(Client::builder(TokioExecutor::new()).build_http()),
+/// };
 /// # let _ = shop.http;
 /// ```
 #[derive(Debug, Clone)]
@@ -126,9 +131,11 @@ where
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
-/// let client = ServiceBuilder::new().layer(BufferLayer::new().limit(4)).service(service_fn(async |_: Request<()>| {
-///     Ok::<_, std::convert::Infallible>(Response::new("charged".to_owned()))
-/// }));
+/// let client = ServiceBuilder::new().layer(BufferLayer::new().limit(4)).service(
+///     service_fn(async |_: Request<()>| {
+///         Ok::<_, std::convert::Infallible>(Response::new("charged".to_owned()))
+///     }),
+/// );
 /// let error: BufferError = client.oneshot(Request::new(())).await.unwrap_err();
 /// assert!(error.is_too_long());
 /// assert!(error.head().is_some_and(|head| head.status.is_success()), "it was done");

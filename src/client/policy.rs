@@ -35,8 +35,8 @@ const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 ///
 /// A request with a key is retried for 2 minutes, which outlasts a crash of the server and a slow handler. A request
 /// without a key has 5 attempts. [`deadline`](Self::deadline), [`max_attempts`](Self::max_attempts) and
-/// [`budget`](Self::budget) set other bounds. If a request is not retried any more, the caller gets the last response or
-/// error unchanged.
+/// [`budget`](Self::budget) set other bounds. If a request is not retried any more, the caller gets the last response
+/// or error unchanged.
 ///
 /// # Cancel safety
 ///
@@ -46,7 +46,9 @@ const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 /// use std::time::Duration;
 /// use tower_idempotency::client::RetryPolicy;
 ///
-/// let policy = RetryPolicy::new().max_attempts(10).pauses(Duration::from_millis(20)..=Duration::from_secs(2));
+/// let policy = RetryPolicy::new()
+///     .max_attempts(10)
+///     .pauses(Duration::from_millis(20)..=Duration::from_secs(2));
 /// # let _ = policy;
 /// ```
 #[derive(Clone)]
@@ -68,7 +70,7 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Retries as described above.
+    /// Creates a policy with the defaults that are described [above](Self).
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -170,9 +172,10 @@ impl RetryPolicy {
     /// Sets the budget that limits the retries of all requests together. Default: a fifth of the requests of the last
     /// 10 s, plus 10 per second.
     ///
-    /// When your budget is spent, requests fail. When the default budget is spent, only requests without a key fail.
-    /// Those with a key take the [longest pause](Self::pauses) instead, because they may have been executed. A retry
-    /// after a 409 spends no budget, because the server is working.
+    /// When a budget that you have set is spent, no request is retried. When the default budget is spent, only requests
+    /// without a key are given up. Requests with a key may have been executed, so they are still retried, after the
+    /// [longest pause](Self::pauses). A retry after a 409 spends no budget, because that response shows that the server
+    /// is working.
     ///
     /// ```
     /// use std::time::Duration;
@@ -180,7 +183,7 @@ impl RetryPolicy {
     /// use tower::retry::budget::TpsBudget;
     /// use tower_idempotency::client::RetryPolicy;
     ///
-    /// // At most one retry for every ten requests, or one per second if there are few requests.
+    /// // At most one retry for every ten requests, plus one per second.
     /// let policy = RetryPolicy::new()
     ///     .budget(TpsBudget::new(Duration::from_secs(10), 1, 0.1))
     ///     .longest_retry_after(Duration::from_secs(5));

@@ -26,7 +26,8 @@ use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
 /// // After a redirect, reqwest may send a GET, whose status says nothing about the charge.
 /// let http = reqwest::Client::builder().redirect(Policy::none()).build()?;
 /// let client = ClientBuilder::new(http).with(ReqwestMiddleware::new()).build();
-/// let response = client.post("http://localhost:3000/v1/charges").body("100 EUR").send().await?;
+/// let response =
+///     client.post("http://localhost:3000/v1/charges").body("100 EUR").send().await?;
 /// # let _ = response;
 /// # Ok(())
 /// # }
@@ -42,9 +43,9 @@ use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
 ///
 /// # With other middleware
 ///
-/// Use it instead of `reqwest-retry`. If you have both, in either order, all attempts still have the same key, but
-/// their numbers multiply. For this, the key of a request that may be repeated stays in the extensions. So if you call
-/// `execute_with_extensions`, pass new extensions for each new request.
+/// Use it instead of `reqwest-retry`. If you have both, in either order, all attempts still have the same key, but the
+/// numbers of their attempts multiply. To keep the key the same, this middleware leaves it in the extensions of a
+/// request that may be repeated. So if you call `execute_with_extensions`, pass new extensions for each new request.
 ///
 /// # Cancel safety
 ///
@@ -87,8 +88,8 @@ impl ReqwestMiddleware {
     /// Sets how long one attempt may take. Default: 45 s, because a server with the
     /// [recommended](crate::IdempotencyLayer::recommended) set-up lets a retry wait for up to 35 s.
     ///
-    /// A timeout on the request replaces this one. A timeout on reqwest's client applies as well. When this one ends the
-    /// last attempt, you get `Error::Middleware` with an [`io::Error`](std::io::Error) of the kind `TimedOut`.
+    /// A timeout on the request replaces this one. A timeout on reqwest's client applies as well. When this one ends
+    /// the last attempt, you get `Error::Middleware` with an [`io::Error`](std::io::Error) of the kind `TimedOut`.
     ///
     /// # Panics
     ///

@@ -30,7 +30,8 @@ use super::find_key;
 ///
 /// // The charge may have been made, so only this key is safe for another try.
 /// let key = key.get().expect("a POST has a key");
-/// let again = Request::post("/v1/charges").header("Idempotency-Key", key).body("100 EUR")?;
+/// let again =
+///     Request::post("/v1/charges").header("Idempotency-Key", key).body("100 EUR")?;
 /// # let _ = again;
 /// # Ok(())
 /// # }
@@ -39,7 +40,7 @@ use super::find_key;
 pub struct SentKey(Arc<Mutex<Option<HeaderValue>>>);
 
 impl SentKey {
-    /// Creates one that holds no key yet.
+    /// Creates a `SentKey` that holds no key yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -53,8 +53,8 @@ pub enum KeyError {
     WrongType,
     /// The key consists of [several fields](crate::KeySource::json_fields), and only some are present.
     MissingField,
-    /// A [webhook](crate::IdempotencyLayer::webhook) has its ID in the first element of an array, and further elements have
-    /// IDs too. One key cannot stand for several events.
+    /// A [webhook](crate::IdempotencyLayer::webhook) has its ID in the first element of an array, and further elements
+    /// have IDs too. One key cannot stand for several events.
     Batch,
 }
 

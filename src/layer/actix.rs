@@ -39,7 +39,7 @@ pub struct ActixMiddleware<Inner> {
     shared: Arc<Shared>,
 }
 
-/// For [actix-web](crate::guide::actix).
+/// Shutting down [actix-web](crate::guide::actix).
 impl<S: Store> IdempotencyLayer<S> {
     /// Refuses all further guarded requests of actix-web with 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)), and
     /// then waits as [`drain`](Self::drain) does. Returns how many runs are left.

@@ -20,20 +20,26 @@ use crate::{
     run::{Attempt, StepError},
 };
 
-/// For axum.
+/// The scope in axum.
 impl<S> IdempotencyLayer<S> {
     /// Takes the [scope](Self::scope) from the extractor with which your handlers authenticate.
     ///
-    /// `state` is the state of your router, or `()`. The scope is the text that the result of `scope` displays, so user
-    /// 7 has `Scope::new("7")`. If the extractor rejects a request, the client gets its rejection, and no record is
-    /// read or written. Use a tuple of extractors to check a permission too.
+    /// `state` is the state of your router, or `()`. `scope` turns the extracted value into an ID of any type that
+    /// implements `Display`, so user 7 has `Scope::new("7")`. If the extractor rejects a request, the client gets its
+    /// rejection, and no record is read or written. Use a tuple of extractors to check a permission too.
     ///
-    /// The extractor runs as the function of [`scope_async`](Self::scope_async) does, and once more if the handler takes
-    /// it. The handler sees what it has added to the extensions, so an extractor can cache its result there.
+    /// The extractor runs before every run and every replay, like the function of [`scope_async`](Self::scope_async).
+    /// It runs a second time if the handler takes it too. The handler sees what the first call has added to the
+    /// extensions, so the extractor can cache its result there.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
-    /// use axum::{Router, extract::FromRequestParts, http::{StatusCode, request::Parts}, routing::post};
+    /// use axum::{
+    ///     Router,
+    ///     extract::FromRequestParts,
+    ///     http::{StatusCode, request::Parts},
+    ///     routing::post,
+    /// };
     /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
     /// # #[derive(Clone, Default)]
     /// # struct Sessions;
@@ -46,7 +52,10 @@ impl<S> IdempotencyLayer<S> {
     /// impl FromRequestParts<Sessions> for User {
     ///     type Rejection = StatusCode;
     ///
-    ///     async fn from_request_parts(head: &mut Parts, sessions: &Sessions) -> Result<Self, StatusCode> {
+    ///     async fn from_request_parts(
+    ///         head: &mut Parts,
+    ///         sessions: &Sessions,
+    ///     ) -> Result<Self, StatusCode> {
     ///         let id = sessions.find(&head.headers).await.ok_or(StatusCode::UNAUTHORIZED)?;
     ///         Ok(Self { id })
     ///     }
@@ -98,7 +107,7 @@ impl<State: Sync> FromRequestParts<State> for Attempt {
     }
 }
 
-/// `None` if the request has no key, or if no [`IdempotencyLayer`] guards the route.
+/// Extracts `None` if the request has no key, or if no [`IdempotencyLayer`] guards the route.
 impl<State: Sync> OptionalFromRequestParts<State> for Attempt {
     type Rejection = Infallible;
 
@@ -140,8 +149,9 @@ impl IntoResponse for Outcome {
     }
 }
 
-/// The response of your own error if the step failed. It decides what follows, as any other response does. All other
-/// errors say that the run was interrupted: with 503 if a retry can help, and with 500 otherwise.
+/// If the step itself failed, this is the response of your own error, and it decides what a retry gets as any other
+/// response does. All other errors mark the run as interrupted. Their status is 503 if a retry can help, and 500
+/// otherwise.
 impl<E: IntoResponse> IntoResponse for StepError<E> {
     fn into_response(self) -> Response {
         match self {
@@ -154,10 +164,9 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
 /// Frees the key if the inner extractor refuses the request, so the client can send a corrected request with the same
 /// key.
 ///
-/// A [`recommended`](IdempotencyLayer::recommended) layer does not need it. In any other, the 400, 415 or 422 of `Json<T>`
-/// is stored as the response for the key, and the corrected request is
-/// refused because its content is different. Freeing the key is safe, because the handler has not run when an extractor
-/// refuses.
+/// A [`recommended`](IdempotencyLayer::recommended) layer does not need it. In any other layer, the 400, 415 or 422 of
+/// `Json<T>` is stored as the response for the key, and the corrected request is refused because its content is
+/// different. Freeing the key is safe, because the handler has not run when an extractor refuses.
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -174,8 +183,11 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
 /// let layer = IdempotencyLayer::new(MemoryStore::new());
 /// let app = Router::new().route("/charges", post(create_charge)).route_layer(layer);
 /// for (amount, status) in [("\"ten\"", 422), ("10", 200)] {
-///     let request = Request::post("/charges").header("Idempotency-Key", "k").header("Content-Type", "application/json");
-///     let response = app.clone().oneshot(request.body(Body::from(amount)).unwrap()).await.unwrap();
+///     let request = Request::post("/charges")
+///         .header("Idempotency-Key", "k")
+///         .header("Content-Type", "application/json");
+///     let response =
+///         app.clone().oneshot(request.body(Body::from(amount)).unwrap()).await.unwrap();
 ///     assert_eq!(response.status(), status);
 /// }
 /// # }
@@ -229,7 +241,7 @@ pub(crate) mod sql {
         }
     }
 
-    /// `None` if the request has no transaction.
+    /// Extracts `None` if the request has no transaction.
     impl<State: Sync, DB: Database> OptionalFromRequestParts<State> for SqlTransaction<DB> {
         type Rejection = Infallible;
 

@@ -22,8 +22,8 @@ use crate::layer::framing::unmark;
 pin_project! {
     /// The body of the requests that a guarded service receives and of the responses that it returns.
     ///
-    /// An unguarded request or response keeps its own body of type `B` inside, with its errors. Others have their data in
-    /// memory.
+    /// If a request is not guarded, this type wraps the original body of type `B` and passes on its data and errors.
+    /// The body of a guarded request has already been read into memory.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -35,10 +35,14 @@ pin_project! {
     /// use tower_idempotency::{Body, IdempotencyLayer, MemoryStore};
     ///
     /// /// A handler for hyper, whose bodies are `Incoming`.
-    /// async fn charge(request: Request<Body<Incoming>>) -> Result<Response<String>, Infallible> {
+    /// async fn charge(
+    ///     request: Request<Body<Incoming>>,
+    /// ) -> Result<Response<String>, Infallible> {
     ///     Ok(Response::new(format!("charged: {}", request.uri())))
     /// }
-    /// let service = ServiceBuilder::new().layer(IdempotencyLayer::new(MemoryStore::new())).service(service_fn(charge));
+    /// let service = ServiceBuilder::new()
+    ///     .layer(IdempotencyLayer::new(MemoryStore::new()))
+    ///     .service(service_fn(charge));
     /// # let _ = service;
     /// # }
     /// ```
@@ -80,8 +84,8 @@ impl<B: HttpBody<Data = Bytes>> Body<B> {
         (Self { kind: Kind::Flowing { pieces, left } }, sender)
     }
 
-    /// Returns the data that was already buffered, and then the error that ended the body. It pauses in between, because
-    /// a server that gets the error at once sends neither the earlier data nor the head.
+    /// Returns the data that was already buffered, and then the error that ended the body. It pauses in between,
+    /// because a server that gets the error at once sends neither the earlier data nor the head.
     pub(crate) fn broken(start: Bytes, error: BoxError) -> Self {
         Self { kind: Kind::Broken { start, paused: false, error: Some(error) } }
     }

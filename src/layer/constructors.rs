@@ -9,7 +9,9 @@ use crate::{
 };
 
 impl<S: Store> IdempotencyLayer<S> {
-    /// Creates a layer with this store and the default configuration.
+    /// Creates a layer that keeps its keys in this store. Each option has the default that its setter states.
+    ///
+    /// For production, continue with [`recommended`](Self::recommended) and a [`scope`](Self::scope).
     #[must_use]
     pub fn new(store: S) -> Self {
         let store = Arc::new(store);
@@ -24,19 +26,23 @@ impl<S: Store> IdempotencyLayer<S> {
     /// **A successful response commits the writes, even after an early `return Ok(..)`**, where sqlx alone would roll
     /// back. To undo them, return an error or call `rollback` on the transaction.
     ///
-    /// The handler gets the transaction from its [`Attempt`](crate::Attempt::transaction). The documentation of each
-    /// store shows how to use it. The layer commits it when the response is complete and before it is sent, if the
-    /// status is 2xx or 3xx and the response is stored. Otherwise the layer rolls it back: after any other response, an
-    /// error, a panic or an incomplete body. The key then ends as it does without a transaction. To commit with an
-    /// error status or a gRPC error too, add [`Outcome::Done`](crate::Outcome::Done) to the extensions of the response.
+    /// The handler takes the transaction as an extractor, or gets it from
+    /// [`Attempt::transaction`](crate::Attempt::transaction). The front page has [an
+    /// example](crate#transactional-mode).
+    ///
+    /// If the status is 2xx or 3xx and the response is stored, the layer commits the transaction when the response is
+    /// complete and before it is sent. It rolls the transaction back after any other response, an error, a panic or an
+    /// incomplete body, and then treats the key as it would without a transaction. To commit with an error status or a
+    /// gRPC error too, add [`Outcome::Done`](crate::Outcome::Done) to the extensions of the response.
     ///
     /// If the commit fails, all writes are rolled back, and the client gets
     /// [`NotCommitted`](crate::Rejection::NotCommitted) (503) instead of the response. The run counts as interrupted,
     /// because the handler may have called another service. The extensions of the 503 contain the cause as a
-    /// [`StoreError`](crate::store::StoreError), for your log. If it is not known whether the commit failed, the store
-    /// finds out, and a retry gets the response or runs again.
+    /// [`StoreError`](crate::store::StoreError), for your log. If the reply to the commit is lost, the record shows
+    /// whether it succeeded. A retry then gets the response if it did, and runs again if it did not.
     ///
-    /// A run without a record ([`OnOutage::Proceed`](crate::OnOutage::Proceed)) has no transaction.
+    /// If the store is down and [`OnOutage::Proceed`](crate::OnOutage::Proceed) lets a request run anyway, that run has
+    /// no transaction.
     ///
     /// ```
     /// # use tower_idempotency::{IdempotencyLayer, store::TransactionalStore};

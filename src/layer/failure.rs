@@ -15,9 +15,9 @@ use crate::{
 /// The rejection of [`Attempt`] as an extractor: the request is not guarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unguarded {
-    /// The request has no key. 400.
+    /// The request has no key. The status is 400.
     NoKey,
-    /// The request has a key, but no layer has read it. 500.
+    /// The request has a key, but no layer has read it, so the server is set up wrongly. The status is 500.
     NoLayer,
 }
 

@@ -42,7 +42,8 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 /// use http::HeaderName;
 /// use tower_idempotency::Fingerprinter;
 ///
-/// let policy = Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
+/// let policy =
+///     Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
 /// ```
 #[derive(Clone, Default)]
 pub struct Fingerprinter {
@@ -74,16 +75,20 @@ impl Fingerprinter {
     /// Uses a function instead of the method, the path, the query, `Content-Type` and the body.
     ///
     /// The function gets the head of the request and the whole body. Its result is combined with the credentials, if
-    /// the layer has no scope, and with each additional [`header`](Self::header).
-    /// The other options have no effect on it.
-    /// After a mismatch, the function is called again to recognize a record of an older release.
+    /// the layer has no scope, and with each additional [`header`](Self::header). The other options have no effect on
+    /// it.
+    ///
+    /// After a mismatch, the function is called a second time, to check whether version 0.1.0 of this crate wrote the
+    /// record.
     ///
     /// ```
     /// use sha2::{Digest, Sha256};
     /// use tower_idempotency::{Fingerprint, Fingerprinter};
     ///
     /// // Requests with the same body are equal, whatever their path.
-    /// let policy = Fingerprinter::custom(|_head, body| Fingerprint::from_bytes(Sha256::digest(body).into()));
+    /// let policy = Fingerprinter::custom(|_head, body| {
+    ///     Fingerprint::from_bytes(Sha256::digest(body).into())
+    /// });
     /// ```
     #[must_use]
     pub fn custom(function: impl Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync + 'static) -> Self {
@@ -112,8 +117,9 @@ impl Fingerprinter {
     /// body is compared byte by byte. So is JSON that is malformed, has another charset, repeats a member, contains a
     /// lone surrogate or a noncharacter, or has more than 128 levels.
     ///
-    /// Keys that were stored without this option still match the retries that they matched before, and their steps
-    /// keep their keys. But a layer without this option refuses retries of the keys that were stored with it.
+    /// You can turn this option on in a running service. Keys that were stored before still match the same retries, and
+    /// their steps still get the same keys for gateways. Turning it off is not safe in the same way, because a layer
+    /// without this option refuses the retries of keys that were stored with it.
     #[must_use]
     pub fn semantic(self) -> Self {
         Self { compares: Compares::Meaning, ..self }
@@ -155,7 +161,8 @@ impl Fingerprinter {
     /// use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
     ///
     /// // Browsers use a new boundary for each attempt.
-    /// let uploads = IdempotencyLayer::new(MemoryStore::new()).fingerprint(Fingerprinter::new().multipart());
+    /// let uploads = IdempotencyLayer::new(MemoryStore::new())
+    ///     .fingerprint(Fingerprinter::new().multipart());
     /// # let _ = uploads;
     /// # }
     /// ```

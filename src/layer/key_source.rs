@@ -17,7 +17,33 @@ use crate::{
 
 type Read = dyn Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync;
 
-/// Where the key of a request is. See [`IdempotencyLayer::key_source`](crate::IdempotencyLayer::key_source).
+/// Says where the key of a request is, if it is not in the usual header.
+///
+/// Pass it to [`IdempotencyLayer::key_source`](crate::IdempotencyLayer::key_source), or to
+/// [`webhook`](crate::IdempotencyLayer::webhook) for the ID of an event.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use axum::{Router, body::Body, http::Request, routing::post};
+/// use tower::ServiceExt;
+/// use tower_idempotency::{IdempotencyLayer, KeySource, MemoryStore};
+///
+/// let source = KeySource::json("/idempotency_key");
+/// let layer = IdempotencyLayer::new(MemoryStore::new()).key_source(source);
+/// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
+///
+/// for is_replay in [false, true] {
+///     let body = Body::from(r#"{"idempotency_key": "order-7001", "cents": 1999}"#);
+///     let response = app.clone().oneshot(Request::post("/charges").body(body)?).await?;
+///     assert_eq!(response.headers().contains_key("idempotent-replayed"), is_replay);
+/// }
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
 #[derive(Debug, Clone)]
 pub struct KeySource {
     pub(crate) read: Function<Read>,
@@ -61,8 +87,8 @@ impl KeySource {
 
     /// Takes the field of a JSON body at this pointer (RFC 6901), such as `/idempotency_key`.
     ///
-    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, or if the
-    /// body is empty, the request has no key. The request gets 400 if the body is not JSON, the field has another type, or
+    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, or if the body
+    /// is empty, the request has no key. The request gets 400 if the body is not JSON, the field has another type, or
     /// an object on the way to it repeats a member. `Content-Type` is ignored.
     ///
     /// # Panics
@@ -108,10 +134,11 @@ impl KeySource {
     }
 
     /// Takes the field of a form with this name, from a body that is URL-encoded or `multipart/form-data`.
-    /// [`IdempotencyLayer::form`](crate::IdempotencyLayer::form) adds what a browser needs besides.
+    /// [`IdempotencyLayer::form`](crate::IdempotencyLayer::form) uses this source, and also sets the other options that
+    /// forms in a browser need.
     ///
-    /// A body without `Content-Type` counts as URL-encoded. If the field is absent, or the body is not a well-formed form,
-    /// the request has no key. It gets 400 if the field is empty, or is repeated with another value.
+    /// A body without `Content-Type` counts as URL-encoded. If the field is absent, or the body is not a well-formed
+    /// form, the request has no key. The request gets 400 if the field is empty, or is repeated with another value.
     ///
     /// # Panics
     ///
@@ -140,7 +167,9 @@ impl KeySource {
     ///
     /// // The case of this UUID does not matter.
     /// let source = KeySource::custom(|head, _body| {
-    ///     let Some(id) = head.headers.get("repeatability-request-id") else { return Ok(None) };
+    ///     let Some(id) = head.headers.get("repeatability-request-id") else {
+    ///         return Ok(None);
+    ///     };
     ///     let id = String::from_utf8_lossy(id.as_bytes()).to_ascii_lowercase();
     ///     IdempotencyKey::new(&id).map(Some).map_err(Rejection::KeyMalformed)
     /// });

@@ -58,7 +58,8 @@ const MARK: &str = "Idempotency:\n";
 /// };
 ///
 /// // With the macros of utoipa: `let mut api = ApiDoc::openapi();`
-/// let paths = PathsBuilder::new().path("/v1/charges", PathItem::new(HttpMethod::Post, Operation::new()));
+/// let paths = PathsBuilder::new()
+///     .path("/v1/charges", PathItem::new(HttpMethod::Post, Operation::new()));
 /// let mut api = OpenApi::new(Info::new("Payments", "1"), paths);
 ///
 /// IdempotencyLayer::new(MemoryStore::new()).require_key().modify(&mut api);

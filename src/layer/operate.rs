@@ -21,19 +21,31 @@ use crate::{
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 ///
-/// use axum::{Router, body::Body, http::{Request, Response, StatusCode}, routing::post};
+/// use axum::{
+///     Router,
+///     body::Body,
+///     http::{Request, Response, StatusCode},
+///     routing::post,
+/// };
 /// use tower::ServiceExt;
-/// use tower_idempotency::{IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Scope, Settled, store::RecordId};
+/// use tower_idempotency::{
+///     IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Scope,
+///     Settled, store::RecordId,
+/// };
 ///
 /// let layer = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
-/// let app = Router::new().route("/payouts", post(async || (Outcome::Interrupted, "no response from the bank")));
+/// let app = Router::new().route(
+///     "/payouts",
+///     post(async || (Outcome::Interrupted, "no response from the bank")),
+/// );
 /// let app = app.route_layer(layer.clone());
 /// for key in ["payout-1", "payout-2"] {
-///     let request = Request::post("/payouts").header("Idempotency-Key", key).body(Body::empty())?;
+///     let request =
+///         Request::post("/payouts").header("Idempotency-Key", key).body(Body::empty())?;
 ///     app.clone().oneshot(request).await?;
 /// }
 ///
-/// // Someone has asked the bank: the first payout was made, and the second one never arrived there.
+/// // The bank says that it made the first payout, and never received the second one.
 /// let id = |key| IdempotencyKey::new(key).map(|key| RecordId::new(Scope::new(""), key));
 /// let response = Response::builder().status(StatusCode::CREATED).body("paid".into())?;
 /// assert_eq!(layer.settle(&id("payout-1")?, &response).await?, Settled::Done);
@@ -63,8 +75,9 @@ impl<S: Store> IdempotencyLayer<S> {
         async move { executions.drain(deadline).await }
     }
 
-    /// Returns what became of a key, and runs nothing. A response comes without its trailers. The
-    /// [guide](crate::guide::senders#ask-what-became-of-a-key) shows a status route.
+    /// Returns what became of a key, without running anything. If the key has a response, you get it without its
+    /// trailers. The [guide](crate::guide::senders#ask-what-became-of-a-key) shows how to offer this to clients as a
+    /// route.
     ///
     /// No fingerprint is compared, so **only the scope in `id` keeps callers apart**. Take it from your authentication.
     /// If the layer has no scope, do not show the result to callers.
@@ -86,18 +99,19 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the store does. Then the key is either still abandoned or has this response. An abandoned key is kept
-    /// until it is settled or taken over.
+    /// Fails if the store does. The key then either has this response, or is still abandoned. In the second case, its
+    /// record is kept until you settle it or a retry takes it over.
     pub async fn settle(&self, id: &RecordId, response: &Response<Bytes>) -> Result<Settled, StoreError> {
         self.shared.engine.settle(id, whole(&self.shared.config, response)).await
     }
 
     /// Frees an abandoned key, after you have found out that its request did nothing. The next retry runs as attempt 1.
     ///
-    /// This releases the latest run. If retries run automatically ([`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun)),
-    /// another one may have been interrupted since you checked. In that case, call
-    /// [`Store::release`](crate::Store::release) with the token that [`Store::lookup`](crate::Store::lookup) returned
-    /// when you checked. Unlike this method, that one also frees a key with a [receipt](Settled::HasReceipt).
+    /// This releases the key whichever run was the last one. If retries run automatically
+    /// ([`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun)), another run may have been interrupted since you checked. To
+    /// rule that out, call [`Store::release`](crate::Store::release) with the token that
+    /// [`Store::lookup`](crate::Store::lookup) returned when you checked. Unlike this method, `Store::release` also
+    /// frees a key that has a [receipt](Settled::HasReceipt).
     ///
     /// # Errors
     ///
@@ -106,16 +120,17 @@ impl<S: Store> IdempotencyLayer<S> {
         self.shared.engine.release(id).await
     }
 
-    /// Drops the response and the receipts of a completed key, and keeps its status. The key expires when it would
-    /// have. Until then a retry does not run, and gets [`NotReplayable`](crate::Rejection::NotReplayable).
+    /// Deletes the response and the receipts of a completed key, and keeps only the status code. The record expires at
+    /// the same time as before. Until then, a retry does not run, and gets
+    /// [`NotReplayable`](crate::Rejection::NotReplayable).
     ///
-    /// A running or interrupted key stays as it is. The [guide](crate::guide::operating#erase-a-customers-data) says
-    /// what else remains, such as the copies of a `CachedStore` in other processes.
+    /// A key that is in flight or abandoned stays as it is. The [guide](crate::guide::operating#erase-a-customers-data)
+    /// says what else remains, such as the copies of a `CachedStore` in other processes.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the record cannot be read. You can repeat the call. [`StoreError::is_rejected`]
-    /// if the store does not implement [`Store::erase`].
+    /// Fails if the store does, or if the record cannot be read. You can repeat the call. The error [is a
+    /// rejection](StoreError::is_rejected) if the store does not implement [`Store::erase`].
     pub async fn erase(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.erase(id).await
     }
@@ -127,8 +142,8 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the store does. [`StoreError::is_rejected`] if the store cannot erase or [list](Store::as_inspect) its
-    /// records.
+    /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the store cannot erase or
+    /// [list](Store::as_inspect) its records.
     ///
     /// # Cancel safety
     ///
@@ -139,17 +154,17 @@ impl<S: Store> IdempotencyLayer<S> {
 
     /// Removes a completed key, so **its next request runs again**, as attempt 1 and with all its steps.
     ///
-    /// The steps of the same request get the same keys for gateways as before. See the
-    /// [guide](crate::guide::operating#run-a-completed-key-again).
+    /// If that request has the same content, its steps get the same keys as before, so a gateway may recognize them and
+    /// not charge again. See the [guide](crate::guide::operating#run-a-completed-key-again).
     ///
-    /// A running or interrupted key stays as it is. [`Settled::Completed`] means that the key was forgotten and has run
-    /// again in the meantime.
+    /// A key that is in flight or abandoned stays as it is. [`Settled::Completed`] means that the key was forgotten and
+    /// has run again in the meantime.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the record cannot be read. The key may be forgotten all the same, so check that it
-    /// has not run again before you repeat the call. [`StoreError::is_rejected`] if the store does not implement
-    /// [`Store::forget`].
+    /// Fails if the store does, or if the record cannot be read. The key may be forgotten all the same, so check that
+    /// it has not run again before you repeat the call. The error [is a rejection](StoreError::is_rejected) if the
+    /// store does not implement [`Store::forget`].
     pub async fn forget(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.forget(id).await
     }

@@ -11,11 +11,11 @@ use crate::{
     store::RecordId,
 };
 
-/// What a response says about its request. It decides what a retry gets.
+/// Says whether a response is final, and so decides what a retry gets.
 ///
-/// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response. Without
-/// it, the function set by [`IdempotencyLayer::outcome`](crate::IdempotencyLayer::outcome) decides, and by default
-/// [`Outcome::of`].
+/// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response. If a
+/// response has none, the function that you passed to [`IdempotencyLayer::outcome`](crate::IdempotencyLayer::outcome)
+/// decides, or else [`Outcome::of`].
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {
@@ -27,7 +27,7 @@ use crate::{
 /// }
 ///
 /// fn gateway_timed_out() -> impl IntoResponse {
-///     (StatusCode::GATEWAY_TIMEOUT, Outcome::Interrupted, "the gateway did not respond in time")
+///     (StatusCode::GATEWAY_TIMEOUT, Outcome::Interrupted, "the gateway is silent")
 /// }
 /// # let _ = (sold_out(), gateway_timed_out());
 /// # }
@@ -48,8 +48,8 @@ pub enum Outcome {
     Done,
     /// Nothing was done. The key is free, also for a corrected request, and a retry runs as attempt 1.
     ///
-    /// Use it only if nothing happened, because the retry does not learn of this run. If a [step](crate::Attempt::step) has
-    /// finished or an earlier run was interrupted, the key counts as interrupted instead.
+    /// Use it only if nothing happened, because the retry does not learn of this run. If a [step](crate::Attempt::step)
+    /// has finished or an earlier run was interrupted, this run counts as interrupted instead.
     ///
     /// In [transactional mode](crate::IdempotencyLayer::transactional) the handler's writes are rolled back.
     NothingDone,
@@ -73,9 +73,11 @@ impl Outcome {
     /// use http::StatusCode;
     /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
     ///
-    /// // After a 502 or 504, it is not known what the gateway did. All other responses keep their default meaning.
-    /// let layer = IdempotencyLayer::new(MemoryStore::new()).outcome(|response| match response.status {
+    /// let layer = IdempotencyLayer::new(MemoryStore::new());
+    /// let layer = layer.outcome(|response| match response.status {
+    ///     // It is not known what the gateway did.
     ///     StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Outcome::Interrupted,
+    ///     // All other responses keep their default meaning.
     ///     _ => Outcome::of(response),
     /// });
     /// # let _ = layer;
@@ -107,11 +109,11 @@ impl Outcome {
     }
 }
 
-/// Marks a response of which only the status is stored, such as one with a new API key.
+/// Marks a response that must not be stored, such as one with a new API key. Only its status is stored.
 ///
 /// The client gets the whole response. A retry does not run, and gets
-/// [`NotReplayable`](crate::Rejection::NotReplayable). The mark does not change the [`Outcome`], and the results of steps
-/// and receipts are stored as usual.
+/// [`NotReplayable`](crate::Rejection::NotReplayable). The mark does not change the [`Outcome`], and the results of
+/// steps and receipts are stored as usual.
 ///
 /// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response.
 ///

@@ -11,25 +11,33 @@ use crate::{
 };
 
 impl<S> IdempotencyLayer<S> {
-    /// Sets the layer up for production. It needs a scope, from `scope_from` (axum), `actix_scope_from`,
-    /// [`scope_async`](Self::scope_async) or [`scope`](Self::scope).
+    /// Sets the layer up for production. You also have to set a scope, with [`scope`](Self::scope),
+    /// [`scope_async`](Self::scope_async), `scope_from` (axum) or `actix_scope_from`.
     ///
-    /// * Retries are compared by their [meaning](Fingerprinter::semantic).
-    /// * A duplicate [waits](Self::wait) for the first response, for 5 s longer than the [lease](Self::lease), so it
-    ///   outlasts a crash. At most [1,000 requests](Self::max_waiters) wait at the same time.
-    /// * Once a key has begun a [step](crate::Attempt::step), a [receipt](crate::Attempt::commit_once) or its
-    ///   [transaction](Self::transactional), a 5xx or 408 is an [interruption](crate::Outcome::Interrupted), so the
-    ///   retry finishes the work. A handler that uses none of them keeps its stored 500, because it may have charged.
-    ///   To remember this across a crash, the first step of a key costs one more write.
-    /// * Until a run has begun one of them, 400, 401, 403, 413, 415 and 422 are not stored. In the first attempt they
-    ///   free the key, so a corrected request runs. After a step they are final.
-    /// * If an attempt succeeds without a step that an earlier one has finished, such as a refund, its transaction does not
-    ///   commit, and the client gets [`NotCommitted`](crate::Rejection::NotCommitted). See
+    /// It changes these defaults:
+    ///
+    /// * Retries are compared by their [meaning](Fingerprinter::semantic), so the order of JSON members, for example,
+    ///   does not matter.
+    /// * A retry that arrives while the first request is running [waits](Self::wait) for its response. It waits for up
+    ///   to 5 s longer than the [lease](Self::lease), so it also gets a response after a crash. At most [1,000
+    ///   requests](Self::max_waiters) wait at the same time.
+    /// * Once a request has begun a [step](crate::Attempt::step), a [receipt](crate::Attempt::commit_once) or its
+    ///   [transaction](Self::transactional), a 5xx or 408 is not stored. The run counts as
+    ///   [interrupted](crate::Outcome::Interrupted), so the retry finishes the work. To remember this across a crash,
+    ///   the layer writes to the store once more before the first step. If a handler uses none of the three, its 500 is
+    ///   stored, because it may have charged the customer.
+    /// * Until a run has begun one of the three, the statuses 400, 401, 403, 413, 415 and 422 are not stored. In the
+    ///   first attempt they free the key, so the client can send a corrected request. After a step, they are stored
+    ///   like any other response.
+    /// * A retry cannot overlook what an earlier attempt did, such as a refund. If it reports a success but has left
+    ///   out a finished step, its transaction does not commit, and the client gets
+    ///   [`NotCommitted`](crate::Rejection::NotCommitted). To leave a step out on purpose, call
     ///   [`skip_step`](crate::Attempt::skip_step).
-    /// * A task [purges](crate::Purge) expired records. Another reports [half-done work](crate::guide::recovery) that nobody
-    ///   retries, which is kept for at least seven days. Both end when the layer, its clones and its services are dropped.
-    /// * What can still cost a response or a second run is [logged](crate::guide::observability), such as a store in
-    ///   memory or a request without a key.
+    /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
+    ///   work](crate::guide::recovery) that nobody retries, whose records are kept for at least seven days. Both tasks
+    ///   end when the layer, its clones and its services are dropped.
+    /// * The layer [logs a warning](crate::guide::observability) about anything that can still lose a response or cause
+    ///   a second run, such as a store in memory or a request without a key.
     ///
     /// Your own settings take precedence, whether you make them before or after this call. So do the rules of
     /// presets such as [`webhook`](Self::webhook), and an [`Outcome`](crate::Outcome)
@@ -55,8 +63,8 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// # Panics
     ///
-    /// Without a scope, the layer panics when it wraps a service. A router does that when you add the layer, or,
-    /// for the layer of a single method, when it gets its state or its first connection.
+    /// Without a scope, the layer panics when it wraps a service. With an axum router, that happens when you add the
+    /// layer. If you add it to a single method, it happens when the router gets its state or its first connection.
     #[must_use]
     pub fn recommended(mut self) -> Self {
         self.engine_mut().recommend();
@@ -100,7 +108,8 @@ impl Shared {
         }
     }
 
-    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked response.
+    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked
+    /// response.
     pub(super) fn warn_of_only_status(&self, id: &RecordId, head: &response::Parts) {
         let is_expected = head.status == StatusCode::SWITCHING_PROTOCOLS || StatusOnly::is_in(&head.extensions);
         if self.engine.policy.is_recommended && !is_expected {

@@ -15,23 +15,27 @@ use crate::{
     run::{Attempt, Meaning, Recovery},
 };
 
+/// What happens to half-done requests that nobody retries.
 impl<S> IdempotencyLayer<S> {
     /// Sets a function that finishes or undoes a half-done request if its client does not retry. Default: none. The
     /// [guide](crate::guide::recovery) has whole examples.
     ///
     /// A request is half done if it was interrupted after it had begun a [step](Attempt::step) or committed a
     /// [receipt](Attempt::commit_once). A background task finds it, [waits for a retry](Self::recover_after), and then
-    /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says. The function gets an [`Attempt`] with the
-    /// same steps, gateway keys and transaction as a retry. The request itself is not stored, so save what the function
-    /// needs in a step. The function is cloned for each call, so an `async move` closure can use a pool.
+    /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says.
     ///
-    /// * `Ok` stores the response for later retries, for at least seven days, and commits the
-    ///   [transaction](Self::transactional).
-    /// * `Err`, a panic, or a response that asks for a retry, such as a 5xx, leaves the record for another try. The error
-    ///   is logged.
+    /// The function gets an [`Attempt`] with the same steps, the same keys for gateways and the same kind of
+    /// transaction that a retry would get. The request itself is not stored, so save what the function needs in a step.
+    /// The function is cloned for each call, so an `async move` closure can use a pool.
     ///
-    /// `name` marks the records of this layer and its clones, and the function gets no others. Keep it the same in all
-    /// instances and versions of your service, and give every other kind of work in the store another one.
+    /// * If the function returns `Ok`, the [transaction](Self::transactional) commits, and the response is stored for
+    ///   later retries. It is kept for at least seven days.
+    /// * If it returns `Err`, panics, or returns a response that asks for a retry, such as a 5xx, it is called again
+    ///   later. The error is logged.
+    ///
+    /// The layer and its clones mark their records with `name`, and the function gets only records with that mark. Keep
+    /// the name the same in all instances and versions of your service, and use a different name for each other kind of
+    /// work in the store.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -39,17 +43,19 @@ impl<S> IdempotencyLayer<S> {
     /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
     /// # async fn refund(_: &str, _: String) -> std::io::Result<()> { Ok(()) }
     ///
-    /// let layer = IdempotencyLayer::new(MemoryStore::new()).recover("payments", async |attempt| {
-    ///     let charge: String = attempt.step_result("charge").await?.ok_or("ask the gateway")?;
-    ///     attempt.step("refund", |key| refund(&charge, key)).await?;
-    ///     Ok(Response::builder().status(410).body("the payment was refunded".into())?)
-    /// });
+    /// let layer =
+    ///     IdempotencyLayer::new(MemoryStore::new()).recover("payments", async |attempt| {
+    ///         let charge: String =
+    ///             attempt.step_result("charge").await?.ok_or("ask the gateway")?;
+    ///         attempt.step("refund", |key| refund(&charge, key)).await?;
+    ///         Ok(Response::builder().status(410).body("the payment was refunded".into())?)
+    ///     });
     /// # }
     /// ```
     ///
-    /// The function may leave out finished steps. Once it has begun a step that the record did not have, retries get 409
-    /// until it has stored a response, so they cannot book what it refunds. It runs for a key in one instance at a time,
-    /// and is dropped if its lease cannot be renewed.
+    /// The function may leave out finished steps. Once it has begun a step that the record did not have, retries get
+    /// 409 until it has stored a response, so they cannot book what it refunds. Only one instance at a time recovers a
+    /// key, and the function's future is dropped if its lease cannot be renewed.
     ///
     /// # Panics
     ///
@@ -75,10 +81,11 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    /// Sets how long a half-done request waits for a retry, before it is [recovered](Self::recover) or a warning is logged.
-    /// Default: 5 minutes from the end of its lease.
+    /// Sets how long a half-done request waits for a retry, before it is [recovered](Self::recover) or a warning is
+    /// logged. Default: 5 minutes from the end of its lease.
     ///
-    /// The pause doubles with each attempt of the key, up to an hour. Make it longer than a call of your gateway can take.
+    /// The pause doubles with each attempt of the key, up to an hour. Make it longer than a call of your gateway can
+    /// take.
     ///
     /// # Panics
     ///

@@ -19,7 +19,13 @@ use crate::task::{MustFinish, RunToEndFuture};
 /// # #[cfg(feature = "memory")] {
 /// use std::sync::Arc;
 ///
-/// use axum::{Router, extract::Request, http::StatusCode, middleware::{self, Next}, routing::post};
+/// use axum::{
+///     Router,
+///     extract::Request,
+///     http::StatusCode,
+///     middleware::{self, Next},
+///     routing::post,
+/// };
 /// use tokio::sync::Mutex;
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, RunToEndLayer};
 ///

@@ -30,7 +30,8 @@ pub(crate) enum ScopeSource {
 
 type OfHead = dyn Fn(&Parts) -> Option<Scope> + Send + Sync;
 
-/// Gets a copy of the head. Returns the extensions that the request gets, with a [`Caller`], or the application's refusal.
+/// Gets a copy of the head. Returns the extensions that the request gets, with a [`Caller`], or the application's
+/// refusal.
 type Authenticate =
     dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Extensions, Response<Bytes>>> + Send>> + Send + Sync;
 
@@ -38,7 +39,8 @@ type Authenticate =
 #[derive(Clone)]
 pub(super) struct Caller(pub(super) Scope);
 
-/// Whose key a request carries. The last of these setters counts. See the [guide](crate::guide::tenants).
+/// Whose key a request carries. If you call several setters for the scope, the last one applies. See the
+/// [guide](crate::guide::tenants).
 impl<S> IdempotencyLayer<S> {
     /// Sets the owner of a key, such as a tenant, an account or a user. If the function returns `None` or an empty
     /// scope, the request is refused with 401. Default: all requests share one scope, and the credentials are part of
@@ -57,12 +59,12 @@ impl<S> IdempotencyLayer<S> {
         self.scope_source(ScopeSource::Head(Function(Arc::new(scope))))
     }
 
-    /// Sets the owner of a key to the browser that has the cookie with this name, so it also works for guests. A request
-    /// without the cookie is refused with 401. Default: no scope.
+    /// Sets the owner of a key to the browser that has the cookie with this name, so it also works for guests. A
+    /// request without the cookie is refused with 401. Default: no scope.
     ///
     /// Set the cookie to a random value, such as a UUID, when you show a [form](Self::form). Anyone who knows the value
-    /// counts as that browser. Do not use the cookie of a session: it changes at login, and under a new scope the same key
-    /// runs again. The scope is `cookie/` and the SHA-256 digest of the value in hexadecimal digits.
+    /// counts as that browser. Do not use the cookie of a session: it changes at login, and under a new scope the same
+    /// key runs again. The scope is `cookie/` and the SHA-256 digest of the value in hexadecimal digits.
     #[must_use]
     pub fn scope_cookie(self, name: &str) -> Self {
         let start = format!("{name}=");
@@ -77,9 +79,10 @@ impl<S> IdempotencyLayer<S> {
     /// Sets the owner of a key as [`scope`](Self::scope) does, with an async function that authenticates the caller.
     /// Default: no scope.
     ///
-    /// The function gets a copy of the head. It runs before the body is read, and before every run and every replay, so
-    /// a caller who has lost a token or a permission gets no stored response. If it returns a response, the client gets
-    /// that, and no record is read or written. The same is true if it panics, or if the client disconnects meanwhile.
+    /// The function gets a copy of the request's head (method, URI, headers and extensions). It runs before the body is
+    /// read, and before every run and every replay, so a caller who has lost a token or a permission gets no stored
+    /// response. If it returns a response, the client gets that, and no record is read or written. The store is not
+    /// touched either if the function panics, or if the client disconnects while it runs.
     ///
     /// A request that the layer does not guard, such as a GET, passes without this function. So keep the check in the
     /// handler too.
@@ -91,13 +94,14 @@ impl<S> IdempotencyLayer<S> {
     /// # struct User { id: u64, may_pay: bool }
     /// # async fn authenticate(_: &http::HeaderMap) -> Option<User> { None }
     ///
-    /// let layer = IdempotencyLayer::new(MemoryStore::new()).recommended().scope_async(async |head| {
-    ///     match authenticate(&head.headers).await {
-    ///         Some(user) if user.may_pay => Ok(Scope::new(user.id.to_string())),
-    ///         Some(_) => Err(StatusCode::FORBIDDEN.into_response()),
-    ///         None => Err(StatusCode::UNAUTHORIZED.into_response()),
-    ///     }
-    /// });
+    /// let layer =
+    ///     IdempotencyLayer::new(MemoryStore::new()).recommended().scope_async(async |head| {
+    ///         match authenticate(&head.headers).await {
+    ///             Some(user) if user.may_pay => Ok(Scope::new(user.id.to_string())),
+    ///             Some(_) => Err(StatusCode::FORBIDDEN.into_response()),
+    ///             None => Err(StatusCode::UNAUTHORIZED.into_response()),
+    ///         }
+    ///     });
     /// # }
     /// ```
     #[must_use]

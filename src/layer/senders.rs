@@ -21,10 +21,11 @@ use crate::{
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const MIB: usize = 1024 * 1024;
 
-/// Senders with rules of their own. The [guide](crate::guide::senders) has examples.
+/// Keys in the body, and presets for senders with rules of their own. The [guide](crate::guide::senders) has more
+/// examples.
 impl<S> IdempotencyLayer<S> {
-    /// Sets where the key is. This and [`key_headers`](Self::key_headers) replace each other. Default: none, so the key
-    /// is in the key headers.
+    /// Sets where the layer finds the key, for example in a field of a JSON body. Default: none, so the key is in the
+    /// [`key_headers`](Self::key_headers). If you call both setters, the last one applies.
     ///
     /// Unless the source is a header, the layer reads the body of every request with a guarded method, so the
     /// [`request_limit`](Self::request_limit) also applies to those without a key. The length and UUID rules of
@@ -44,28 +45,52 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets the layer up to receive webhooks. Default: no preset.
     ///
-    /// `scope` names the sender and the endpoint, and `id` says where the ID of an event is. `verify` gets the head and
-    /// the raw body, and returns whether the signature is valid. It runs first, so a forged delivery gets
-    /// [400](crate::Rejection::BadSignature) and can neither use up an ID nor read a response.
+    /// `scope` names the sender and the endpoint, and `id` says where the ID of an event is. `verify` gets the
+    /// request's head and its raw body, and returns whether the signature is valid. It runs first, so a forged delivery
+    /// gets [400](crate::Rejection::BadSignature) and can neither use up an ID nor read a response.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")] {
+    /// use axum::{Router, routing::post};
+    /// use tower_idempotency::{IdempotencyLayer, KeySource, MemoryStore};
+    /// # fn has_valid_signature(_: &http::HeaderMap, _: &[u8]) -> bool { false }
+    ///
+    /// // The bank sends `{"id": "evt_1", …}`. Check its signature with the bank's library.
+    /// let layer = IdempotencyLayer::new(MemoryStore::new()).webhook(
+    ///     "webhook/bank",
+    ///     KeySource::json("/id"),
+    ///     |head, body| has_valid_signature(&head.headers, body),
+    /// );
+    ///
+    /// let receive = post(async |event: String| println!("received once: {event}"));
+    /// let app: Router = Router::new().route("/webhooks/bank", receive).route_layer(layer);
+    /// # }
+    /// ```
+    ///
+    /// The preset applies these rules:
     ///
     /// * POST, PUT, PATCH and DELETE are guarded. **Other methods pass unverified.**
     /// * Deliveries with the same scope and ID are the same event, whatever their path, headers and body. So the ID has
     ///   to name the event, not its object, and no other layer on the store may use this scope. If one route serves
     ///   several tenants, set a [`scope`](Self::scope) afterwards. For a batch of events, use [`Once`](crate::Once).
-    /// * An ID may have any length and any characters. A verified delivery without one, such as a handshake, reaches the
-    ///   handler unguarded, unless you set [`require_key`](Self::require_key) or [`guard_keyless`](Self::guard_keyless).
-    /// * Only 2xx is final. After any other response, the next delivery runs.
+    /// * An ID may have any length and any characters. A verified delivery without one, such as a handshake, reaches
+    ///   the handler unguarded, unless you set [`require_key`](Self::require_key) or
+    ///   [`guard_keyless`](Self::guard_keyless).
+    /// * Only a 2xx response is stored. After any other response, the next delivery runs the handler again.
     /// * A duplicate of a finished event gets 2xx. While the event is running, a duplicate waits for up to 10 s, unless
-    ///   you have set a [`wait`](Self::wait). Then it gets 409, because the run may still fail.
+    ///   you have set a [`wait`](Self::wait). If the event has not finished by then, the duplicate gets 409, because
+    ///   the run may still fail.
     /// * The [`retention`](Self::retention) is raised to 35 days, and the default
     ///   [`request_limit`](Self::request_limit) to 2 MiB.
     ///
-    /// Options that you set afterwards take precedence, except [`Fingerprinter::semantic`] alone, which would refuse more
-    /// redeliveries.
+    /// Options that you set afterwards take precedence. The exception is a fingerprinter that sets only
+    /// [`semantic`](Fingerprinter::semantic), which is ignored, because it would refuse redeliveries that the preset
+    /// accepts.
     ///
     /// # Panics
     ///
-    /// Panics if the scope is empty, if the layer already has a preset, or if [`key_source`](Self::key_source) does.
+    /// Panics if the scope is empty, if the layer already has a preset, or if `id` is a header that
+    /// [`key_source`](Self::key_source) refuses.
     #[must_use]
     #[track_caller]
     pub fn webhook(
@@ -92,12 +117,14 @@ impl<S> IdempotencyLayer<S> {
     /// * A key belongs to a caller and a path. Its scope is the path, a space and the caller.
     /// * Only the [meaning of the body](Fingerprinter::semantic_body) is compared. A mismatch gets 422.
     /// * Refusals are the protocol's flat JSON errors.
-    /// * No 5xx is stored, so a retry runs. Except after a 503, it sees that it is attempt 2 and needs the same body,
-    ///   because the first run may have charged. Respond with [`Outcome::NothingDone`](crate::Outcome::NothingDone) to free the key for any body.
+    /// * No 5xx is stored, so a retry runs. Except after a 503, the retry sees that it is attempt 2 and needs the same
+    ///   body, because the first run may have charged. Respond with
+    ///   [`Outcome::NothingDone`](crate::Outcome::NothingDone) to free the key for any body.
     /// * The [`retention`](Self::retention) is raised to 24 h.
     ///
-    /// Options that you set afterwards take precedence, except [`Fingerprinter::semantic`] alone, which would refuse more
-    /// retries.
+    /// Options that you set afterwards take precedence. The exception is a fingerprinter that sets only
+    /// [`semantic`](Fingerprinter::semantic), which is ignored, because it would refuse retries that the preset
+    /// accepts.
     ///
     /// # Panics
     ///
@@ -116,12 +143,12 @@ impl<S> IdempotencyLayer<S> {
     /// Sets the layer up for a gRPC server, such as tonic. The key is the metadata entry `idempotency-key`. Default: no
     /// preset.
     ///
-    /// * Refusals are gRPC statuses, also those of a [`scope_async`](Self::scope_async) function. If a retry can help,
-    ///   the code is `UNAVAILABLE`, with a pause for the client's retry policy.
-    /// * The handler's code counts as [its HTTP status would](crate::guide::senders#grpc), also with
-    ///   [`recommended`](Self::recommended). So `UNAVAILABLE` and `RESOURCE_EXHAUSTED` are not stored.
-    /// * If an error is in the trailers, an [`outcome`](Self::outcome) function is called a second time, with the trailers
-    ///   among the headers.
+    /// * The layer's refusals are gRPC statuses, and so are those of a [`scope_async`](Self::scope_async) function. If
+    ///   a retry can help, the code is `UNAVAILABLE`, with a pause for the client's retry policy.
+    /// * The handler's gRPC code is treated like [the corresponding HTTP status](crate::guide::senders#grpc), also by
+    ///   the rules of [`recommended`](Self::recommended). So `UNAVAILABLE` and `RESOURCE_EXHAUSTED` are not stored.
+    /// * If an error is in the trailers, an [`outcome`](Self::outcome) function is called a second time, with the
+    ///   trailers among the headers.
     /// * The default [`request_limit`](Self::request_limit) is raised to a message of 4 MiB, as in gRPC.
     ///
     /// # Panics
@@ -141,16 +168,17 @@ impl<S> IdempotencyLayer<S> {
     /// * Each POST needs the field, in a body that is [URL-encoded or multipart](KeySource::form).
     /// * The second request of a double click waits, and gets the first response **with its cookies**. So put the layer
     ///   outside of your session middleware, and never let two visitors share a scope.
-    /// * A form that you show again with 400 or 422, before any step, can be corrected under the same key.
-    /// * Refusals are pages for people to read.
+    /// * If your handler shows the form again with 400 or 422 before it has begun a step, the user can correct the form
+    ///   and send it with the same key.
+    /// * The layer's refusals are HTML pages that are written for people.
     /// * The default [`request_limit`](Self::request_limit) is raised to 2 MiB.
     ///
     /// Options that you set afterwards take precedence.
     ///
     /// # Panics
     ///
-    /// Panics if the name is empty, or if the layer already has a preset. Without a scope, the layer panics when you add
-    /// it to a router or wrap a service in it.
+    /// Panics if the name is empty, or if the layer already has a preset. Without a scope, the layer panics when you
+    /// add it to a router or wrap a service in it.
     #[must_use]
     #[track_caller]
     pub fn form(self, field: &str) -> Self {

@@ -41,7 +41,8 @@ use crate::{
 /// struct Shop {
 ///     charges: Idempotency<Router>,
 /// }
-/// let shop = Shop { charges: IdempotencyLayer::new(MemoryStore::new()).layer(Router::new()) };
+/// let shop =
+///     Shop { charges: IdempotencyLayer::new(MemoryStore::new()).layer(Router::new()) };
 /// # let _ = shop.charges;
 /// # }
 /// ```
@@ -102,16 +103,22 @@ pin_project! {
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
-    /// use std::{convert::Infallible, future::{Ready, ready}};
+    /// use std::{
+    ///     convert::Infallible,
+    ///     future::{Ready, ready},
+    /// };
     ///
     /// use http::{Request, Response};
     /// use tower::{Layer, Service, service_fn};
     /// use tower_idempotency::{Body, IdempotencyLayer, MemoryStore, ResponseFuture};
     ///
-    /// let inner = service_fn(|_: Request<Body<String>>| ready(Ok::<_, Infallible>(Response::new(String::new()))));
+    /// let inner = service_fn(|_: Request<Body<String>>| {
+    ///     ready(Ok::<_, Infallible>(Response::new(String::new())))
+    /// });
     /// let mut service = IdempotencyLayer::new(MemoryStore::new()).layer(inner);
     /// // The type of an outer service's own future, without a box:
-    /// let future: ResponseFuture<Ready<_>, String, Infallible> = service.call(Request::new(String::new()));
+    /// let future: ResponseFuture<Ready<_>, String, Infallible> =
+    ///     service.call(Request::new(String::new()));
     /// # let _ = future;
     /// # }
     /// ```

@@ -231,7 +231,7 @@ fn code(error: &(dyn Error + 'static)) -> Option<String> {
     Some(if code.len() == 5 { format!("SQLSTATE {code}") } else { format!("SQLite code {code}") })
 }
 
-/// The tests in `tests` have all features. `scripts/check` runs this one with the default features too.
+// The tests in `tests` have all features. `scripts/check` runs this one with the default features too.
 #[cfg(all(test, feature = "memory"))]
 mod tests {
     use std::{

@@ -14,7 +14,7 @@ use crate::{
 const HASHED: &str = "~sha256:";
 
 impl Once {
-    /// Uses this store, with the default options of a layer.
+    /// Creates a `Once` that keeps its keys in this store. Each option has the default that its setter states.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
         Self { engine: Arc::new(Engine::new(Arc::new(store), None)) }
@@ -23,17 +23,21 @@ impl Once {
     /// Like [`new`](Self::new), but also commits what the work writes to the store's database. The writes and the
     /// result commit together, or neither does.
     ///
-    /// The work gets its [transaction](Attempt::transaction) from its attempt. `Ok` commits it, and `Err` rolls it
-    /// back.
+    /// The work gets its [transaction](crate::Attempt::transaction) from its attempt. The transaction commits if the
+    /// work returns `Ok`, and is rolled back if it returns `Err`.
     ///
     /// ```
     /// # #[cfg(feature = "sqlite")]
     /// # async fn consume(store: tower_idempotency::SqliteStore) -> Result<(), Box<dyn std::error::Error>> {
     /// use tower_idempotency::{Attempt, Once, SqliteTransaction};
     ///
-    /// async fn book(attempt: Attempt) -> Result<i64, Box<dyn std::error::Error + Send + Sync>> {
+    /// async fn book(
+    ///     attempt: Attempt,
+    /// ) -> Result<i64, Box<dyn std::error::Error + Send + Sync>> {
     ///     let mut tx = attempt.transaction::<SqliteTransaction>()?.begin().await?;
-    ///     let booked = sqlx::query("insert into orders (what) values ('two chairs')").execute(&mut *tx).await?;
+    ///     let booked = sqlx::query("insert into orders (what) values ('two chairs')")
+    ///         .execute(&mut *tx)
+    ///         .await?;
     ///     Ok(booked.last_insert_rowid())
     /// }
     ///
@@ -51,9 +55,10 @@ impl Once {
     /// Names the work that should run once.
     ///
     /// * `scope` keeps keys of different kinds apart. Name the kind of work and the consumer group or caller, such as
-    ///   `orders/shipping`. Never use a scope that an HTTP layer on the same store uses, because clients choose its keys.
+    ///   `orders/shipping`. Never use a scope that an HTTP layer on the same store uses, because clients choose its
+    ///   keys.
     /// * `key` must be the same each time this work repeats. Use the number of the order, for example. It consists of 1
-    ///   to 255 printable ASCII characters. For any other, use [`key_from`](Self::key_from).
+    ///   to 255 printable ASCII characters. For any other text, use [`key_from`](Self::key_from).
     pub fn key(&self, scope: impl Into<Scope>, key: impl AsRef<str>) -> OnceKey {
         let id = IdempotencyKey::new(key.as_ref()).map(|key| RecordId::new(scope.into(), key));
         OnceKey { engine: Arc::clone(&self.engine), id, fingerprint: Fingerprint::from_bytes([0; 32]) }

@@ -20,7 +20,7 @@ use crate::{reject::Rejection, store::StoreError};
 ///         OnceError::Failed(_) => true,
 ///         // Another consumer is doing the work, or the store is down.
 ///         OnceError::Refused(reason) if reason.retry_after().is_some() => true,
-///         // A person has to look at this. For example, the key was used for another input.
+///         // A person has to look at this, for example at a key with another input.
 ///         OnceError::Refused(_) => false,
 ///         // The work is done, but its result cannot be read.
 ///         OnceError::Unreadable { .. } => false,
@@ -37,8 +37,8 @@ pub enum OnceError<E> {
     /// * [`InFlight`](Rejection::InFlight): the work is running elsewhere. [`DetailedError::retry_after`] says
     ///   how long its lease lasts.
     /// * [`Mismatch`](Rejection::Mismatch): the key was used for another input.
-    /// * [`OutcomeUnknown`](Rejection::OutcomeUnknown): an earlier run was interrupted, and the layer does not run it
-    ///   again by itself.
+    /// * [`OutcomeUnknown`](Rejection::OutcomeUnknown): an earlier run was interrupted, and
+    ///   [`on_abandoned`](crate::Once::on_abandoned) does not let the work run again.
     /// * [`StoreUnavailable`](Rejection::StoreUnavailable): the store is down.
     /// * [`NotReplayable`](Rejection::NotReplayable): the work was done earlier, but its result was not stored.
     /// * [`KeyMalformed`](Rejection::KeyMalformed): the key is empty, too long, or not printable ASCII.
@@ -132,14 +132,15 @@ impl<E> OnceError<E> {
     }
 }
 
-/// A [`OnceError`] with what else the run knows. See [`OnceFuture::detailed`](crate::OnceFuture::detailed).
+/// A [`OnceError`] together with the time until a retry, the attempt and the store's error.
+/// [`OnceFuture::detailed`](crate::OnceFuture::detailed) returns it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DetailedError<E> {
     /// What went wrong.
     pub error: OnceError<E>,
-    /// When another try can succeed after a refusal. For work in flight, this is the rest of its lease, rounded up to
-    /// seconds. `None` if waiting does not help, and for an error of the work.
+    /// How long to wait after a refusal before another try can succeed. For work that is in flight, this is the rest of
+    /// its lease, rounded up to seconds. It is `None` if waiting does not help, or if the work itself failed.
     pub retry_after: Option<Duration>,
     /// The number of the attempt, if this call has claimed the key.
     pub attempt: Option<u32>,

@@ -13,17 +13,18 @@ use crate::{
 
 /// Operating a running `Once`. [`OnceKey::id`](crate::OnceKey::id) gives you the `id` of a key.
 impl Once {
-    /// Returns what became of a key, and runs nothing. Inputs are not compared.
+    /// Returns what became of a key, without running anything and without comparing inputs.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. [`StoreError::is_rejected`] if the work is done, but its result is not a `T`.
+    /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the work is done, but its result
+    /// is not a `T`.
     pub async fn status<T: DeserializeOwned>(&self, id: &RecordId) -> Result<KeyStatus<T>, StoreError> {
         self.engine.status(id, |stored| serde_json::from_slice(&stored.body()).map_err(StoreError::rejected)).await
     }
 
-    /// Stores the result of interrupted work, after you have found out what it did. Later calls get this result, so it
-    /// must have the type that they expect.
+    /// Stores a result for an abandoned key, after you have found out what its work did. Later calls get this result,
+    /// so it must have the type that they expect.
     ///
     /// # Errors
     ///
@@ -33,7 +34,7 @@ impl Once {
         self.engine.settle(id, future::stored_result(json)).await
     }
 
-    /// Frees the key of interrupted work, after you have found out that it did nothing. The next call runs as attempt 1,
+    /// Frees an abandoned key, after you have found out that its work did nothing. The next call runs as attempt 1,
     /// **and runs finished steps again**.
     ///
     /// # Errors
@@ -51,7 +52,7 @@ impl Once {
         async move { executions.drain(deadline).await }
     }
 
-    /// Drops the result of finished work, and keeps its key. Later calls do not run, and get
+    /// Deletes the result of finished work, and keeps its key. Later calls do not run, and get
     /// [`NotReplayable`](crate::Rejection::NotReplayable).
     ///
     /// # Errors

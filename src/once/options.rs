@@ -10,13 +10,16 @@ use crate::run::{Attempt, EngineMut, OnAbandoned, OnOutage, Recovery};
 
 /// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
 impl Once {
-    /// Sets it up for production, with the parts of [`IdempotencyLayer::recommended`](crate::IdempotencyLayer::recommended)
-    /// that do not concern HTTP. Your own settings take precedence, whether you make them before or after this call.
+    /// Sets this `Once` up for production, with the parts of
+    /// [`IdempotencyLayer::recommended`](crate::IdempotencyLayer::recommended) that do not concern HTTP. Your own
+    /// settings take precedence, whether you make them before or after this call.
     ///
-    /// * A duplicate [waits](Self::wait) for the result, for 5 s longer than the lease, also if this process is running
-    ///   the work. At most [1,000 calls](Self::max_waiters) wait at the same time.
-    /// * A task [purges](crate::Purge) expired records. Another reports [half-done work](crate::guide::recovery) that nobody
-    ///   repeats, which is kept for at least seven days. Both end when this and its clones are dropped.
+    /// * A call whose work is already running [waits](Self::wait) for the result, even if the work runs in this
+    ///   process. It waits for up to 5 s longer than the lease. At most [1,000 calls](Self::max_waiters) wait at the
+    ///   same time.
+    /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
+    ///   work](crate::guide::recovery) that nobody repeats, whose records are kept for at least seven days. Both tasks
+    ///   end when this `Once` and its clones are dropped.
     #[must_use]
     pub fn recommended(mut self) -> Self {
         EngineMut(&mut self.engine).recommend();
@@ -26,8 +29,8 @@ impl Once {
     /// Sets a function that finishes or undoes half-done work if nobody repeats it. Default: none. See
     /// [`IdempotencyLayer::recover`](crate::IdempotencyLayer::recover).
     ///
-    /// Later calls get its result, so that must have the type that they expect. It gets the half-done work of all scopes of
-    /// this `Once`, so use one `Once` and one name for each kind of work.
+    /// Later calls get the result of the function, so it must have the type that they expect. The function gets the
+    /// half-done work of all scopes of this `Once`, so use a separate `Once` and name for each kind of work.
     ///
     /// # Panics
     ///
@@ -50,8 +53,8 @@ impl Once {
         self
     }
 
-    /// Sets how long half-done work waits to be repeated, before it is [recovered](Self::recover) or a warning is logged.
-    /// Default: 5 minutes.
+    /// Sets how long half-done work waits to be repeated, before it is [recovered](Self::recover) or a warning is
+    /// logged. Default: 5 minutes.
     ///
     /// # Panics
     ///
@@ -83,7 +86,8 @@ impl Once {
         self
     }
 
-    /// Sets how long a result is kept. Make it longer than your work can be repeated. Default: 24 h.
+    /// Sets how long a result is kept. Make it longer than the time within which a message or job can come again.
+    /// Default: 24 h.
     ///
     /// # Panics
     ///

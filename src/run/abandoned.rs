@@ -16,7 +16,9 @@ use crate::{
 /// # #[cfg(feature = "memory")]
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use tower_idempotency::{IdempotencyKey, IdempotencyLayer, MemoryStore, Scope, Settled, store::RecordId};
+/// use tower_idempotency::{
+///     IdempotencyKey, IdempotencyLayer, MemoryStore, Scope, Settled, store::RecordId,
+/// };
 ///
 /// let layer = IdempotencyLayer::new(MemoryStore::new());
 /// let id = RecordId::new(Scope::new("org-7"), IdempotencyKey::new("payout-1")?);
@@ -38,14 +40,14 @@ pub enum Settled {
     Done,
     /// There is no record. Nothing was changed.
     Absent,
-    /// A request is running, or has just taken over the key. Nothing was changed.
+    /// The key is in flight, perhaps because a retry has just taken it over. Nothing was changed.
     InFlight,
     /// The key already has a response. Nothing was changed.
     Completed,
-    /// The key was not released, because a transaction has committed a [receipt](crate::Attempt::commit_once). Settle the
-    /// key, or let a retry finish it. Its record is kept until then.
+    /// The key was not released, because a transaction has committed a [receipt](crate::Attempt::commit_once). Settle
+    /// the key, or let a retry finish it. Its record is kept until then.
     HasReceipt,
-    /// The key has no response to erase or forget, because its run was interrupted. Nothing was changed.
+    /// The key is abandoned, so it has no response to erase or forget. Nothing was changed.
     Abandoned,
 }
 

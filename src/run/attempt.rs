@@ -11,13 +11,15 @@ use crate::{
     store::{RecordId, TransactionMonitor},
 };
 
-/// The key, scope and attempt number of the current request.
+/// The current run of a request or job. It has the key, the scope and the attempt number, and it runs steps and
+/// receipts.
 ///
 /// The layer adds it to the extensions of each guarded request. In axum and actix-web it is also an extractor; take
-/// `Option<Attempt>` where the key is optional.
+/// `Option<Attempt>` where the key is optional. [`Once`](crate::Once) passes it to its work.
 ///
-/// Call your payment gateway in a [`step`](Self::step). If an earlier run was interrupted (see
-/// [`is_rerun`](Self::is_rerun)), its finished steps do not run again.
+/// Call your payment gateway in a [`step`](Self::step), and run a transaction of your own with
+/// [`commit_once`](Self::commit_once). If an earlier run was [interrupted](Self::is_rerun), whatever it has finished in
+/// this way does not run again.
 ///
 /// ```
 /// use http::Request;
@@ -26,7 +28,7 @@ use crate::{
 /// async fn charge<B>(request: Request<B>) {
 ///     if let Some(attempt) = request.extensions().get::<Attempt>() {
 ///         if attempt.is_rerun() {
-///             // An earlier run ended without a response, so ask the gateway about `attempt.key()` first.
+///             // An earlier run was interrupted, and may have taken effect.
 ///         }
 ///     }
 /// }
@@ -49,7 +51,8 @@ impl Attempt {
         Self { id: id.clone(), number: 1, transaction: Extensions::new(), fingerprint, run: None }
     }
 
-    /// Returns the key that the client sent, or the random one of [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
+    /// Returns the key that the client sent, or the random one of
+    /// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
     #[must_use]
     pub fn key(&self) -> &IdempotencyKey {
         self.id.key()
@@ -125,7 +128,8 @@ impl fmt::Debug for Attempt {
     }
 }
 
-/// The error of [`Attempt::transaction`], and the rejection of a transaction as an extractor: the run has none.
+/// The error for a run that has no transaction. [`Attempt::transaction`] returns it, and so does a transaction that is
+/// used as an extractor.
 ///
 /// ```
 /// # #[cfg(all(feature = "axum", feature = "sqlite"))] {

@@ -23,9 +23,9 @@ const MAX_TRIES: usize = 3;
 pub struct Erased {
     /// The number of completed records. Each of them has only its status now.
     pub completed: u64,
-    /// The number of records whose request is running. They keep their steps, and get a response later.
+    /// The number of records that are in flight. They keep their steps, and get a response later.
     pub in_flight: u64,
-    /// The number of records whose run was interrupted. They keep their steps and receipts, which a retry needs.
+    /// The number of abandoned records. They keep their steps and receipts, which a retry needs.
     pub abandoned: u64,
     /// The number of records that are damaged, or encrypted with a key that the store does not have.
     pub unreadable: u64,

@@ -159,7 +159,8 @@ impl Policy {
         Lease { term: self.lease, unsettled }
     }
 
-    /// Returns the lease of a record that is known to have no steps. A record that has to be settled is kept until then.
+    /// Returns the lease of a record that is known to have no steps. A record that has to be settled is kept until
+    /// then.
     pub(super) fn lease_without_steps(&self) -> Lease {
         let unsettled = match self.abandoned {
             // This is at least several leases, because a run may continue while its lease cannot be renewed.
@@ -176,7 +177,7 @@ impl Policy {
 /// # #[cfg(feature = "memory")] {
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnOutage};
 ///
-/// // A second like is better than no like, but a second charge is not better than no charge.
+/// // A like may be counted twice, but a charge must never be made twice.
 /// let likes = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Proceed);
 /// let charges = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Refuse);
 /// # let _ = (likes, charges);
@@ -193,14 +194,18 @@ pub enum OnOutage {
     Proceed,
 }
 
-/// What happens to a key after an interrupted run: the process died, the handler failed, or it said so.
+/// What happens to a retry whose key is abandoned, because its last run was interrupted.
+///
+/// A run is interrupted if its process dies, if the handler panics or the service returns an error, or if the response
+/// has [`Outcome::Interrupted`](crate::Outcome::Interrupted).
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned};
 ///
 /// // Payouts are rare and expensive, so a person checks before one is repeated.
-/// let payouts = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
+/// let payouts =
+///     IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
 /// # let _ = payouts;
 /// # }
 /// ```
@@ -222,8 +227,8 @@ impl OnAbandoned {
     /// Lets a callback decide, for example by asking the payment gateway about the key.
     ///
     /// While the callback runs, its request owns the record and the lease is renewed. So there is never more than one
-    /// callback for a key at the same time. Each call counts as an attempt. If the callback panics, the key counts as
-    /// interrupted again.
+    /// callback for a key at the same time. Each call counts as an attempt. If the callback panics, the key is
+    /// abandoned again.
     ///
     /// ```
     /// use http::{Response, StatusCode};
@@ -262,7 +267,7 @@ impl Ask {
     }
 }
 
-/// An interrupted run, as the callback of [`OnAbandoned::ask`] sees it.
+/// An abandoned key, as the callback of [`OnAbandoned::ask`] sees it.
 ///
 /// ```
 /// use tower_idempotency::{Abandoned, OnAbandoned, Verdict};
@@ -307,11 +312,20 @@ impl Abandoned {
 /// use tower_idempotency::Verdict;
 ///
 /// /// What a bank reports about a payout.
-/// enum Payout { Made, Unknown, NeverReceived }
+/// enum Payout {
+///     Made,
+///     Unknown,
+///     NeverReceived,
+/// }
 ///
 /// fn verdict(payout: Payout) -> Verdict {
 ///     match payout {
-///         Payout::Made => Verdict::Respond(Response::builder().status(StatusCode::CREATED).body("paid".into()).unwrap()),
+///         Payout::Made => Verdict::Respond(
+///             Response::builder()
+///                 .status(StatusCode::CREATED)
+///                 .body("paid".into())
+///                 .unwrap(),
+///         ),
 ///         Payout::Unknown => Verdict::Refuse,
 ///         Payout::NeverReceived => Verdict::Rerun,
 ///     }

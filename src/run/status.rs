@@ -8,8 +8,40 @@ use crate::{
     store::{RecordId, State, StoreError},
 };
 
-/// What became of a key. See [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
-/// [`Once::status`](crate::Once::status).
+/// What became of a key, as [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
+/// [`Once::status`](crate::Once::status) report it.
+///
+/// The [glossary](crate#glossary) maps these names to the states of a record.
+///
+/// ```
+/// # #[cfg(feature = "memory")]
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use tower_idempotency::{KeyStatus, MemoryStore, Once};
+/// # async fn send_invoice() -> std::io::Result<u64> { Ok(42) }
+///
+/// fn describe(status: KeyStatus<u64>) -> String {
+///     match status {
+///         KeyStatus::Unknown => "not sent".into(),
+///         KeyStatus::Running => "being sent".into(),
+///         KeyStatus::Interrupted => "perhaps sent".into(),
+///         KeyStatus::Completed(number) => format!("sent as invoice {number}"),
+///         other => format!("{other:?}"),
+///     }
+/// }
+///
+/// let once = Once::new(MemoryStore::new());
+/// let invoice = once.key("invoices", "order-7001");
+/// let id = invoice.id()?;
+/// assert_eq!(describe(once.status(&id).await?), "not sent");
+///
+/// invoice.run(|_| send_invoice()).await?;
+/// assert_eq!(describe(once.status(&id).await?), "sent as invoice 42");
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "memory"))]
+/// # fn main() {}
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]
@@ -17,10 +49,11 @@ pub enum KeyStatus<T> {
     /// There is no record: the key has not arrived, was freed or has expired. A request may still be on its way, so
     /// send it again **with the same key**.
     Unknown,
-    /// A run holds the lease. After a crash, this lasts until the lease ends.
+    /// The record is in flight, which means that a run holds its lease. After a crash, you get this status until the
+    /// lease ends.
     Running,
-    /// The last run was interrupted and may have taken effect. Nothing continues until the key is retried, recovered or
-    /// settled.
+    /// The record is abandoned, because its last run was interrupted. That run may have taken effect. Nothing continues
+    /// until the key is retried, recovered or settled.
     Interrupted,
     /// The work has ended with this response or result. A response can be an error.
     Completed(T),

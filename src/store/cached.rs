@@ -32,7 +32,8 @@ use crate::{
 /// memory if the store is remote and retries usually reach the instance that sent the first response.
 ///
 /// A copy is kept for as long as its record, but for [`max_age`](Self::max_age) at most. Erasing or forgetting a key
-/// through this store removes its copy. If another process does that, the copy is still replayed until then.
+/// through this store removes its copy. If another process erases or forgets the key, the copy is still replayed until
+/// it expires.
 ///
 /// The cache uses at most [`max_bytes`](Self::max_bytes). Clones share it.
 ///
@@ -42,7 +43,9 @@ use crate::{
 /// use tower_idempotency::{CachedStore, IdempotencyLayer, MemoryStore};
 ///
 /// // In front of a remote store.
-/// let store = CachedStore::new(MemoryStore::new()).max_bytes(16 << 20).max_age(Duration::from_secs(60));
+/// let store = CachedStore::new(MemoryStore::new())
+///     .max_bytes(16 << 20)
+///     .max_age(Duration::from_secs(60));
 /// let layer = IdempotencyLayer::new(store);
 /// # let _ = layer;
 /// # }
@@ -50,11 +53,11 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Those of the inner store. While that store is down, retries with a cached response still succeed.
+/// Calls fail if the inner store does. While that store is down, retries with a cached response still succeed.
 ///
 /// # Cancel safety
 ///
-/// That of the inner store. The result of a dropped call is not cached.
+/// Calls are as safe to cancel as those of the inner store. The result of a dropped call is not cached.
 #[derive(Clone)]
 pub struct CachedStore<S> {
     store: S,
@@ -258,8 +261,8 @@ const OVERHEAD: u64 = 256;
 #[derive(Debug)]
 struct Known {
     records: Cache<RecordId, Entry, Bytes>,
-    /// How often a record was erased or forgotten. A completion that overlaps with that is not cached, because its reply
-    /// may arrive after its response was erased.
+    /// How often a record was erased or forgotten. A completion that overlaps with that is not cached, because its
+    /// reply may arrive after its response was erased.
     evictions: RwLock<u64>,
 }
 

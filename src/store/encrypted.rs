@@ -51,8 +51,8 @@ use cipher::RecordCipher;
 /// 2. Write with the new key, and keep the old one for reading.
 /// 3. Remove the old key when the retention has passed.
 ///
-/// An interrupted run that waits to be settled can outlive the retention. Without the key of its steps, its retries get
-/// `record-damaged`, but you can still settle or release it.
+/// An abandoned record that waits to be settled can outlive the retention. If you remove the key that its steps were
+/// encrypted with, its retries get `record-damaged`, but you can still settle or release it.
 ///
 /// To turn encryption on in a running service, also deploy three times, because an instance without the wrapper cannot
 /// read encrypted responses:
@@ -74,12 +74,12 @@ use cipher::RecordCipher;
 ///
 /// # Errors
 ///
-/// Those of the inner store, and [`StoreError::is_damaged`] for a response that was changed, is not encrypted, or was
-/// encrypted with an unknown key.
+/// Calls fail if the inner store does. A record [counts as damaged](StoreError::is_damaged) if its response was
+/// changed, is not encrypted, or was encrypted with an unknown key.
 ///
 /// # Cancel safety
 ///
-/// That of the inner store.
+/// Calls are as safe to cancel as those of the inner store.
 #[derive(Debug, Clone)]
 pub struct EncryptedStore<S> {
     store: S,
@@ -105,7 +105,8 @@ impl<S> EncryptedStore<S> {
     ///
     /// // For the first day, while there are responses from before:
     /// # let secret = [1; 32];
-    /// let store = EncryptedStore::new(MemoryStore::new(), EncryptionKeys::new(1, secret)).accept_plain();
+    /// let store = EncryptedStore::new(MemoryStore::new(), EncryptionKeys::new(1, secret))
+    ///     .accept_plain();
     /// # let _ = store;
     /// # }
     /// ```
@@ -118,7 +119,8 @@ impl<S> EncryptedStore<S> {
     /// Reads both kinds of responses, but writes them without encryption. Default: responses are encrypted.
     ///
     /// This is the first stage of turning encryption on, because instances without the wrapper can still read
-    /// everything. To turn encryption off, deploy [`accept_plain`](Self::accept_plain), then this for one retention.
+    /// everything. To turn encryption off, first deploy [`accept_plain`](Self::accept_plain). Then deploy this option,
+    /// and remove the wrapper when the retention has passed.
     #[must_use]
     pub fn write_plain(mut self) -> Self {
         self.write_plain = true;

@@ -69,8 +69,8 @@ impl StoreError {
     }
 
     /// The store can never accept this write, for example because the response is too long. The layer then stores only
-    /// that the request was completed. A rejected claim refuses its request for good, so never use this for a fault that
-    /// can be repaired.
+    /// that the request was completed. If a claim is rejected, the client is told not to retry, so never use this for a
+    /// fault that can be repaired.
     #[must_use]
     pub fn rejected(cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self::new(Kind::Rejected, cause.into())

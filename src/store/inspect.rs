@@ -23,7 +23,10 @@ const PAGE: usize = 1000;
 /// # #[cfg(feature = "memory")]
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), tower_idempotency::store::StoreError> {
-/// use tower_idempotency::{MemoryStore, store::{Filter, Inspect, StoreError}};
+/// use tower_idempotency::{
+///     MemoryStore,
+///     store::{Filter, Inspect, StoreError},
+/// };
 ///
 /// /// Prints the keys that wait for a retry or have to be settled.
 /// async fn print_abandoned(store: &dyn Inspect) -> Result<(), StoreError> {
@@ -31,7 +34,11 @@ const PAGE: usize = 1000;
 ///     loop {
 ///         let page = store.list(&Filter::new().abandoned(), after.as_ref(), 1000).await?;
 ///         for record in page.records {
-///             println!("attempt {} of {} was interrupted", record.attempt, record.key.as_str());
+///             println!(
+///                 "attempt {} of {} was interrupted",
+///                 record.attempt,
+///                 record.key.as_str()
+///             );
 ///         }
 ///         after = page.next;
 ///         if after.is_none() {
@@ -54,12 +61,13 @@ pub trait Inspect: Store {
     /// meantime. Redis is an exception: it may return a record twice while its hash table shrinks, and miss one while a
     /// cluster moves its slot.
     ///
-    /// Requests continue to run. SQL databases lock nothing. In memory and on Redis, a claim may have to wait while a
-    /// few hundred records are read.
+    /// Requests continue to run during a listing, and the SQL stores take no locks for it. In memory and on Redis, a
+    /// claim may have to wait while a few hundred records are read.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. [`StoreError::is_rejected`] if the cursor does not belong to this store.
+    /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the cursor does not belong to
+    /// this store.
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError>;
 }
 
@@ -68,13 +76,19 @@ pub trait Inspect: Store {
 /// ```
 /// use std::time::Duration;
 ///
-/// use tower_idempotency::{IdempotencyKey, store::{Filter, Page, Phase, StoreError, Summary}};
+/// use tower_idempotency::{
+///     IdempotencyKey,
+///     store::{Filter, Page, Phase, StoreError, Summary},
+/// };
 ///
 /// // In a store of your own: a valid record, an expired one, and an unreadable one.
 /// let phase = Phase::InFlight { lease_left: Duration::from_secs(9) };
-/// let record = Summary::new(None, IdempotencyKey::new("order-7001")?, 1, phase, Duration::from_secs(3600));
+/// let key = IdempotencyKey::new("order-7001")?;
+/// let record = Summary::new(None, key, 1, phase, Duration::from_secs(3600));
 /// let mut page = Page::default();
-/// for found in [Ok(Some(record)), Ok(None), Err(StoreError::damaged("half of it is missing"))] {
+/// for found in
+///     [Ok(Some(record)), Ok(None), Err(StoreError::damaged("half of it is missing"))]
+/// {
 ///     page.add(&Filter::new(), found)?;
 /// }
 /// assert_eq!((page.records.len(), page.expired, page.unreadable), (1, 1, 1));
@@ -150,12 +164,16 @@ impl fmt::Debug for Cursor {
 /// ```
 /// use std::time::Duration;
 ///
-/// use tower_idempotency::{IdempotencyKey, Scope, store::{Phase, Summary}};
+/// use tower_idempotency::{
+///     IdempotencyKey, Scope,
+///     store::{Phase, Summary},
+/// };
 ///
 /// // How a store converts a row:
 /// let (minute, day) = (Duration::from_secs(60), Duration::from_secs(24 * 60 * 60));
 /// let (scope, key) = (Scope::new("org-7"), IdempotencyKey::new("order-7001")?);
-/// let record = Summary::new(Some(scope), key, 1, Phase::Abandoned { since: minute }, day).with_age(2 * minute);
+/// let record = Summary::new(Some(scope), key, 1, Phase::Abandoned { since: minute }, day)
+///     .with_age(2 * minute);
 /// assert_eq!(record.known_age(), Some(2 * minute));
 /// # Ok::<(), tower_idempotency::KeyError>(())
 /// ```
@@ -213,7 +231,7 @@ impl Summary {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// The owner is running.
+    /// A run owns the record, and its lease has not ended.
     InFlight {
         /// The time until the lease ends, which is above zero.
         lease_left: Duration,
@@ -298,14 +316,14 @@ impl Filter {
         self
     }
 
-    /// Matches records whose request is running. Combine it with other states to match any of them.
+    /// Matches records that are in flight. Combine it with other states to match any of them.
     #[must_use]
     pub fn in_flight(mut self) -> Self {
         self.in_flight = true;
         self
     }
 
-    /// Matches records whose run was interrupted. Combine it with other states to match any of them.
+    /// Matches abandoned records. Combine it with other states to match any of them.
     #[must_use]
     pub fn abandoned(mut self) -> Self {
         self.abandoned = true;
@@ -346,10 +364,14 @@ impl Filter {
     /// ```
     /// use std::time::Duration;
     ///
-    /// use tower_idempotency::{IdempotencyKey, store::{Filter, Phase, Summary}};
+    /// use tower_idempotency::{
+    ///     IdempotencyKey,
+    ///     store::{Filter, Phase, Summary},
+    /// };
     ///
     /// let phase = Phase::Abandoned { since: Duration::from_secs(60) };
-    /// let record = Summary::new(None, IdempotencyKey::new("order-7001")?, 1, phase, Duration::MAX);
+    /// let record =
+    ///     Summary::new(None, IdempotencyKey::new("order-7001")?, 1, phase, Duration::MAX);
     /// assert!(Filter::new().abandoned().admits(&record));
     /// assert!(!Filter::new().completed().admits(&record));
     /// # Ok::<(), tower_idempotency::KeyError>(())
@@ -389,9 +411,9 @@ impl Filter {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Stats {
-    /// The number of records whose request is running.
+    /// The number of records that are in flight.
     pub in_flight: u64,
-    /// The number of records whose run was interrupted.
+    /// The number of abandoned records.
     pub abandoned: u64,
     /// The number of records with a response.
     pub completed: u64,

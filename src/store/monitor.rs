@@ -19,11 +19,11 @@ tokio::task_local! {
     static POLLED: Polled;
 }
 
-/// Tells the engine how the work uses its transaction. You need it only to write a
+/// Tells the layer how a handler uses its transaction. You need it only to write a
 /// [`TransactionalStore`](super::TransactionalStore).
 ///
 /// A [step](crate::Attempt::step) that used the transaction counts only if the transaction commits. So get the monitor
-/// in `prepare`, and call [`record_use`](Self::record_use) whenever the work may write. Clones are the same monitor.
+/// in `prepare`, and call [`record_use`](Self::record_use) whenever the work may write. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct TransactionMonitor(Arc<Activity>);
 

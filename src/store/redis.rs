@@ -12,8 +12,8 @@
 //!
 //! With `wait_for_replicas`, a `WAIT` follows the writes on the same connection, because it only covers the writes of
 //! its own connection. On a later connection it could ask a new primary that never received them. A repeated write that
-//! changes nothing writes its expiry again, to give the `WAIT` something to wait for. On one server, calls that wait for
-//! replicas are sent in batches, which share a `WAIT`.
+//! changes nothing writes its expiry again, to give the `WAIT` something to wait for. On one server, calls that wait
+//! for replicas are sent in batches, which share a `WAIT`.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -167,17 +167,19 @@ impl<C: RedisConnection> RedisStore<C> {
     /// none.
     ///
     /// Without this, a primary can acknowledge a claim, die, and be replaced by a replica that never received it. A
-    /// retry then runs while the first request is still running, or after it was completed. With this, it takes the
-    /// loss of the primary and of these replicas, or the promotion of a replica that is behind them, because Redis does
-    /// not use a quorum. If a claim does not reach enough replicas within `timeout`, it is taken back, and the request
-    /// is refused with 503. A completion is retried.
+    /// retry then runs while the first request is still running, or after it was completed. With this option, a write
+    /// is lost only if the primary and these replicas all fail, or if Redis promotes another replica that is behind
+    /// them. The latter is possible because Redis does not use a quorum.
+    ///
+    /// If a claim does not reach enough replicas within `timeout`, it is taken back, and the request is refused
+    /// with 503. A completion that does not reach them is sent again.
     ///
     /// Each write takes one more round trip to the replicas. Writes that arrive in the meantime share the next wait.
     ///
     /// `WAIT` blocks its connection. So pass a separate `connection` to the same server or cluster, such as
-    /// [`new_connection`](RedisStore::new_connection) returns. One of your own needs a response timeout above
-    /// `timeout`, because redis-rs ends calls after 500 ms by default. In a cluster each write waits
-    /// separately, and a missing replica delays only the slots of its own node.
+    /// [`new_connection`](RedisStore::new_connection) returns. If you open it yourself, give it a response timeout
+    /// above `timeout`, because redis-rs ends calls after 500 ms by default. In a cluster, each write waits separately,
+    /// and a missing replica delays only the slots of its own node.
     ///
     /// # Panics
     ///

@@ -50,7 +50,10 @@ pub trait TransactionalStore: Store {
 /// use std::time::Duration;
 ///
 /// use async_trait::async_trait;
-/// use tower_idempotency::{StoredResponse, store::{Committed, StoreError, StoreTransaction}};
+/// use tower_idempotency::{
+///     StoredResponse,
+///     store::{Committed, StoreError, StoreTransaction},
+/// };
 ///
 /// /// Measures how long commits take. It wraps the transaction of another store.
 /// #[derive(Debug)]
@@ -58,7 +61,11 @@ pub trait TransactionalStore: Store {
 ///
 /// #[async_trait]
 /// impl StoreTransaction for Timed {
-///     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
+///     async fn commit(
+///         &mut self,
+///         response: &StoredResponse,
+///         retention: Duration,
+///     ) -> Result<Committed, StoreError> {
 ///         let start = std::time::Instant::now();
 ///         let committed = self.0.commit(response, retention).await;
 ///         println!("a commit took {:?}", start.elapsed());
@@ -76,14 +83,15 @@ pub trait StoreTransaction: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     ///
-    /// [`StoreError::is_rejected`] if the store can never accept this response, for example because it is too long. The
-    /// transaction is then unchanged, and the layer commits again with a response that says only that the request was
-    /// completed. So the store has to check the response first.
+    /// Return [`StoreError::rejected`] if the store can never accept this response, for example because it is too long.
+    /// The transaction is then unchanged, and the layer commits again with a response that says only that the request
+    /// was completed. So check the response before you write anything.
     ///
     /// After any other error the transaction is rolled back, with one exception: if the commit was sent and its reply
     /// was lost, it may have succeeded. The record shows which. Until the outcome is known, the store must not apply
-    /// any other write to the record. So if a [`renew`](Store::renew) with the same token is lost, the layer looks
-    /// whether the commit has succeeded.
+    /// any other write to the record. The layer relies on this: it calls [`renew`](Store::renew) with the same token,
+    /// and if that returns [`Fenced::Lost`](super::Fenced::Lost), it reads the record to see whether the commit has
+    /// succeeded.
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError>;
 
     /// Rolls back the handler's writes.

@@ -8,7 +8,10 @@
 //! ```
 //! # #[cfg(feature = "memory")] {
 //! use std::sync::{Arc, Mutex};
-//! use tower_idempotency::{Attempt, MemoryStore, Once, StepError, testing::crash::{self, Trial}};
+//! use tower_idempotency::{
+//!     Attempt, MemoryStore, Once, StepError,
+//!     testing::crash::{self, Trial},
+//! };
 //!
 //! /// A payment gateway that charges once for each key.
 //! type Gateway = Arc<Mutex<Vec<String>>>;
@@ -22,7 +25,10 @@
 //!     Ok(())
 //! }
 //!
-//! async fn order(gateway: Gateway, attempt: Attempt) -> Result<(), StepError<&'static str>> {
+//! async fn order(
+//!     gateway: Gateway,
+//!     attempt: Attempt,
+//! ) -> Result<(), StepError<&'static str>> {
 //!     attempt.step("charge", async |key| charge(&gateway, key).await).await
 //! }
 //!
@@ -33,7 +39,12 @@
 //!     let charges = Arc::clone(&gateway);
 //!     let send = move || {
 //!         let (once, gateway) = (once.clone(), Arc::clone(&gateway));
-//!         async move { once.key("orders", "7001").run(async move |attempt| order(gateway, attempt).await).await.is_ok() }
+//!         async move {
+//!             once.key("orders", "7001")
+//!                 .run(async move |attempt| order(gateway, attempt).await)
+//!                 .await
+//!                 .is_ok()
+//!         }
 //!     };
 //!     Trial::new(send, move || assert_eq!(charges.lock().unwrap().len(), 1))
 //! });
@@ -58,8 +69,14 @@
 //!
 //! ```
 //! # #[cfg(feature = "memory")] {
-//! use std::{collections::HashSet, sync::{Arc, Mutex}};
-//! use tower_idempotency::{MemoryStore, Once, testing::crash::{self, Trial}};
+//! use std::{
+//!     collections::HashSet,
+//!     sync::{Arc, Mutex},
+//! };
+//! use tower_idempotency::{
+//!     MemoryStore, Once,
+//!     testing::crash::{self, Trial},
+//! };
 //!
 //! let report = crash::test(|process| {
 //!     let once = Once::new(process.watch(MemoryStore::new()));
@@ -68,14 +85,16 @@
 //!         let (once, refunds) = (once.clone(), Arc::clone(&refunds));
 //!         move || {
 //!             let refunds = Arc::clone(&refunds);
-//!             let refund = async move |key| Ok::<_, ()>(refunds.lock().unwrap().insert(key));
+//!             let refund =
+//!                 async move |key| Ok::<_, ()>(refunds.lock().unwrap().insert(key));
 //!             let work = once.key("refunds", "7001");
 //!             let run = work.run(async move |attempt| attempt.item(item, refund).await);
 //!             async { run.await.is_ok() }
 //!         }
 //!     };
 //!     let (old, new) = (version("line 1"), version("refund 1"));
-//!     Trial::new(old, move || assert_eq!(refunds.lock().unwrap().len(), 1)).retry_with(new)
+//!     Trial::new(old, move || assert_eq!(refunds.lock().unwrap().len(), 1))
+//!         .retry_with(new)
 //! });
 //! assert!(!report.is_safe());
 //! # }
@@ -124,12 +143,12 @@ pub use self::{
     watched::Watched,
 };
 
-/// Simulates a crash at each moment of a trial, and reports where your check failed. `world` is called for each crash.
-/// It creates the store, the handler and the services that the handler calls.
+/// Simulates a crash at each moment of a trial, and reports where your check failed. `world` is called anew for each
+/// crash, and creates the store, the handler and the services that the handler calls.
 ///
 /// # Panics
 ///
-/// Panics if `world` or the handler does. Panics in async code: use [`test_async`] there.
+/// Panics if `world` or the handler does. It also panics if you call it in async code, so use [`test_async`] there.
 pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
     let mut search = Search::new();
     while let Some(process) = search.next_process() {
@@ -152,12 +171,18 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
 /// # async fn example(url: &'static str) {
 /// use sqlx::PgPool;
 /// use tower::BoxError;
-/// use tower_idempotency::{Attempt, Once, PostgresStore, PostgresTransaction, testing::crash::{self, AsyncTrial}};
+/// use tower_idempotency::{
+///     Attempt, Once, PostgresStore, PostgresTransaction,
+///     testing::crash::{self, AsyncTrial},
+/// };
 /// use uuid::Uuid;
 ///
 /// async fn book(attempt: Attempt, order: Uuid) -> Result<(), BoxError> {
 ///     let mut transaction = attempt.transaction::<PostgresTransaction>()?.begin().await?;
-///     sqlx::query("insert into bookings values ($1)").bind(order).execute(&mut *transaction).await?;
+///     sqlx::query("insert into bookings values ($1)")
+///         .bind(order)
+///         .execute(&mut *transaction)
+///         .await?;
 ///     Ok(())
 /// }
 ///
@@ -170,11 +195,13 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
 ///     let (order, pool) = (Uuid::new_v4(), pool.clone());
 ///     let send = move || {
 ///         let store = PostgresStore::new(PgPool::connect_lazy(url).unwrap());
-///         let key = Once::transactional(process.watch(store)).key("orders", order.to_string());
+///         let key =
+///             Once::transactional(process.watch(store)).key("orders", order.to_string());
 ///         async move { key.run(move |attempt| book(attempt, order)).await.is_ok() }
 ///     };
 ///     AsyncTrial::new(send, async move || {
-///         let count = sqlx::query_scalar("select count(*) from bookings where id = $1").bind(order);
+///         let count = sqlx::query_scalar("select count(*) from bookings where id = $1")
+///             .bind(order);
 ///         let bookings: i64 = count.fetch_one(&pool).await.unwrap();
 ///         assert_eq!(bookings, 1);
 ///     })

@@ -178,7 +178,8 @@ impl Waiting {
     }
 }
 
-/// Repeats a call while the store is unavailable, because a store may give up on a record that a transaction has locked.
+/// Repeats a call while the store is unavailable, because a store may give up on a record that a transaction has
+/// locked.
 pub(super) async fn until_available<T, F: Future<Output = Result<T, StoreError>>>(call: impl Fn() -> F) -> T {
     let waiting = Waiting::start();
     loop {

@@ -38,15 +38,22 @@ use crate::{
 ///         &self.store
 ///     }
 ///
-///     async fn write(&self, extensions: &Extensions, entry: &str) -> Result<(), StoreError> {
-///         let transaction: &SqliteTransaction = extensions.get().expect("the store puts it there");
+///     async fn write(
+///         &self,
+///         extensions: &Extensions,
+///         entry: &str,
+///     ) -> Result<(), StoreError> {
+///         let transaction: &SqliteTransaction =
+///             extensions.get().expect("the store puts it there");
 ///         let mut tx = transaction.begin().await.map_err(StoreError::unavailable)?;
 ///         let insert = sqlx::query("insert into orders values (?)").bind(entry);
 ///         insert.execute(&mut *tx).await.map(drop).map_err(StoreError::unavailable)
 ///     }
 ///
 ///     async fn has(&self, entry: &str) -> bool {
-///         let found = sqlx::query("select 1 from orders where id = ?").bind(entry).fetch_optional(&self.pool);
+///         let found = sqlx::query("select 1 from orders where id = ?")
+///             .bind(entry)
+///             .fetch_optional(&self.pool);
 ///         found.await.unwrap().is_some()
 ///     }
 /// }

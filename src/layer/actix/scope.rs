@@ -26,12 +26,13 @@ type Extract = dyn Fn(&HttpRequest) -> LocalBoxFuture<'static, Result<Scope, Err
 impl<S: Store> IdempotencyLayer<S> {
     /// Takes the [scope](Self::scope) from the extractor with which your handlers authenticate.
     ///
-    /// The scope is the text that the result of `scope` displays, so user 7 has `Scope::new("7")`. If the extractor
-    /// fails, the client gets its error, and no record is read or written. Use a tuple of extractors to check a
-    /// permission too.
+    /// `scope` turns the extracted value into an ID of any type that implements `Display`, so user 7 has
+    /// `Scope::new("7")`. If the extractor fails, the client gets its error, and no record is read or written. Use a
+    /// tuple of extractors to check a permission too.
     ///
-    /// The extractor runs as the function of [`scope_async`](Self::scope_async) does, and once more if the handler takes
-    /// it. It sees no body, and only the application data and path parameters that exist where you call `wrap`.
+    /// The extractor runs before every run and every replay, like the function of [`scope_async`](Self::scope_async).
+    /// It runs a second time if the handler takes it too. The first call sees no body, and only the application data
+    /// and path parameters that exist where you call `wrap`.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -64,7 +65,8 @@ impl<S: Store> IdempotencyLayer<S> {
 
     /// Sets the owner of a key as [`scope`](Self::scope) does, from actix-web's own request and its extensions.
     ///
-    /// Other frameworks have no such request, so there this layer refuses each guarded request with 401.
+    /// Other frameworks have no such request. If you use the layer with one of them, it refuses each guarded request
+    /// with 401.
     #[must_use]
     pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
         self.scope_source(ScopeSource::Actix(ActixScope::Request(Function(Arc::new(scope)))))

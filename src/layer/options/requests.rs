@@ -25,7 +25,8 @@ const TAKEN: [HeaderName; 8] = [
 /// # #[cfg(feature = "memory")]
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{Router, body::Body, http::{HeaderName, Method, Request, StatusCode}, routing::post};
+/// use axum::{Router, body::Body, routing::post};
+/// use http::{HeaderName, Method, Request};
 /// use tower::ServiceExt;
 /// use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
 ///
@@ -37,9 +38,10 @@ const TAKEN: [HeaderName; 8] = [
 ///     .request_limit(64 * 1024);
 ///
 /// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
-/// for (key, status) in [("order-7001", StatusCode::OK), ("order 7001", StatusCode::BAD_REQUEST)] {
-///     let request = Request::post("/charges").header("x-request-id", key).body(Body::empty())?;
-///     assert_eq!(app.clone().oneshot(request).await?.status(), status);
+/// for (key, status) in [("order-7001", 200), ("order 7001", 400)] {
+///     let request = Request::post("/charges").header("x-request-id", key);
+///     let response = app.clone().oneshot(request.body(Body::empty())?).await?;
+///     assert_eq!(response.status(), status);
 /// }
 /// # Ok(())
 /// # }
@@ -87,9 +89,9 @@ impl<S> IdempotencyLayer<S> {
         self.set(|config| config.key_syntax = syntax)
     }
 
-    /// Refuses guarded methods without a key with 400. Default: a request without a key passes through. In axum, a
-    /// handler that takes its [`Attempt`](crate::Attempt) refuses them too, unless you set
-    /// [`guard_keyless`](Self::guard_keyless).
+    /// Requires a key on each request with a guarded method, and refuses the others with 400. Default: a request
+    /// without a key passes through. In axum, a handler that takes an [`Attempt`](crate::Attempt) still refuses it,
+    /// unless you set [`guard_keyless`](Self::guard_keyless).
     ///
     /// The layer does not know which methods a route supports. So in axum, add it to the method instead of the route.
     /// Then the router still responds to other methods with 405:
@@ -100,7 +102,8 @@ impl<S> IdempotencyLayer<S> {
     /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
     ///
     /// let layer = IdempotencyLayer::new(MemoryStore::new()).require_key();
-    /// let app: Router = Router::new().route("/charges", post(async || "charged").route_layer(layer));
+    /// let app: Router =
+    ///     Router::new().route("/charges", post(async || "charged").route_layer(layer));
     /// # let _ = app;
     /// # }
     /// ```
@@ -112,9 +115,10 @@ impl<S> IdempotencyLayer<S> {
     /// Gives each request without a key a random one, so a handler that needs an [`Attempt`](crate::Attempt) or a
     /// transaction can serve it too. Default: off. [`require_key`](Self::require_key) takes precedence.
     ///
-    /// **A retry of such a request runs again.** In all other respects it is guarded: it needs the store and a
-    /// [scope](Self::scope) if you set one, and the limits apply. Its key begins with `keyless-`. Its response is kept
-    /// for at most 5 minutes. If it is left [half done](crate::guide::recovery), its record is kept as long as one with a key.
+    /// **A retry of such a request runs again.** In all other respects it is guarded, so it needs the store, it needs a
+    /// [scope](Self::scope) if the layer has one, and the limits apply to it. Its key begins with `keyless-`. Its
+    /// response is kept for at most 5 minutes. If it is left [half done](crate::guide::recovery), its record is kept as
+    /// long as that of a request with a key.
     #[must_use]
     pub fn guard_keyless(self) -> Self {
         self.set(|config| config.guard_keyless = true)

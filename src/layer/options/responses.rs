@@ -18,7 +18,12 @@ use crate::{
 /// # #[cfg(feature = "memory")]
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{Router, body::Body, http::{HeaderName, Request, StatusCode}, routing::post};
+/// use axum::{
+///     Router,
+///     body::Body,
+///     http::{HeaderName, Request, StatusCode},
+///     routing::post,
+/// };
 /// use tower::ServiceExt;
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
 ///
@@ -27,16 +32,22 @@ use crate::{
 ///     .outcome(|response| match response.status {
 ///         // There was nothing to do, so the next try runs.
 ///         StatusCode::NOT_FOUND => Outcome::NothingDone,
-///         // It is not known what the gateway did. The next try runs and sees that it is attempt 2.
+///         // The gateway may have charged, so the next try sees that it is attempt 2.
 ///         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Outcome::Interrupted,
 ///         _ => Outcome::of(response),
 ///     })
 ///     // Replaces the default, so `Set-Cookie` is replayed.
 ///     .never_replay([HeaderName::from_static("x-trace")]);
 ///
-/// let login = post(async || ([("set-cookie", "session=1"), ("x-trace", "a7")], "welcome"));
+/// let login =
+///     post(async || ([("set-cookie", "session=1"), ("x-trace", "a7")], "welcome"));
 /// let app = Router::new().route("/logins", login).route_layer(layer);
-/// let request = || Request::post("/logins").header("Idempotency-Key", "login-1").body(Body::empty()).unwrap();
+/// let request = || {
+///     Request::post("/logins")
+///         .header("Idempotency-Key", "login-1")
+///         .body(Body::empty())
+///         .unwrap()
+/// };
 /// assert!(app.clone().oneshot(request()).await?.headers().contains_key("x-trace"));
 /// let replay = app.oneshot(request()).await?;
 /// assert_eq!(replay.headers()["set-cookie"], "session=1");
@@ -80,10 +91,12 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets how long a streamed response continues after its client has disconnected. Default: 10 min.
     ///
-    /// A stream that ends in time is stored. Any other is cut off with the work that it has left, and does not run
-    /// again: retries get 409 ([`NotReplayable`](Rejection::NotReplayable)). With [`Refuse`](crate::OnAbandoned::Refuse) or
-    /// [`ask`](crate::OnAbandoned::ask), it counts as interrupted instead. Use a short time for endless streams, or
-    /// [`Duration::MAX`] if every stream ends.
+    /// A stream that ends within this time is stored. Otherwise the layer drops it, together with any work that it had
+    /// left to do. Its request does not run again, and retries get 409 ([`NotReplayable`](Rejection::NotReplayable)).
+    /// With [`OnAbandoned::Refuse`](crate::OnAbandoned::Refuse) or [`ask`](crate::OnAbandoned::ask), the run counts as
+    /// interrupted instead.
+    ///
+    /// Use a short time if you have endless streams, or [`Duration::MAX`] if every stream ends.
     #[must_use]
     pub fn stream_grace_period(self, longest: Duration) -> Self {
         self.set(|config| config.stream_grace_period = longest)
@@ -94,17 +107,19 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// An [`Outcome`] in the extensions of a response takes precedence.
     ///
-    /// For example, axum's `Json<T>` refuses an invalid body with 400, 415 or 422. These responses are stored too, so
-    /// the corrected request needs a new key. If no handler responds with 422 after it has changed something, you can
-    /// let this status free the key. In [transactional mode](Self::transactional) the handler's writes are rolled
-    /// back then, but a call to a gateway is not:
+    /// For example, axum's `Json<T>` refuses an invalid body with 400, 415 or 422. Unless the layer is
+    /// [`recommended`](Self::recommended), these responses are stored too, so the corrected request needs a new key. If
+    /// no handler responds with 422 after it has changed something, you can let this status free the key. In
+    /// [transactional mode](Self::transactional) the handler's writes are rolled back then, but a call to a gateway is
+    /// not:
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
     /// use http::StatusCode;
     /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
     ///
-    /// let layer = IdempotencyLayer::new(MemoryStore::new()).outcome(|response| match response.status {
+    /// let layer = IdempotencyLayer::new(MemoryStore::new());
+    /// let layer = layer.outcome(|response| match response.status {
     ///     StatusCode::UNPROCESSABLE_ENTITY => Outcome::NothingDone,
     ///     _ => Outcome::of(response),
     /// });
@@ -118,8 +133,11 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets the response headers that are neither stored nor replayed. Default: `Set-Cookie`.
     ///
-    /// A single [`HeaderName`] is added to them. A list (any `IntoIterator<Item = HeaderName>`) replaces them, so
-    /// **`Set-Cookie` is replayed unless the list contains it**.
+    /// `names` is one of two things. `HeaderNames` and `IS_LIST` exist only to accept both, and you never write them.
+    ///
+    /// * A single [`HeaderName`] is added to the headers that are left out.
+    /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces them. So **`Set-Cookie` is replayed unless
+    ///   your list contains it**.
     ///
     /// `Date` and the connection-specific headers of RFC 9110 section 7.6.1 are never replayed, whatever this list
     /// contains.
@@ -153,30 +171,41 @@ impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
 /// # #[cfg(feature = "memory")]
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{Router, body::Body, http::{HeaderValue, Request, StatusCode, header}, routing::post};
+/// use axum::{
+///     Router,
+///     body::Body,
+///     http::{HeaderValue, Request, StatusCode, header},
+///     routing::post,
+/// };
 /// use serde_json::json;
 /// use tower::ServiceExt;
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Profile, Rejection};
 ///
-/// let layer = IdempotencyLayer::new(MemoryStore::new()).profile(Profile::Ietf).rejection_response(|rejection, response| {
-///     // Change the status and the headers ...
-///     if *rejection == Rejection::Mismatch {
-///         *response.status_mut() = StatusCode::CONFLICT;
-///     }
-///     let documentation = HeaderValue::from_static("<https://shop.example/docs/retries>; rel=\"describedby\"");
-///     response.headers_mut().insert(header::LINK, documentation);
-///     // ... and replace the body.
-///     let problem = json!({
-///         "type": format!("https://shop.example/problems/{}", rejection.name()),
-///         "title": rejection.title(),
-///         "detail": rejection.detail(),
+/// let layer = IdempotencyLayer::new(MemoryStore::new())
+///     .profile(Profile::Ietf)
+///     .rejection_response(|rejection, response| {
+///         // Change the status and the headers ...
+///         if *rejection == Rejection::Mismatch {
+///             *response.status_mut() = StatusCode::CONFLICT;
+///         }
+///         let documentation = HeaderValue::from_static(
+///             "<https://shop.example/docs/retries>; rel=\"describedby\"",
+///         );
+///         response.headers_mut().insert(header::LINK, documentation);
+///         // ... and replace the body.
+///         let problem = json!({
+///             "type": format!("https://shop.example/problems/{}", rejection.name()),
+///             "title": rejection.title(),
+///             "detail": rejection.detail(),
+///         });
+///         *response.body_mut() = problem.to_string().into();
 ///     });
-///     *response.body_mut() = problem.to_string().into();
-/// });
 ///
 /// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
 /// // This profile requires double quotes around the key.
-/// let request = Request::post("/charges").header("Idempotency-Key", "order-7001").body(Body::empty())?;
+/// let request = Request::post("/charges")
+///     .header("Idempotency-Key", "order-7001")
+///     .body(Body::empty())?;
 /// let response = app.oneshot(request).await?;
 /// assert_eq!(response.status(), StatusCode::BAD_REQUEST);
 /// assert!(response.headers().contains_key(header::LINK));

@@ -30,9 +30,15 @@ use crate::{
 ///     "charged"
 /// });
 /// let app = Router::new().route("/charges", charge).route_layer(layer);
-/// let request = || Request::post("/charges").header("Idempotency-Key", "order-7001").body(Body::empty()).unwrap();
-/// // The second request arrives while the first one is running, waits for it, and gets its response.
-/// let (first, second) = tokio::join!(app.clone().oneshot(request()), app.clone().oneshot(request()));
+/// let request = || {
+///     Request::post("/charges")
+///         .header("Idempotency-Key", "order-7001")
+///         .body(Body::empty())
+///         .unwrap()
+/// };
+/// // The second request waits for the first one, and gets its response.
+/// let (first, second) =
+///     tokio::join!(app.clone().oneshot(request()), app.clone().oneshot(request()));
 /// assert_eq!(first?.status(), 200);
 /// assert_eq!(second?.headers()["idempotent-replayed"], "true");
 /// # Ok(())
@@ -74,10 +80,11 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    /// Limits the [steps](crate::Attempt::step) of one key. A further step is refused before it runs. Default: 1000.
+    /// Limits the number of [steps](crate::Attempt::step) for one key. Any further step fails before it runs.
+    /// Default: 1000.
     ///
-    /// Each step writes all earlier ones again, so twice the steps write four times as much. For long lists, give each
-    /// item a key of its own with `Once`.
+    /// Each step writes the results of all earlier steps again, so twice as many steps write four times as much data.
+    /// For a long list, give each item a key of its own with [`Once`](crate::Once).
     ///
     /// # Panics
     ///
@@ -101,7 +108,7 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    /// Sets what happens to a key after an interrupted run, whose lease ended without a response. Default:
+    /// Sets what happens to a retry whose key is abandoned, because its last run was interrupted. Default:
     /// [`OnAbandoned::Rerun`].
     #[must_use]
     pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
@@ -110,7 +117,7 @@ impl<S> IdempotencyLayer<S> {
     }
 
     /// Lets a retry wait for the response while the first request is running. After this time it gets 409. Default: no
-    /// wait, 409 at once.
+    /// wait, so it gets 409 at once.
     ///
     /// Most clients and proxies do not retry a 409. If the wait is longer than the lease, they get the response even
     /// after a crash. See [when to wait, and what it costs](crate::guide::production#let-retries-wait).
@@ -125,9 +132,9 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    /// Limits how many retries [wait](Self::wait) at the same time, in this layer and its clones. Each of them holds its
-    /// connection and its body. Further ones get 409 at once, so with 0 none waits. Default: no limit, or 1,000 if the
-    /// layer is [`recommended`](Self::recommended).
+    /// Limits how many retries [wait](Self::wait) at the same time, in this layer and its clones. Each of them holds
+    /// its connection and its body. Further retries get 409 at once, and a limit of 0 turns waiting off. Default: no
+    /// limit, or 1,000 if the layer is [`recommended`](Self::recommended).
     #[must_use]
     pub fn max_waiters(mut self, waiters: usize) -> Self {
         self.engine_mut().policy.max_waiters = Some(waiters);
@@ -143,18 +150,34 @@ impl<S> IdempotencyLayer<S> {
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 ///
-/// use axum::{Router, body::Body, http::{Request, StatusCode}, routing::post};
+/// use axum::{
+///     Router,
+///     body::Body,
+///     http::{Request, StatusCode},
+///     routing::post,
+/// };
 /// use tower::ServiceExt;
-/// use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnOutage, testing::{Fault, Faulty, Operation}};
+/// use tower_idempotency::{
+///     Attempt, IdempotencyLayer, MemoryStore, OnOutage,
+///     testing::{Fault, Faulty, Operation},
+/// };
 ///
-/// for (policy, status) in [(OnOutage::Refuse, StatusCode::SERVICE_UNAVAILABLE), (OnOutage::Proceed, StatusCode::OK)] {
+/// for (policy, status) in [
+///     (OnOutage::Refuse, StatusCode::SERVICE_UNAVAILABLE),
+///     (OnOutage::Proceed, StatusCode::OK),
+/// ] {
 ///     let store = Faulty::new(MemoryStore::new());
 ///     store.fail_all(Operation::Claim, Fault::BeforeEffect);
 ///
-///     let layer = IdempotencyLayer::new(store).on_outage(policy).store_timeout(Duration::from_secs(2)).max_runs(200);
+///     let layer = IdempotencyLayer::new(store)
+///         .on_outage(policy)
+///         .store_timeout(Duration::from_secs(2))
+///         .max_runs(200);
 ///     let like = post(async |attempt: Attempt| assert!(!attempt.is_protected()));
 ///     let app = Router::new().route("/likes", like).route_layer(layer);
-///     let request = Request::post("/likes").header("Idempotency-Key", "like-1").body(Body::empty())?;
+///     let request = Request::post("/likes")
+///         .header("Idempotency-Key", "like-1")
+///         .body(Body::empty())?;
 ///     assert_eq!(app.oneshot(request).await?.status(), status);
 /// }
 /// # Ok(())
@@ -170,8 +193,8 @@ impl<S> IdempotencyLayer<S> {
         self
     }
 
-    /// Sets the time limit for a single store call. Default: 5 s. A call that writes a response has a second more for
-    /// each MiB.
+    /// Sets the time limit for a single store call. Default: 5 s. A call that writes a response gets one more second
+    /// for each MiB.
     ///
     /// # Panics
     ///
@@ -186,9 +209,11 @@ impl<S> IdempotencyLayer<S> {
     /// Limits how many requests run at the same time, including those whose client has disconnected. Further requests
     /// get 503 and do not run, while retries still get stored responses. Default: no limit.
     ///
-    /// A streamed response counts until its client reads more slowly than the response is produced.
+    /// A streamed response counts towards the limit, but it stops counting once its client reads more slowly than the
+    /// response is produced.
     ///
-    /// A limit outside of this layer does not cover runs whose client has disconnected, because these continue.
+    /// A concurrency limit outside of this layer cannot do the same, because it stops counting a run when the client
+    /// disconnects, although the run continues.
     ///
     /// # Panics
     ///

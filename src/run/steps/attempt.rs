@@ -26,13 +26,16 @@ impl Attempt {
     ///
     /// async fn order(attempt: Attempt) -> Result<String, StepError<&'static str>> {
     ///     let charge = attempt.step("charge", charge).await?;
-    ///     // Something goes wrong in the first attempt. The second one continues here, with the same charge.
+    ///     // The first attempt fails here. The second one continues with the same charge.
     ///     if attempt.number() == 1 { Err(StepError::Failed("no label")) } else { Ok(charge) }
     /// }
     ///
     /// let once = Once::new(MemoryStore::new());
     /// assert!(once.key("orders", "7001").run(order).await.is_err());
-    /// assert_eq!(once.key("orders", "7001").run(order).await.unwrap(), Ran::Now("ch_1".to_owned()));
+    /// assert_eq!(
+    ///     once.key("orders", "7001").run(order).await.unwrap(),
+    ///     Ran::Now("ch_1".to_owned())
+    /// );
     /// # }
     /// # #[cfg(not(feature = "memory"))]
     /// # fn main() {}
@@ -40,21 +43,21 @@ impl Attempt {
     ///
     /// # If the process dies within a step
     ///
-    /// Then nobody knows whether the step took effect, and the next attempt runs it again. So send the key of the step
-    /// to the gateway, which charges only once for each key. The key has 32 hexadecimal digits, which the common
-    /// gateways accept. It is the same for every attempt of a request, and different for each step. See also
-    /// [`stable_key`](Self::stable_key).
+    /// In that case nobody knows whether the step took effect, and the next attempt runs it again. This is why `work`
+    /// gets a key. Send it to the gateway, which charges only once for each key. The key has 32 hexadecimal digits,
+    /// which the common gateways accept. It is the same for every attempt of a request, and different for each step.
+    /// See also [`stable_key`](Self::stable_key).
     ///
     /// # Names
     ///
-    /// Give each step of a run its own name of 1 to 255 bytes. Names can appear in logs, so leave personal data out.
-    /// That includes steps within other steps and items. A name that is used twice gets [`StepError::Changed`] in every
-    /// attempt.
+    /// Give each step of a run its own name of 1 to 255 bytes, even if it is nested in another step or in an item. If
+    /// you use a name twice, the second step fails with [`StepError::Changed`] in every attempt. Names can appear in
+    /// logs, so leave personal data out.
     ///
-    /// The next attempt finds finished steps by their names. If it skips one and begins a new step, it gets
-    /// [`StepError::Changed`] after 5 seconds, because the finished step may have been renamed. So before you rename
-    /// steps, let interrupted runs finish. Use [`item`](Self::item) in loops, and [`skip_step`](Self::skip_step) to leave
-    /// a step out.
+    /// The next attempt finds finished steps by their names. If it leaves out a finished step and begins a new one, the
+    /// new step may be the old one under another name. So the new step waits for the missing one, and fails with
+    /// [`StepError::Changed`] after 5 seconds. Before you rename steps, let interrupted runs finish. Use
+    /// [`item`](Self::item) in loops, and [`skip_step`](Self::skip_step) to leave a step out.
     ///
     /// To retry a failed step, call it again with the same name, so it gets the same key. If your handler takes another
     /// path after a failure, such as a second gateway, return the failure as an `Ok` value. The next attempt then takes
@@ -62,28 +65,31 @@ impl Attempt {
     ///
     /// # Transactions
     ///
-    /// A step that uses the [transaction](Self::transaction) of the run counts only if that commits, and otherwise runs
-    /// again. So call a gateway in one step, and write in another or outside of steps.
+    /// A step that uses the [transaction](Self::transaction) of the run counts as finished only if the transaction
+    /// commits. Otherwise it runs again. So call a gateway in one step, and write in another or outside of steps.
     ///
     /// A step uses the transaction if it calls `begin` or borrows the guard (`&mut *tx`), or if a spawned task does so
     /// meanwhile. **A connection that you borrowed before the step is not noticed**, so pass the guard into the step.
-    /// A retry could skip a [receipt](Self::commit_once) or a nested `Once` whose writes were rolled back, so these must
-    /// not use the transaction. If one does, it fails, and the transaction does not commit.
+    ///
+    /// A [receipt](Self::commit_once) or a nested `Once` must not use the transaction, because a retry would skip it
+    /// even if its writes had been rolled back. If one does, it fails, and the transaction does not commit.
+    ///
     /// On SQLite, no step can begin while the transaction is open, because only one connection can write.
     ///
     /// # Results and limits
     ///
-    /// A result has to come back from JSON unchanged, apart from fields that serde skips. The results of a run can have
-    /// 1 MiB together, or the [`response_limit`](crate::IdempotencyLayer::response_limit) if that is higher. Otherwise
-    /// the step counts as finished and returns [`StepError::BadResult`].
+    /// A result is stored as JSON, and has to be the same when it is read back, apart from fields that serde skips. All
+    /// results of a run together can take up 1 MiB, or the [`response_limit`](crate::IdempotencyLayer::response_limit)
+    /// if that is higher. If a result breaks one of these rules, its step counts as finished but returns
+    /// [`StepError::BadResult`].
     ///
     /// Each step costs one write to the store, and each attempt after the first costs one read. Each write contains all
     /// results of the run, so keep them short, and see [`max_steps`](crate::IdempotencyLayer::max_steps). Results are
     /// stored until the run has a response, and after an interruption for the
     /// [retention](crate::IdempotencyLayer::retention).
     ///
-    /// Without a store that responds, a layer with [`OnOutage::Proceed`](crate::OnOutage::Proceed) runs the steps and
-    /// keeps no results.
+    /// If the store is down and [`OnOutage::Proceed`](crate::OnOutage::Proceed) lets a request run anyway, its steps
+    /// run, but their results are not stored.
     ///
     /// # Errors
     ///
@@ -117,7 +123,10 @@ impl Attempt {
     /// use tower_idempotency::{Attempt, StepError};
     /// # async fn refund(_: u64, _: String) -> std::io::Result<()> { Ok(()) }
     ///
-    /// async fn refund_all(attempt: Attempt, open: HashSet<u64>) -> Result<(), StepError<std::io::Error>> {
+    /// async fn refund_all(
+    ///     attempt: Attempt,
+    ///     open: HashSet<u64>,
+    /// ) -> Result<(), StepError<std::io::Error>> {
     ///     for line in open {
     ///         attempt.item(&format!("refund {line}"), |key| refund(line, key)).await?;
     ///     }
@@ -141,18 +150,19 @@ impl Attempt {
         self.run_step(name.to_owned(), true, work)
     }
 
-    /// Says that this attempt leaves out a [`step`](Self::step) on purpose, so later steps do not take it for renamed.
-    /// If the step has finished, it stays finished.
+    /// Declares that this attempt leaves out a [`step`](Self::step) on purpose. Without this call, the next new step
+    /// would fail, because it could be the same step under another name. If the step has finished, it stays finished.
     pub fn skip_step(&self, name: &str) {
         if let Some(run) = &self.run {
             run.journal().skip(name);
         }
     }
 
-    /// Returns the steps and receipts of all attempts so far, in the order in which they began, and runs nothing. A
+    /// Returns the steps and receipts of all attempts so far, in the order in which they began. It runs none of them. A
     /// [recovery](crate::IdempotencyLayer::recover) learns from this what is left to do.
     ///
-    /// A step is saved when it finishes. So after a crash, the step that follows the listed ones may have taken effect too.
+    /// A step is saved when it finishes. So after a crash, the step that follows the listed ones may have taken effect
+    /// too.
     ///
     /// # Errors
     ///
@@ -163,15 +173,15 @@ impl Attempt {
         Ok(run.journal().visible().collect())
     }
 
-    /// Returns the result of a step or receipt, or `None` if it has not finished, and runs nothing.
+    /// Returns the result of a step or receipt, or `None` if it has not finished. It does not run the step.
     ///
-    /// `None` does not mean that the step had no effect. To find out, call the [`step`](Self::step) again, so the gateway
-    /// gets the same key.
+    /// `None` does not mean that the step had no effect. To find out, call the [`step`](Self::step) again, so the
+    /// gateway gets the same key.
     ///
     /// # Errors
     ///
-    /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result of this
-    /// type.
+    /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result
+    /// of this type.
     pub async fn step_result<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StepError<Infallible>> {
         let finished = self.steps().await?.into_iter().find(|step| step.name() == name && step.is_finished());
         // Without the text of the error, because that quotes the result.
@@ -181,11 +191,13 @@ impl Attempt {
         finished.map(read).transpose()
     }
 
-    /// Returns a key for a gateway that is made of the scope, the key and this name alone: 32 hexadecimal digits.
+    /// Returns a key for a gateway that depends only on the scope, the idempotency key and `name`. It has 32
+    /// hexadecimal digits.
     ///
-    /// The key that a [`step`](Self::step) passes to its work also depends on the fingerprint. So once the record is
-    /// gone, a retry with a new cookie or reordered JSON is charged again. This key stays the same, but it does so for
-    /// a corrected request too, and for all callers of a layer without a scope.
+    /// The key that a [`step`](Self::step) passes to its work also depends on the fingerprint of the request. So if the
+    /// record has expired or was lost, and a retry has another fingerprint, for example because a cookie has changed,
+    /// the gateway sees a new key and charges again. The stable key avoids that. Its drawback is that it also stays the
+    /// same for a corrected request, and for different callers if the layer has no scope.
     ///
     /// The two keys differ, so let interrupted runs finish before you change from one to the other.
     #[must_use]

@@ -6,17 +6,39 @@ use crate::store::{Fenced, StoreError};
 
 /// The reason why [`Attempt::step`](crate::Attempt::step) has no result.
 ///
-/// With the feature `axum`, a handler can return it with `?`. For [`Failed`](Self::Failed), the client gets the
-/// response of your own error, which decides what a retry gets. After any other error, a retry continues where this
-/// attempt stopped. The run remembers such an error, so this also holds if your own error type turns it into a 500.
+/// In axum and actix-web, a handler can return it with `?`. For [`Failed`](Self::Failed), the client gets the response
+/// of your own error, and that response decides what a retry gets. After any other error, a retry continues where this
+/// attempt stopped. The run remembers such an error, so this holds even if your own error type turns it into a 500.
+///
+/// ```
+/// use http::StatusCode;
+/// use tower_idempotency::{Attempt, StepError};
+/// # async fn charge_card(_: String) -> Result<String, GatewayError> { Ok("ch_1".into()) }
+///
+/// enum GatewayError {
+///     Declined,
+///     Unreachable,
+/// }
+///
+/// async fn pay(attempt: Attempt) -> StatusCode {
+///     match attempt.step("charge", charge_card).await {
+///         Ok(_charge) => StatusCode::CREATED,
+///         // These are the errors of your own function.
+///         Err(StepError::Failed(GatewayError::Declined)) => StatusCode::PAYMENT_REQUIRED,
+///         Err(StepError::Failed(GatewayError::Unreachable)) => StatusCode::BAD_GATEWAY,
+///         // The store failed, for example. The client should retry.
+///         Err(_) => StatusCode::SERVICE_UNAVAILABLE,
+///     }
+/// }
+/// ```
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StepError<E> {
     /// The step returned this error. The next attempt runs it again.
     Failed(E),
     /// The step did not run, because it does not fit the steps of an earlier attempt, or its name is invalid or used
-    /// twice. For example, a step was renamed, or its result has another type now. The text says why. With the feature
-    /// `tracing`, it is also logged.
+    /// twice. For example, a step was renamed, or its result has another type now. The text says why, and it is also
+    /// logged.
     ///
     /// If you have changed the steps, run the earlier version of your program until its runs are finished, or
     /// [settle](crate::IdempotencyLayer::settle) the key.
@@ -25,8 +47,9 @@ pub enum StepError<E> {
     Lost,
     /// The store could not read or write the result. If the step ran, the next attempt may run it again.
     Store(StoreError),
-    /// The step has finished and never runs again, but its result is too large or does not survive JSON. The text says
-    /// which. Correct the type of the result, and [skip](crate::Attempt::skip_step) the step or settle the key.
+    /// The step has finished and never runs again, but its result is too large or cannot be read back from JSON
+    /// unchanged. The text says which. Correct the type of the result, and [skip](crate::Attempt::skip_step) the step
+    /// or settle the key.
     BadResult(String),
     /// The step did not run, because the run has reached this [limit](crate::IdempotencyLayer::max_steps) of steps.
     TooMany(usize),

@@ -23,7 +23,35 @@ use crate::{
     },
 };
 
-/// Makes the statement that records the result of your transaction. See [`Attempt::commit_once`].
+/// Creates the SQL statement that saves the result of your own transaction.
+///
+/// [`Attempt::commit_once`] passes it to your work. Execute its [`statement`](Self::statement) in your transaction,
+/// just before the commit.
+///
+/// ```
+/// # #[cfg(feature = "postgres")] mod example {
+/// use sqlx::{AssertSqlSafe, PgPool, query, query_scalar};
+/// use tower_idempotency::{Attempt, Receipt, StepError};
+///
+/// /// Books a charge, and returns the ID of the booking.
+/// async fn book(pool: &PgPool, receipt: Receipt<i64>) -> sqlx::Result<i64> {
+///     let mut tx = pool.begin().await?;
+///     let insert = query_scalar("insert into bookings default values returning id");
+///     let id = insert.fetch_one(&mut *tx).await?;
+///
+///     // If this fails, `?` drops the transaction, which rolls it back.
+///     let statement = receipt.statement(&id);
+///     let save = query(AssertSqlSafe(statement.sql)).bind(statement.parameter);
+///     save.execute(&mut *tx).await?;
+///     tx.commit().await?;
+///     Ok(id)
+/// }
+///
+/// async fn pay(attempt: Attempt, pool: PgPool) -> Result<i64, StepError<sqlx::Error>> {
+///     attempt.commit_once("book", |receipt| book(&pool, receipt)).await
+/// }
+/// # }
+/// ```
 pub struct Receipt<T> {
     attempt: Attempt,
     name: String,
@@ -44,24 +72,29 @@ enum Issue {
 /// Closes a receipt when its call ends or is dropped.
 struct Open(Arc<Mutex<Issue>>);
 
+/// Receipts, with which a transaction of your own commits exactly once.
 impl Attempt {
     /// Runs a transaction of your own, unless an earlier attempt has committed it, and returns its result.
     ///
-    /// Use any driver, on the database of the store. Just before the commit, execute the
-    /// [statement](Receipt::statement) for your result. Then your writes and the result commit together, once for each
-    /// key. The store needs `migrate_receipts`. The [guide](crate::guide::receipts) has recipes for other drivers.
+    /// You can use any driver, but the transaction must be in the same database as the store. Just before the commit,
+    /// execute the [statement](Receipt::statement) for your result. Then your writes and the result commit together,
+    /// once for each key. Call `migrate_receipts` on the store at start-up, to create the table for receipts. The
+    /// [guide](crate::guide::receipts) has recipes for other drivers.
     ///
     /// ```
     /// # #[cfg(feature = "postgres")] {
-    /// use sqlx::{AssertSqlSafe, PgPool};
+    /// use sqlx::{AssertSqlSafe, PgPool, query, query_scalar};
     /// use tower_idempotency::{Attempt, StepError};
     ///
     /// async fn charge(attempt: Attempt, pool: PgPool) -> Result<i64, StepError<sqlx::Error>> {
     ///     attempt.commit_once("charge", async move |receipt| {
     ///         let mut tx = pool.begin().await?;
-    ///         let id = sqlx::query_scalar("insert into charges default values returning id").fetch_one(&mut *tx).await?;
+    ///         let insert = query_scalar("insert into charges default values returning id");
+    ///         let id = insert.fetch_one(&mut *tx).await?;
+    ///
     ///         let statement = receipt.statement(&id);
-    ///         sqlx::query(AssertSqlSafe(statement.sql)).bind(statement.parameter).execute(&mut *tx).await?;
+    ///         let save = query(AssertSqlSafe(statement.sql)).bind(statement.parameter);
+    ///         save.execute(&mut *tx).await?;
     ///         tx.commit().await?;
     ///         Ok(id)
     ///     }).await
@@ -72,24 +105,27 @@ impl Attempt {
     /// This is a [`step`](Self::step), with the same rules for names and results. In a loop, use
     /// [`commit_item`](Self::commit_item).
     ///
-    /// The result is always read from the committed receipt, whatever `work` returns. So a commit whose reply was lost
-    /// is a success. If the receipt overrides an error, a warning is logged, because a statement that was executed
-    /// outside of your transaction looks the same.
+    /// After `work` has ended, the result is read from the committed receipt, whatever `work` has returned. So if the
+    /// commit succeeded but its reply was lost, you get `Ok` although your driver reported an error. A warning is
+    /// logged in that case, because it looks the same as a statement that was executed outside of your transaction by
+    /// mistake.
     ///
-    /// If you made a statement and there is no receipt, the commit may still be on its way. So before your response is
-    /// stored, the run makes sure that it can no longer happen. If it has happened, or if that stays unknown, the client
-    /// gets [`NotCommitted`](crate::Rejection::NotCommitted) in place of your response, and the retry continues. A 5xx or
-    /// 408 without an [`Outcome`](crate::Outcome) counts as an interruption at once.
+    /// If `work` has created a statement but no receipt is found, the commit may still be on its way to the database.
+    /// So before the layer stores your response, it blocks that commit and looks again. If the commit has happened
+    /// after all, or if the layer cannot find out, the client gets [`NotCommitted`](crate::Rejection::NotCommitted) in
+    /// place of your response, and its retry continues the work. If your response is a 5xx or 408 without an
+    /// [`Outcome`](crate::Outcome), the run counts as interrupted without this check.
     ///
     /// # Errors
     ///
-    /// [`StepError::NoReceipt`] if the store keeps no receipts, if `work` returns `Ok` without a committed one, or if it
-    /// uses the [transaction of the run](Self::transaction).
-    /// [`StepError::Store`] if the run is not [protected](Self::is_protected). See [`StepError`] for the others.
+    /// Fails with [`StepError::NoReceipt`] if the store keeps no receipts, if `work` returns `Ok` without having
+    /// committed one, or if it uses the [transaction of the run](Self::transaction). Fails with [`StepError::Store`] if
+    /// the run is not [protected](Self::is_protected). See [`StepError`] for the other errors.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, statements that are made later fail, and an earlier one is a commit in doubt.
+    /// If the future is dropped, any statement that the receipt creates afterwards fails. A statement that it has
+    /// created before may still commit, and the layer checks for that as described above.
     pub fn commit_once<'a, T, E, W, F>(
         &'a self,
         name: &str,
@@ -103,8 +139,8 @@ impl Attempt {
         self.run_receipt(name.to_owned(), false, work)
     }
 
-    /// Runs [`commit_once`](Self::commit_once) for one item of a loop. As with [`item`](Self::item), a later attempt may
-    /// take the items in any order, and may leave some out. So name the item by what identifies it.
+    /// Runs [`commit_once`](Self::commit_once) for one item of a loop. As with [`item`](Self::item), a later attempt
+    /// may take the items in any order, and may leave some out. So name the item by what identifies it.
     ///
     /// Each item costs the same, however many there are, whether you run them in sequence or at the same time.
     ///
@@ -112,7 +148,10 @@ impl Attempt {
     /// use tower_idempotency::{Attempt, Receipt, StepError};
     /// # async fn book_refund(_: u64, _: Receipt<()>) -> std::io::Result<()> { Ok(()) }
     ///
-    /// async fn refund_all(attempt: Attempt, lines: Vec<u64>) -> Result<(), StepError<std::io::Error>> {
+    /// async fn refund_all(
+    ///     attempt: Attempt,
+    ///     lines: Vec<u64>,
+    /// ) -> Result<(), StepError<std::io::Error>> {
     ///     for line in lines {
     ///         let name = format!("refund {line}");
     ///         attempt.commit_item(&name, |receipt| book_refund(line, receipt)).await?;

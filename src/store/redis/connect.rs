@@ -9,9 +9,10 @@ use super::{Cluster, RedisConnection, RedisStore, driver::ServerOrCluster, manag
 use crate::store::StoreError;
 
 impl<C: RedisConnection> RedisStore<C> {
-    /// Stores records on one server, under names that begin with `idempotency:`. Sends nothing yet.
+    /// Creates a store on a connection of your own to one server. This sends nothing to the server yet.
     ///
-    /// Prefer [`connect`](RedisStore::connect), because the store cannot replace a connection that you give it.
+    /// Prefer [`connect`](RedisStore::connect) or one of its variants, because the store cannot replace a connection
+    /// that you give it.
     #[must_use]
     pub fn new(connection: C) -> Self {
         Self::with(connection, None)
@@ -19,7 +20,8 @@ impl<C: RedisConnection> RedisStore<C> {
 }
 
 impl RedisStore<ManagedRedis> {
-    /// Connects to one server, such as `redis://user:password@host:6379`, and [again](ManagedRedis) when necessary.
+    /// Connects to one server, such as `redis://user:password@host:6379`. The store [reconnects](ManagedRedis) by
+    /// itself.
     ///
     /// # Errors
     ///
@@ -28,7 +30,8 @@ impl RedisStore<ManagedRedis> {
         Self::managed(ManagedRedis::server(address.into_connection_info().map_err(StoreError::unavailable)?)).await
     }
 
-    /// Connects to a cluster. Calls follow slots that move, and replicas that are promoted.
+    /// Connects to a cluster. If a slot moves or a replica is promoted, calls go to the new node. The store
+    /// [reconnects](ManagedRedis) by itself.
     ///
     /// # Errors
     ///
@@ -46,15 +49,20 @@ impl RedisStore<ManagedRedis> {
     /// `primary` is the address of the servers, with the name under which the sentinels monitor them in place of the
     /// host. The store asks each sentinel every 100 ms, and calls wait while a replica is being promoted. Without
     /// [`wait_for_replicas`](Self::wait_for_replicas), a failover loses the writes that this replica did not receive.
-    /// If sentinels disagree, the newest failover or `SENTINEL MONITOR` decides. If the store cannot tell which that is,
-    /// calls fail.
+    /// If sentinels disagree, the newest failover or `SENTINEL MONITOR` decides. If the store cannot tell which that
+    /// is, calls fail.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// use tower_idempotency::RedisStore;
     ///
-    /// let sentinels = ["redis://sentinel-1:26379", "redis://sentinel-2:26379", "redis://sentinel-3:26379"];
-    /// let store = RedisStore::connect_sentinel(sentinels, "redis://shop:password@mymaster").await?;
+    /// let sentinels = [
+    ///     "redis://sentinel-1:26379",
+    ///     "redis://sentinel-2:26379",
+    ///     "redis://sentinel-3:26379",
+    /// ];
+    /// let store =
+    ///     RedisStore::connect_sentinel(sentinels, "redis://shop:password@mymaster").await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -73,11 +81,17 @@ impl RedisStore<ManagedRedis> {
         Self::managed(connection.await.map_err(StoreError::unavailable)?).await
     }
 
-    /// Calls `open` for each connection, now and later. Use it if passwords change, or to connect through a pool.
+    /// Connects by calling `open`, and calls it again whenever the store needs a new connection. Use this if passwords
+    /// change, or to connect through a pool.
     ///
-    /// `open` returns a new [`MultiplexedConnection`](redis::aio::MultiplexedConnection), whose response timeout the
-    /// store replaces, or a new [`ClusterConnection`](redis::cluster_async::ClusterConnection). For Sentinel use
-    /// [`connect_sentinel`](Self::connect_sentinel), because a connection does not notice a failover in time.
+    /// `C` is one of two types. `ServerOrCluster` exists only to accept both, and you never write it.
+    ///
+    /// * For one server, return a new [`MultiplexedConnection`](redis::aio::MultiplexedConnection). The store replaces
+    ///   its response timeout.
+    /// * For a cluster, return a new [`ClusterConnection`].
+    ///
+    /// For Sentinel, use [`connect_sentinel`](Self::connect_sentinel) instead, because a plain connection does not
+    /// notice a failover in time.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -119,10 +133,12 @@ impl RedisStore<ManagedRedis> {
 }
 
 impl RedisStore<ClusterConnection> {
-    /// Stores records in a cluster. Each record is one key, so each step affects one slot.
+    /// Creates a store on a connection of your own to a cluster. Prefer
+    /// [`connect_cluster`](RedisStore::connect_cluster), because the store cannot replace a connection that you give
+    /// it, even if it has gone silent.
     ///
-    /// If a slot moves to another node, calls follow it. If a primary is lost, calls to its slots fail until a replica
-    /// is promoted. Prefer [`connect_cluster`](RedisStore::connect_cluster), which also replaces silent connections.
+    /// Each record is one Redis key, so each call affects one slot. If a slot moves to another node, calls follow it.
+    /// If a primary is lost, calls to its slots fail until a replica is promoted.
     #[must_use]
     pub fn cluster(connection: ClusterConnection) -> Self {
         Self::with(connection.clone(), Some(Cluster::Given(connection)))

@@ -18,7 +18,8 @@ const TRIES: usize = 20;
 /// The lease of a dead process.
 pub(super) const ENDED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::MAX };
 
-/// The process that crashes.
+/// The simulated process that a crash test kills. Wrap your store with [`watch`](Self::watch), so that the test sees
+/// its writes.
 #[derive(Debug, Clone, Default)]
 pub struct Process {
     history: Arc<Mutex<History>>,

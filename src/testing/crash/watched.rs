@@ -35,8 +35,8 @@ impl Process {
 }
 
 impl<S: Store> Watched<S> {
-    /// Ends the lease of a record if its process is dead, and returns whether the record has to be read again. A restart
-    /// cannot end every lease, because the last write of a dead process may reach the database later.
+    /// Ends the lease of a record if its process is dead, and returns whether the record has to be read again. A
+    /// restart cannot end every lease, because the last write of a dead process may reach the database later.
     async fn end_dead_lease(&self, id: &RecordId, record: &Record) -> Result<bool, StoreError> {
         let is_dead = matches!(record.state, State::InFlight { .. }) && self.process.is_dead(record.token);
         if is_dead {
