@@ -1,8 +1,24 @@
 //! A Tower layer that makes unsafe HTTP requests safe to retry.
 //!
-//! The client sends a unique `Idempotency-Key` with each unsafe request. The first request with a key runs. Every retry
-//! gets the same response, byte for byte except for `Set-Cookie` and `Date`, and does not run again. If a retry has
-//! different content, it is refused. If the first request is still running, a retry waits or gets 409.
+//! A customer pays, the connection drops, and the client sends the payment again. To avoid a second charge, the client
+//! puts a unique `Idempotency-Key` header on the request and repeats it in each retry. [`IdempotencyLayer`] runs the
+//! first request with that key and stores its response. Every retry gets the stored response, and your handler does not
+//! run again.
+//!
+//! The layer works with axum, actix-web, hyper and tonic, and [`Once`] does the same for messages and jobs. Both keep
+//! their keys in PostgreSQL, MySQL, MariaDB, SQLite, Redis, Valkey or memory.
+//!
+//! This page is a tour, and the [guide] covers each topic in depth.
+//!
+//! * [Add the layer](#add-the-layer) to your routes, and [choose a store](#choose-a-store).
+//! * [Choose a mode](#choose-a-mode), which decides what a crash can repeat.
+//! * [Call another service in a step](#call-another-service-in-a-step).
+//! * [Write to your database exactly once](#write-to-your-database-exactly-once), in transactional mode or with a
+//!   receipt.
+//! * [Run a message or a job once](#run-a-message-or-a-job-once).
+//! * Look up a word in the [glossary](#glossary), a [type](#types-by-task) or a [feature](#features).
+//!
+//! # Add the layer
 //!
 //! ```
 //! # #[cfg(all(feature = "axum", feature = "memory"))] {
@@ -15,9 +31,9 @@
 //!     id: u64,
 //! }
 //!
-//! /// Takes its `Attempt`, so a route without the layer responds with 500 instead of charging twice.
-//! async fn create_charge(Extension(user): Extension<User>, _: Attempt, amount: String) -> (StatusCode, String) {
-//!     (StatusCode::CREATED, format!("charged {amount} to user {}", user.id))
+//! /// Takes an `Attempt`, so it refuses to run on a route that lacks the layer.
+//! async fn create_charge(_: Attempt, amount: String) -> (StatusCode, String) {
+//!     (StatusCode::CREATED, format!("charged {amount}"))
 //! }
 //!
 //! // In production, use a store that survives a restart.
@@ -26,72 +42,353 @@
 //!     .scope_from((), |Extension(user): Extension<User>| user.id);
 //!
 //! // The layer guards only the routes that were added before it.
-//! let app: Router = Router::new().route("/v1/charges", post(create_charge)).route_layer(idempotency);
+//! let app: Router = Router::new()
+//!     .route("/v1/charges", post(create_charge))
+//!     .route_layer(idempotency);
 //! # }
 //! ```
 //!
-//! # Where to look
+//! [`recommended`](IdempotencyLayer::recommended) selects the settings for production. [`scope_from`] tells the layer
+//! who the caller is, so that each user has their own keys and never gets another user's response. With this set-up,
+//! the layer handles a POST or PATCH as follows:
 //!
-//! * [`guide`]: guides to choosing a store, transactions, payment gateways, tenants and production.
-//! * [`IdempotencyLayer`]: the layer and all its options, each with its default. Start with
-//!   [`recommended`](IdempotencyLayer::recommended), and end with the [checklist for going live](guide::production).
-//! * [`Attempt`]: the key, scope and attempt number of the current run, and its [steps](Attempt::step), which never run
-//!   again once they have finished.
-//! * [`Once`]: the same promises for messages, jobs, webhooks and other async work.
-//! * [`Outcome`]: how a response says that nothing was done, or that the run was interrupted.
-//! * [`OnAbandoned`]: what happens to a key after its process has died.
-//! * [`Rejection`]: the reasons for the layer's own responses.
-//! * [`MemoryStore`], `SqliteStore`, `PostgresStore`, `MySqlStore` and `RedisStore`: where keys and responses are
-//!   stored. `CachedStore` and `EncryptedStore` wrap another store.
-//! * [`Store`]: the trait for a store of your own. The tests in `testing` check it.
-//! * [`Purge`]: removes expired records.
-//! * `client`: layers for clients, which send keys and retry.
+//! | The request has | What happens |
+//! | --- | --- |
+//! | a new key | The handler runs to its end, even if the client disconnects. Its response is stored for 24 hours. |
+//! | the key of a finished request | The client gets the stored response, without `Set-Cookie` and with `Idempotent-Replayed: true`. |
+//! | the key of a running request | It waits for that request's response. After 35 seconds, it gets 409. |
+//! | a used key, but other content | It is refused with 400. |
+//! | no key | It passes through, but a handler that takes an [`Attempt`] refuses it with 400. |
+//!
+//! Some responses are not stored, such as a 503 or the 422 for invalid input, so their retry runs. A handler can decide
+//! this itself with an [`Outcome`]. [Options and behaviour](guide::behaviour) has the full rules, and there is a
+//! [checklist for going live](guide::production#checklist-for-going-live).
+//!
+//! # Choose a store
+//!
+//! | Store | Use it for | Transactions and receipts |
+//! | --- | --- | --- |
+//! | [`PostgresStore`], [`MySqlStore`] | any number of instances | yes |
+//! | [`SqliteStore`] | the processes of one machine | yes |
+//! | [`RedisStore`] | any number of instances, if you can accept a second run after Redis has lost a write | no |
+//! | [`MemoryStore`] | tests and development, because it forgets its keys at a restart | no |
+//!
+//! If your data is in a SQL database, keep the keys in the same one. [Choosing a store](guide::stores) shows how to set
+//! each of them up.
+//!
+//! # Choose a mode
+//!
+//! The layer alone covers lost responses, double clicks and concurrent retries. But your process can also die after the
+//! handler has done its work and before the response is stored. The key is then blocked for up to 30 seconds, and the
+//! next retry runs the handler again. Choose a mode by what that second run must not repeat:
+//!
+//! | Your handler | Use | After a crash |
+//! | --- | --- | --- |
+//! | does nothing that is harmful to repeat | the layer alone | The handler runs again. |
+//! | calls another service, such as a payment gateway | a [step](#call-another-service-in-a-step) | Finished steps are skipped. An unfinished one runs again with the same key for the gateway. |
+//! | writes in one transaction, with sqlx 0.9 | [transactional mode](#transactional-mode) | The writes and the response both exist, or neither does. |
+//! | commits its own transactions, with any driver | a [receipt](#receipts) | Committed transactions are skipped. |
+//!
+//! You can combine steps with the last two. A typical payment charges the card in a step, and then books the charge in
+//! a transaction.
+//!
+//! # Call another service in a step
+//!
+//! [`Attempt::step`] runs a part of your handler and stores its result. If the handler runs again, it gets that result,
+//! and the step is skipped. The process can also die within the step, so the step gives you a key that is the same in
+//! every attempt. Send it to the other service as your idempotency key.
+//!
+//! ```
+//! use tower_idempotency::{Attempt, StepError};
+//! # type ApiError = std::io::Error;
+//! # async fn charge_card(_: u32, _: String) -> Result<String, ApiError> { Ok("ch_1".into()) }
+//! # async fn buy_label(_: &str, _: String) -> Result<String, ApiError> { Ok("label".into()) }
+//!
+//! async fn order(attempt: Attempt, cents: u32) -> Result<String, StepError<ApiError>> {
+//!     let charge = attempt.step("charge", |key| charge_card(cents, key)).await?;
+//!     // If the process dies here, the retry gets the same charge and continues.
+//!     let label = attempt.step("ship", |key| buy_label(&charge, key)).await?;
+//!     Ok(label)
+//! }
+//! ```
+//!
+//! [External gateways](guide::gateways) explains declines, timeouts and loops. If the client never retries, a [function
+//! of yours](guide::recovery) can finish or refund the order.
+//!
+//! # Write to your database exactly once
+//!
+//! There are two ways to do this. Both need the store to be in the same SQL database as your data.
+//!
+//! ## Transactional mode
+//!
+//! A layer from [`IdempotencyLayer::transactional`] gives your handler a transaction, and commits it together with the
+//! response. An error response rolls it back.
+//!
+//! ```
+//! # #[cfg(all(feature = "axum", feature = "postgres"))] mod example {
+//! # #[derive(Clone)] struct User { id: u64 }
+//! use axum::{Extension, Router, http::StatusCode, routing::post};
+//! use tower_idempotency::{
+//!     IdempotencyLayer, PostgresStore, PostgresTransaction, TransactionError,
+//!     store::StoreError,
+//! };
+//!
+//! async fn app(pool: sqlx::PgPool) -> Result<Router, StoreError> {
+//!     let store = PostgresStore::new(pool);
+//!     store.migrate().await?; // Creates the table for the keys.
+//!     let idempotency = IdempotencyLayer::transactional(store)
+//!         .recommended()
+//!         .require_key()
+//!         .scope_from((), |Extension(user): Extension<User>| user.id);
+//!     Ok(Router::new().route("/v1/orders", post(order)).route_layer(idempotency))
+//! }
+//!
+//! async fn order(
+//!     transaction: PostgresTransaction,
+//!     item: String,
+//! ) -> Result<StatusCode, TransactionError> {
+//!     let mut tx = transaction.begin().await?;
+//!     let insert = sqlx::query("insert into orders (item) values ($1)").bind(item);
+//!     insert.execute(&mut *tx).await?;
+//!     Ok(StatusCode::CREATED) // The layer commits the row together with this response.
+//! }
+//! # }
+//! ```
+//!
+//! The guide to [transactional mode](guide::transactions) says what commits and what rolls back.
+//!
+//! ## Receipts
+//!
+//! With [`Attempt::commit_once`], you keep your own pool, driver and transactions. Just before the commit, you execute
+//! one more statement, which saves the result of the transaction as a receipt. A retry that finds the receipt returns
+//! that result and skips the transaction.
+//!
+//! ```
+//! # #[cfg(feature = "postgres")] mod example {
+//! use sqlx::{AssertSqlSafe, PgPool, query, query_scalar};
+//! use tower_idempotency::{Attempt, StepError};
+//!
+//! async fn order(attempt: Attempt, pool: PgPool) -> Result<i64, StepError<sqlx::Error>> {
+//!     attempt.commit_once("order", async move |receipt| {
+//!         let mut tx = pool.begin().await?;
+//!         let insert = query_scalar("insert into orders default values returning id");
+//!         let id = insert.fetch_one(&mut *tx).await?;
+//!
+//!         let statement = receipt.statement(&id);
+//!         let save = query(AssertSqlSafe(statement.sql)).bind(statement.parameter);
+//!         save.execute(&mut *tx).await?;
+//!         tx.commit().await?;
+//!         Ok(id)
+//!     }).await
+//! }
+//! # }
+//! ```
+//!
+//! Create the layer with [`IdempotencyLayer::new`], and call `migrate_receipts` on the store at start-up. The guide to
+//! [receipts](guide::receipts) shows the same for Diesel, SeaORM and other drivers.
+//!
+//! # Run a message or a job once
+//!
+//! [`Once`] guards work that does not arrive over HTTP. You name the work with a scope and a key, and its result is
+//! stored as JSON. The work gets an [`Attempt`] too, so it can use steps, transactions and receipts.
+//!
+//! ```
+//! # #[cfg(feature = "memory")]
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use tower_idempotency::{MemoryStore, Once, Ran};
+//! # async fn send_invoice() -> std::io::Result<u64> { Ok(42) }
+//!
+//! let once = Once::new(MemoryStore::new()).recommended();
+//!
+//! let first = once.key("invoices", "order-7001").run(|_| send_invoice()).await?;
+//! assert_eq!(first, Ran::Now(42));
+//!
+//! // The queue delivers the message again, but no second invoice is sent.
+//! let second = once.key("invoices", "order-7001").run(|_| send_invoice()).await?;
+//! assert_eq!(second, Ran::Earlier(42));
+//! # Ok(())
+//! # }
+//! # #[cfg(not(feature = "memory"))]
+//! # fn main() {}
+//! ```
+//!
+//! [Messages, jobs and tools](guide::work) has examples for a queue, a job runner and a batch. For webhooks, the layer
+//! has a [preset](IdempotencyLayer::webhook).
+//!
+//! # Glossary
+//!
+//! | Term | Meaning |
+//! | --- | --- |
+//! | [key](IdempotencyKey) | The name that a client gives to a request and repeats in each retry. |
+//! | [scope](Scope) | The user or tenant that a key belongs to. The same key in two scopes names two requests. |
+//! | guarded request | A request that the layer protects. By default, that is a POST or PATCH with a key. |
+//! | [fingerprint](Fingerprinter) | A hash of the parts of a request that must be equal in a retry. A used key with another fingerprint is a *mismatch*. |
+//! | [store](Store) | The database or the memory that holds the records. |
+//! | [record](store::Record) | What the store keeps for one scope and key: the fingerprint, the state, and the steps or the response. |
+//! | [claim](store::Claim) | The atomic write that makes one run the owner of a record. |
+//! | [token](store::Token) | A random value that identifies the owner. The store refuses a write with any other token, which is called *fencing*. |
+//! | run | One execution of your handler, or of the work of a [`Once`]. |
+//! | [lease](IdempotencyLayer::lease) | The time for which a run owns its record. It is renewed while the run lasts, so it ends soon after a crash. |
+//! | interrupted | Describes a run that ended without a final response and may have taken effect, for example after a crash or a panic. |
+//! | takeover | The claim of an abandoned record by a new run. |
+//! | [attempt](Attempt::number) | The number of a run. It is 1 at first, and one more after each interrupted run. |
+//! | replay | A stored response that is sent to a retry. |
+//! | [retention](IdempotencyLayer::retention) | The time for which a response is kept. After that, the key counts as new. |
+//! | [step](Attempt::step) | A named part of a run whose result is stored, so that later attempts skip it. |
+//! | [receipt](Attempt::commit_once) | The result of your own transaction, which that transaction saves itself. |
+//! | [half done](guide::recovery) | Describes work that was interrupted after it had begun a step or committed a receipt. |
+//! | [settle](IdempotencyLayer::settle), [release](IdempotencyLayer::release) | To end an abandoned record by hand. Settling gives it a response, and releasing frees its key. |
+//!
+//! A record is in one of four states. Stores report them as a [`State`](store::State), and [`IdempotencyLayer::status`]
+//! reports them as a [`KeyStatus`], which has other names for them:
+//!
+//! | The record is | Meaning | `State` | `KeyStatus` |
+//! | --- | --- | --- | --- |
+//! | absent | The key is new, was freed or has expired. | no record | [`Unknown`](KeyStatus::Unknown) |
+//! | in flight | A run owns the record, and its lease has not ended. | [`InFlight`](store::State::InFlight) | [`Running`](KeyStatus::Running) |
+//! | abandoned | The last run was interrupted, and its lease has ended. | [`Abandoned`](store::State::Abandoned) | [`Interrupted`](KeyStatus::Interrupted) |
+//! | completed | The response is stored, or at least its status. | [`Completed`](store::State::Completed) | [`Completed`](KeyStatus::Completed), [`NotReplayable`](KeyStatus::NotReplayable) |
+//!
+//! # Types by task
+//!
+//! **Set up the layer**
+//!
+//! * [`IdempotencyLayer`] has all options, and each of them states its default.
+//! * [`Scope`] says whose key a request carries.
+//! * [`KeySource`], [`KeySyntax`] and [`Profile`] say where the key is and which keys are valid. A valid key is an
+//!   [`IdempotencyKey`]. Their errors are [`KeyError`] and [`UnknownProfile`].
+//! * [`Fingerprinter`] decides which parts of a request go into its [`Fingerprint`].
+//! * [`Rejection`] lists the reasons for which the layer sends a response of its own.
+//! * [`RunToEndLayer`] keeps outer layers running after a client has disconnected.
+//!
+//! **Write a handler**
+//!
+//! * [`Attempt`] describes the current run, and runs steps and receipts. As an extractor, it fails with [`Unguarded`].
+//! * [`Receipt`] creates the statement for your own transaction, and [`StepError`] says why a step or a receipt has no
+//!   result.
+//! * [`Outcome`] says whether a response is final, and [`StatusOnly`] keeps a secret response out of the store.
+//! * [`Checked`] frees the key if an axum extractor refuses the request.
+//!
+//! **Use transactional mode**
+//!
+//! * [`PostgresTransaction`], [`MySqlTransaction`] and [`SqliteTransaction`] are the [`SqlTransaction`] of each store.
+//!   You run queries on its [`TransactionGuard`], at the [`Isolation`] level of the store.
+//! * [`TransactionError`] and [`NoTransaction`] are their errors.
+//!
+//! **Run messages and jobs**
+//!
+//! * [`Once`] names a piece of work with a [`OnceKey`], whose `run` returns a [`OnceFuture`].
+//! * [`Ran`] is its result, and [`OnceError`] and [`DetailedError`] are its errors.
+//!
+//! **Decide what follows a failure**
+//!
+//! * [`OnOutage`] says what happens to a request while the store is down.
+//! * [`OnAbandoned`] says what happens after an interrupted run. It can [`Ask`] a function of yours, which gets the
+//!   [`Abandoned`] key and returns a [`Verdict`].
+//!
+//! **Keep the records**
+//!
+//! * [`PostgresStore`], [`MySqlStore`] and [`SqliteStore`] use a SQL table. They refuse a bad name for it with
+//!   [`InvalidIdentifier`].
+//! * [`RedisStore`] uses a [`RedisConnection`] such as [`ManagedRedis`], and reports a risky server setting as a
+//!   [`RedisWarning`].
+//! * [`MemoryStore`] has a size limit, and [`WhenFull`] says what happens at that limit.
+//! * [`CachedStore`] and [`EncryptedStore`] wrap another store. The latter needs [`EncryptionKeys`].
+//! * [`Store`] is the trait for a store of your own, and the module [`store`] has the types that it uses. A store saves
+//!   a [`StoredResponse`], which fails to decode with [`DamagedResponse`].
+//!
+//! **Operate a service**
+//!
+//! * [`KeyStatus`] says what became of a key. [`Settled`] and [`Erased`] are the results of changing keys by hand.
+//! * [`Purge`] removes expired records. In the background, it has a [`PurgeHandle`] and a [`PurgeStatus`].
+//!
+//! **Write clients and tests**
+//!
+//! * The module [`client`] has layers that add keys to requests and retry them.
+//! * The module [`testing`] simulates crashes of your handler, injects faults into a store, and checks a store of your
+//!   own.
+//!
+//! **Name the types of a Tower stack**
+//!
+//! * [`Idempotency`] is the service of the layer, with its [`ResponseFuture`] and [`Body`]. In actix-web, the service
+//!   is [`ActixMiddleware`].
+//! * [`RunToEnd`] is the service of [`RunToEndLayer`], with its [`RunToEndFuture`].
 //!
 //! # What it does not do
 //!
-//! * It does not make the effects of your handler atomic, except for writes in a transaction of the store; see
-//!   [`transactional`](IdempotencyLayer::transactional). For example, the process can die after a payment gateway has
-//!   charged the customer and before the response is stored. The next attempt then runs again, so call the gateway in a
-//!   [step](Attempt::step), which has a key for it.
-//! * It does not retry requests for the client.
+//! * It cannot make an effect outside of the store's database happen exactly once. If the process dies within a step,
+//!   only the other service can recognize the repeated call, by the key of the step.
+//! * It does not retry a request by itself, because it never stores one. Your [clients](guide::clients) have to retry
+//!   with the same key.
 //! * It does not limit the number of open requests. It can limit the number of runs with
 //!   [`max_runs`](IdempotencyLayer::max_runs).
 //!
 //! # Features
 //!
-//! * `memory` (default): [`MemoryStore`], for a single instance, for tests and for development.
-//! * `axum` (default): [`Attempt`] as an extractor, and axum's `OriginalUri` in the fingerprint. Without it, two routes
-//!   in nested routers could look like one, because a nested router hides the start of the path.
-//! * `actix-web`: the layer as middleware for actix-web 4, with extractors; see [`guide::actix`].
-//! * `cache`: `CachedStore`, which answers retries of requests that this process completed without asking the store
-//!   again.
-//! * `client`: layers for clients, which add a key to each unsafe request and retry what is safe to retry.
-//! * `reqwest-middleware`: the same for reqwest 0.13, as one middleware; see [`guide::clients`].
-//! * `encryption`: `EncryptedStore`, which encrypts responses before another store saves them.
-//! * `mysql`: `MySqlStore`, for any number of instances on MySQL or MariaDB, and `MySqlTransaction`, which commits a
-//!   handler's writes together with its response. Needs Rust 1.94.
-//! * `postgres`: `PostgresStore`, for any number of instances, and `PostgresTransaction`. Needs Rust 1.94.
-//! * `tls-rustls`: TLS for these two stores, if your manifest does not name sqlx 0.9.
-//! * `sqlite`: `SqliteStore`, for the processes of one machine, and `SqliteTransaction`. Needs Rust 1.94, and a C
-//!   compiler for the bundled SQLite.
-//! * `redis`: `RedisStore`, for any number of instances on Redis or Valkey, on one server or in a cluster.
-//! * `tracing`: a span for each guarded request, without keys or bodies. Warnings reach your subscriber without it.
-//! * `metrics`: counters, histograms and gauges for your application's exporter; see [`guide::observability`].
-//! * `metrics-0_24`: the same, also for exporters that use version 0.24 of the crate `metrics`.
+//! * `memory` (default): [`MemoryStore`], which keeps records in the memory of the process.
+//! * `axum` (default): extractors for axum 0.8, and [`scope_from`]. Keep it on if you use axum, because a nested router
+//!   hides the start of the path, and without this feature two routes could look like one.
+//! * `actix-web`: the layer as middleware for actix-web 4, with extractors. See [its guide](guide::actix).
+//! * `cache`: [`CachedStore`], which replays the responses of this process without asking the store again.
+//! * `client`: the module [`client`], whose layers add a key to each unsafe request and retry what is safe to retry.
+//! * `reqwest-middleware`: the same for reqwest 0.13, as [one middleware](guide::clients).
+//! * `encryption`: [`EncryptedStore`], which encrypts responses before another store saves them.
+//! * `mysql`: [`MySqlStore`] and [`MySqlTransaction`], for MySQL and MariaDB. It needs Rust 1.94.
+//! * `postgres`: [`PostgresStore`] and [`PostgresTransaction`]. It needs Rust 1.94.
+//! * `tls-rustls`: TLS for these two stores. You do not need it if you turn on a TLS feature of sqlx 0.9 yourself.
+//! * `sqlite`: [`SqliteStore`] and [`SqliteTransaction`]. It needs Rust 1.94, and a C compiler for the bundled SQLite.
+//! * `redis`: [`RedisStore`], for Redis and Valkey, on one server or in a cluster.
+//! * `tracing`: a span for each guarded request, without keys or bodies. Warnings reach your subscriber without this
+//!   feature.
+//! * `metrics`: [counters, histograms and gauges](guide::observability) for an exporter that uses version 0.25 of the
+//!   crate `metrics`.
+//! * `metrics-0_24`: the same, also for an exporter that uses version 0.24.
 //! * `utoipa`: adds the key header and the layer's responses to an OpenAPI document.
-//! * `cli`: the program `idempotency`, for operators.
-//! * `testing`: `testing::crash` simulates a crash of your handler at each moment, and finds what happens twice. There
-//!   is also a conformance kit for stores, and a wrapper that injects faults.
+//! * `cli`: the program `idempotency`, with which [operators](guide::operating) look up and settle keys.
+//! * `testing`: the module [`testing`], with a crash test for your handlers and a conformance kit for stores.
 //!
 //! # Runtime
 //!
-//! Guarded requests need a Tokio runtime with its time driver, for leases, for time limits, and for runs whose client
-//! has disconnected. While such requests run, a thread wakes up their runtime a few times per lease. So the timers
-//! still run if a handler blocks a thread.
+//! Guarded requests need a Tokio runtime with its time driver. The layer uses it to renew leases, to enforce time
+//! limits, and to finish runs whose client has disconnected. While requests run, a helper thread wakes the runtime a
+//! few times per lease, so that its timers still fire if a handler blocks a worker thread.
 //!
 //! With Tokio older than 1.49, runtimes that take turns on one thread must not share a layer, because only one of them
 //! would renew leases.
-
+//!
+// If the feature of an item is off, its links lead to the list of features.
+#![cfg_attr(feature = "axum", doc = "[`scope_from`]: IdempotencyLayer::scope_from")]
+#![cfg_attr(not(feature = "actix-web"), doc = "[`ActixMiddleware`]: #features")]
+#![cfg_attr(not(feature = "axum"), doc = "[`Checked`]: #features", doc = "[`scope_from`]: #features")]
+#![cfg_attr(not(any(feature = "actix-web", feature = "axum")), doc = "[`Unguarded`]: #features")]
+#![cfg_attr(not(feature = "cache"), doc = "[`CachedStore`]: #features")]
+#![cfg_attr(not(feature = "client"), doc = "[`client`]: #features")]
+#![cfg_attr(not(feature = "encryption"), doc = "[`EncryptedStore`]: #features", doc = "[`EncryptionKeys`]: #features")]
+#![cfg_attr(not(feature = "memory"), doc = "[`MemoryStore`]: #features", doc = "[`WhenFull`]: #features")]
+#![cfg_attr(not(feature = "mysql"), doc = "[`MySqlStore`]: #features", doc = "[`MySqlTransaction`]: #features")]
+#![cfg_attr(
+    not(feature = "postgres"),
+    doc = "[`PostgresStore`]: #features",
+    doc = "[`PostgresTransaction`]: #features"
+)]
+#![cfg_attr(
+    not(feature = "redis"),
+    doc = "[`ManagedRedis`]: #features",
+    doc = "[`RedisConnection`]: #features",
+    doc = "[`RedisStore`]: #features",
+    doc = "[`RedisWarning`]: #features"
+)]
+#![cfg_attr(not(feature = "sqlite"), doc = "[`SqliteStore`]: #features", doc = "[`SqliteTransaction`]: #features")]
+#![cfg_attr(not(feature = "testing"), doc = "[`testing`]: #features")]
+#![cfg_attr(not(any(feature = "mysql", feature = "postgres")), doc = "[`Isolation`]: #features")]
+#![cfg_attr(
+    not(any(feature = "mysql", feature = "postgres", feature = "sqlite")),
+    doc = "[`InvalidIdentifier`]: #features",
+    doc = "[`SqlTransaction`]: #features",
+    doc = "[`TransactionError`]: #features",
+    doc = "[`TransactionGuard`]: #features"
+)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "client")]
