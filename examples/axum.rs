@@ -14,10 +14,11 @@ use axum::{
     Router,
     extract::FromRequestParts,
     http::{HeaderValue, StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
     routing::post,
 };
 use tokio::{net::TcpListener, signal::ctrl_c};
-use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore};
+use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, StepError};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -42,13 +43,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Runs once for each key. A retry gets the same response.
-async fn create_charge(user: User, attempt: Attempt, amount: String) -> (StatusCode, String) {
-    if attempt.is_rerun() {
-        // An earlier run was interrupted. If you call your payment gateway in a step, `attempt.step(..)`, it does not
-        // charge again.
-    }
-    (StatusCode::CREATED, format!("charged {amount} to {}\n", user.name))
+/// Runs once for each key, and a retry gets the same response. If a run is interrupted, the next one skips the step.
+async fn create_charge(user: User, attempt: Attempt, amount: String) -> Result<Response, StepError<StatusCode>> {
+    let charge = attempt.step("charge", |key| charge_card(key, &amount)).await?;
+    Ok((StatusCode::CREATED, format!("charged {amount} to {} as {charge}\n", user.name)).into_response())
+}
+
+/// Stands for your payment gateway. Send `key` as its idempotency key, and return an error such as 502 if it fails.
+async fn charge_card(key: String, amount: &str) -> Result<String, StatusCode> {
+    println!("gateway: {key} charges {amount}");
+    Ok(format!("ch_{key}"))
 }
 
 /// A caller with a valid token.

@@ -1,5 +1,6 @@
-//! A complete store of your own, tested with the conformance kit:
-//! `cargo run --example custom_store --features testing`
+//! A complete store of your own, tested with the conformance kit.
+//!
+//! Run it with `cargo run --example custom_store --features testing`.
 
 use std::{collections::HashMap, sync::Mutex, time::Duration};
 
@@ -11,10 +12,13 @@ use tower_idempotency::{
     testing,
 };
 
+type StoreResult<T> = Result<T, StoreError>;
+type Rows = HashMap<RecordId, Row>;
+
 /// Keeps records in one map behind one lock. The lock makes each method atomic.
 #[derive(Debug, Default)]
 struct MapStore {
-    rows: Mutex<HashMap<RecordId, Row>>,
+    rows: Mutex<Rows>,
 }
 
 #[derive(Debug)]
@@ -30,27 +34,40 @@ struct Row {
 
 impl Row {
     /// Creates a row that is in flight.
-    fn claimed(claim: &Claim, attempt: u32, steps: Option<StoredResponse>, now: Instant) -> Self {
+    fn claimed(claim: &Claim, attempt: u32, now: Instant) -> Self {
         let Claim { token, fingerprint, lease, .. } = *claim;
         let lease_until = after(now, lease.term);
         let expires_at = after(lease_until, lease.unsettled);
-        Self { token, fingerprint, attempt, lease_until, expires_at, steps, response: None }
+        let (steps, response) = (None, None);
+        Self { token, fingerprint, attempt, lease_until, expires_at, steps, response }
     }
 
     fn read(&self, now: Instant) -> Record {
+        let end = self.lease_until;
         let state = match &self.response {
             Some(response) => State::Completed(response.clone()),
-            None if now < self.lease_until => State::InFlight { lease_left: self.lease_until - now },
-            None => State::Abandoned { since: now - self.lease_until },
+            None if now < end => State::InFlight { lease_left: end - now },
+            None => State::Abandoned { since: now - end },
         };
-        Record::new(self.token, self.fingerprint, self.attempt, state).with_steps(self.steps.clone())
+        let record = Record::new(self.token, self.fingerprint, self.attempt, state);
+        record.with_steps(self.steps.clone())
+    }
+
+    fn is_held_by(&self, token: Token) -> bool {
+        self.token == token && self.response.is_none()
+    }
+
+    fn can_be_taken_over(&self, claim: &Claim, now: Instant) -> bool {
+        let is_abandoned = self.response.is_none() && self.lease_until <= now;
+        is_abandoned && claim.replaces == Some(self.token)
     }
 }
 
 impl MapStore {
     /// Removes expired rows, and runs one step under the same lock.
-    fn step<T>(&self, work: impl FnOnce(&mut HashMap<RecordId, Row>, Instant) -> T) -> Result<T, StoreError> {
-        let mut rows = self.rows.lock().map_err(|_| StoreError::unavailable("an earlier step panicked"))?;
+    fn step<T>(&self, work: impl FnOnce(&mut Rows, Instant) -> T) -> StoreResult<T> {
+        let poisoned = |_| StoreError::unavailable("an earlier step panicked");
+        let mut rows = self.rows.lock().map_err(poisoned)?;
         let now = Instant::now();
         rows.retain(|_, row| now < row.expires_at);
         Ok(work(&mut rows, now))
@@ -59,20 +76,16 @@ impl MapStore {
 
 #[async_trait]
 impl Store for MapStore {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> StoreResult<Claimed> {
         self.step(|rows, now| {
-            let attempt = match rows.get(id).map(|row| row.read(now)) {
+            let attempt = match rows.get(id) {
                 None => 1,
-                Some(Record { state: State::Abandoned { .. }, token, attempt, .. })
-                    if claim.replaces == Some(token) =>
-                {
-                    attempt + 1
-                }
-                Some(record) => return Claimed::Existing(record),
+                Some(row) if row.can_be_taken_over(claim, now) => row.attempt + 1,
+                Some(row) => return Claimed::Existing(row.read(now)),
             };
             // The next attempt continues after the steps of the last one.
             let steps = rows.remove(id).and_then(|row| row.steps);
-            rows.insert(id.clone(), Row::claimed(claim, attempt, steps, now));
+            rows.insert(id.clone(), Row { steps, ..Row::claimed(claim, attempt, now) });
             Claimed::Acquired { attempt }
         })
     }
@@ -83,9 +96,9 @@ impl Store for MapStore {
         token: Token,
         lease: Lease,
         steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
+    ) -> StoreResult<Fenced> {
         self.step(|rows, now| match rows.get_mut(id) {
-            Some(row) if row.token == token && row.response.is_none() => {
+            Some(row) if row.is_held_by(token) => {
                 row.lease_until = after(now, lease.term);
                 row.expires_at = after(row.lease_until, lease.unsettled);
                 if steps.is_some() {
@@ -103,7 +116,7 @@ impl Store for MapStore {
         token: Token,
         response: &StoredResponse,
         retention: Duration,
-    ) -> Result<Fenced, StoreError> {
+    ) -> StoreResult<Fenced> {
         self.step(|rows, now| match rows.get_mut(id) {
             Some(row) if row.token == token => {
                 // A repeated completion changes nothing.
@@ -118,9 +131,9 @@ impl Store for MapStore {
         })
     }
 
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+    async fn release(&self, id: &RecordId, token: Token) -> StoreResult<Fenced> {
         self.step(|rows, _| {
-            let held = rows.get(id).is_some_and(|row| row.token == token && row.response.is_none());
+            let held = rows.get(id).is_some_and(|row| row.is_held_by(token));
             if held {
                 rows.remove(id);
             }
@@ -128,17 +141,17 @@ impl Store for MapStore {
         })
     }
 
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+    async fn lookup(&self, id: &RecordId) -> StoreResult<Option<Record>> {
         self.step(|rows, now| rows.get(id).map(|row| row.read(now)))
     }
 
-    async fn purge(&self, _limit: usize) -> Result<usize, StoreError> {
+    async fn purge(&self, _limit: usize) -> StoreResult<usize> {
         // Each step has already removed the expired rows.
         Ok(0)
     }
 }
 
-/// Adds a duration to a moment, but at most a century, because `Duration::MAX` is too long for the clock.
+/// Adds at most a century, because `Duration::MAX` is too long for the clock.
 fn after(moment: Instant, duration: Duration) -> Instant {
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
     moment + duration.min(CENTURY)

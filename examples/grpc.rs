@@ -1,12 +1,19 @@
 //! The layer in front of a tonic service. A retried charge is replayed with its trailers.
 //!
+//! This crate does not depend on tonic, so the example runs as a project of its own. Start in the crate's folder:
+//!
 //! ```sh
-//! cargo run -p tests --bin grpc
+//! crate=$PWD; cd "$(mktemp -d)"; cargo init --name grpc
+//! cp "$crate/examples/grpc.rs" src/main.rs
+//! cargo add tower-idempotency --path "$crate"
+//! cargo add axum@0.8 http prost@0.14 tonic@0.14 tonic-prost@0.14 tower@0.5 tracing-subscriber
+//! cargo add tokio uuid --features tokio/full,uuid/v4
+//! cargo run
 //! ```
 //!
-//! Server and client run in one process: the client charges, retries and breaks the rules, and the example ends by
-//! itself. The key travels in the metadata entry `idempotency-key`. Messages and method are written by hand so that
-//! nothing has to be generated; with generated code, [`routes`] is `Routes::new(PaymentsServer::new(..))`.
+//! The server and a client run in one process. The client charges, retries and makes three mistakes, and then the
+//! example ends. The key is sent in the metadata entry `idempotency-key`. The messages and the method are written by
+//! hand, so nothing has to be generated. With generated code, [`routes`] is `Routes::new(PaymentsServer::new(..))`.
 
 use std::{error::Error, net::SocketAddr, time::Duration};
 
@@ -63,7 +70,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     server.await??;
     match layer.drain(Duration::from_secs(10)).await {
         0 => Ok(()),
-        left => Err(format!("{left} guarded requests were cut off").into()),
+        left => Err(format!("{left} requests were interrupted").into()),
     }
 }
 

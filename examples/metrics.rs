@@ -1,11 +1,18 @@
 //! A shop with metrics for Prometheus: `GET /metrics`.
 //!
+//! This crate does not depend on an exporter, so the example runs as a project of its own. Start in the crate's folder:
+//!
 //! ```sh
-//! cargo run -p tests --bin metrics
+//! crate=$PWD; cd "$(mktemp -d)"; cargo init --name shop
+//! cp "$crate/examples/metrics.rs" src/main.rs
+//! cargo add tower-idempotency --path "$crate" --features metrics
+//! cargo add metrics-exporter-prometheus@0.19 --no-default-features
+//! cargo add axum@0.8 clap tokio tracing-subscriber --features clap/derive,tokio/full
+//! cargo run
 //! ```
 //!
-//! It prints its address and `curl` lines to try. `docs/observability.md` explains each metric, and `docs/grafana-dashboard.json` shows
-//! them.
+//! It prints its address and `curl` lines to try. `docs/observability.md` explains each metric, and
+//! `docs/grafana-dashboard.json` is a dashboard for them.
 
 use std::{error::Error, time::Duration};
 
