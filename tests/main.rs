@@ -1,65 +1,21 @@
-//! Every test that goes through the public API, as one program: cargo links it once, and all of them share `support`.
+//! The table of contents of the tests: a folder for each subject, and a file for each promise.
 //!
-//! This file is the table of contents. `./scripts/test http::lease` runs one file of it.
-//! What measures the heap is in `heap`, a program of its own.
+//! Two programs are built from this file. Plain `cargo test` builds `behaviour`, which runs on the memory store and
+//! needs no server and no driver. `scripts/test` builds `main` in the package `tests`, whose feature `full` adds
+//! everything else. `scripts/test layer::lease` runs one file, in the smaller program if it can.
 
-/// What an option has; where it has nothing, because a server is missing, the test ends. It has said so.
-macro_rules! or_skip {
-    ($option:expr) => {
-        match $option {
-            Some(found) => found,
-            None => return,
-        }
-    };
-}
+#![cfg_attr(not(feature = "full"), allow(unused, reason = "the full program uses the rest of the helpers"))]
+#![allow(unreachable_pub, reason = "the recipes have the text of the guide")]
 
-mod support {
-    /// How often something random is tried: so often in `scripts/check`, and a tenth of it in `scripts/test`.
-    pub(crate) fn rounds(all: usize) -> usize {
-        if std::env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some() { all } else { all.div_ceil(10) }
-    }
-
-    /// The folder of the crate.
-    pub(crate) fn root() -> &'static std::path::Path {
-        std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-    }
-
-    pub(crate) mod calls;
-    pub(crate) mod charges;
-    pub(crate) mod databases;
-    pub(crate) mod example;
-    pub(crate) mod fresh;
-    pub(crate) mod log;
-    pub(crate) mod loud;
-    pub(crate) mod map_store;
-    pub(crate) mod mysql;
-    pub(crate) mod postgres;
-    pub(crate) mod postgres_program;
-    pub(crate) mod proxy;
-    pub(crate) mod redis_server;
-    pub(crate) mod replicas;
-    pub(crate) mod servers;
-    pub(crate) mod sockets;
-    pub(crate) mod sql;
-    pub(crate) mod sqlite;
-
-    pub(crate) mod crowds;
-
-    mod postgres_tests;
-}
-
-/// The promises of the layer, tested over real sockets: HTTP/1.1 and HTTP/2.
-mod http {
-    mod support;
-    mod wire;
-
+/// The layer over real sockets, with HTTP/1.1 and HTTP/2.
+mod layer {
     mod abandoned;
-    mod ask;
+    mod abandoned_callback;
     mod bad_input;
-    mod client;
-    mod completion;
+    mod concurrent_retries;
+    mod connections;
     mod deprecated;
-    mod detach;
+    mod disconnects;
     mod framing;
     mod key_syntax;
     mod keyless;
@@ -68,24 +24,29 @@ mod http {
     mod layering;
     mod lease;
     mod limits;
-    mod observed;
-    mod once;
-    mod once_options;
-    mod outage;
-    mod raw;
+    mod max_runs;
+    mod outage_after_run;
+    mod outage_before_run;
     mod renewal;
     mod replay;
-    mod senders;
     mod shutdown;
-    mod step_rules;
-    mod steps;
     mod stream_ends;
     mod streams;
     mod tenants;
     mod trailers;
     mod transactional;
-    mod turns;
-    mod wait;
+}
+
+/// `Once`, for messages and jobs.
+mod once {
+    mod options;
+    mod runs;
+}
+
+/// Steps, which a later attempt does not repeat.
+mod steps {
+    mod resuming;
+    mod rules;
 }
 
 /// The recommended set-up, and the scope from an extractor.
@@ -99,13 +60,26 @@ mod recommended {
     mod warnings;
 }
 
+/// Keys in the body, webhooks, and the presets for other protocols.
+mod senders;
+
 /// Half-done work that nobody retries.
 mod recovery {
     mod app;
 
     mod function;
     mod reports;
+    #[cfg(feature = "full")]
     mod stores;
+}
+
+/// Erasing responses, forgetting keys, and responses of which only the status is stored.
+mod forgetting {
+    #[cfg(feature = "full")]
+    mod keys;
+    mod marks;
+    #[cfg(feature = "full")]
+    mod wrappers;
 }
 
 /// The real engine on paused time, with generated handlers and faults.
@@ -121,43 +95,51 @@ mod simulation {
     mod network;
     mod recovery;
     mod transactions;
-}
 
-/// The handlers and the ledger of the simulation, on real databases.
-mod generated {
-    mod database;
-    mod dialect;
-    mod histories;
-}
+    /// The same handlers and the same ledger on real databases.
+    #[cfg(feature = "full")]
+    mod databases {
+        mod dialect;
+        mod world;
 
-/// The kit for authors of a store: it catches wrong stores, and each of ours passes it.
-mod conformance {
-    mod bank;
-
-    mod kit;
-    mod receipts;
-    mod stores;
+        mod histories;
+    }
 }
 
 /// What is particular to each store.
 mod stores {
+    #[cfg(feature = "full")]
     mod cached;
+    #[cfg(feature = "full")]
     mod encrypted;
+    #[cfg(feature = "full")]
     mod faulty;
+    #[cfg(feature = "full")]
     mod full_disk;
+    #[cfg(feature = "full")]
     mod late_steps;
     mod memory;
+    #[cfg(feature = "full")]
     mod model;
+    #[cfg(feature = "full")]
     mod mysql;
+    #[cfg(feature = "full")]
     mod postgres;
+    #[cfg(feature = "full")]
     mod postgres_pooler;
+    #[cfg(feature = "full")]
     mod postgres_standby;
+    #[cfg(feature = "full")]
     mod redis;
+    #[cfg(feature = "full")]
+    mod round_trips;
+    #[cfg(feature = "full")]
     mod runtimes;
     /// What all stores in SQL databases promise, on each of them.
+    #[cfg(feature = "full")]
     mod sql {
+        mod concurrency;
         mod connections;
-        mod crowds;
         mod dropped_calls;
         mod migrations;
         mod rejections;
@@ -167,11 +149,24 @@ mod stores {
         mod urls;
         mod visibility;
     }
+    #[cfg(feature = "full")]
     mod sqlite;
+    #[cfg(feature = "full")]
     mod sqlite_files;
 }
 
+/// The kit for authors of a store: it catches wrong stores, and each of ours passes it.
+#[cfg(feature = "full")]
+mod conformance {
+    mod bank;
+
+    mod kit;
+    mod receipts;
+    mod stores;
+}
+
 /// Transactional mode on real databases.
+#[cfg(feature = "full")]
 mod transactions {
     mod app;
     mod endings;
@@ -183,23 +178,14 @@ mod transactions {
     mod steps;
 }
 
-/// Erasing responses, forgetting keys, and responses of which only the status is stored.
-mod forgetting {
-    mod keys;
-    mod marks;
-    mod wrappers;
-}
-
-/// How often requests wait for their store.
-mod round_trips;
-
 /// Receipts on real databases.
+#[cfg(feature = "full")]
 mod receipts {
     mod app;
 
     mod commits;
+    mod commits_in_doubt;
     mod crashes;
-    mod doubt;
     mod fencing;
     mod loops;
     mod nesting;
@@ -210,14 +196,60 @@ mod receipts {
     mod tokens;
 }
 
+/// The layers for clients, which add keys and retry.
+#[cfg(feature = "full")]
+mod client;
+
+/// Metrics, traces and warnings.
+#[cfg(feature = "full")]
+mod observability;
+
+/// The crash test, with which users try their handlers.
+#[cfg(feature = "full")]
+mod crash_test;
+
+/// The layer among what it is used with: routers of axum, the layers of tower-http, forms, tonic, and OpenAPI documents.
+#[cfg(feature = "full")]
+mod ecosystem {
+    mod forms;
+    mod grpc;
+    mod openapi;
+    mod other_layers;
+    mod routers;
+}
+
+/// The program `idempotency`, as an operator runs it.
+#[cfg(feature = "full")]
+mod cli {
+    mod commands;
+    mod forgetting;
+    mod half_done;
+    mod program;
+    mod safeguards;
+    mod usage;
+}
+
+/// The examples, as a user runs them.
+#[cfg(feature = "full")]
+mod examples {
+    mod program;
+
+    mod metrics;
+    mod orders;
+    mod payments;
+    mod postgres;
+    mod self_checking;
+    mod servers;
+}
+
 /// Processes, networks, servers and clocks that break while clients pay.
-#[cfg(unix)]
+#[cfg(all(unix, feature = "full"))]
 mod faults {
     mod campaign;
     mod clients;
+    mod deployment;
     mod failover;
     mod fault;
-    mod ground;
     mod instance;
     mod messages;
     mod recovery;
@@ -225,6 +257,7 @@ mod faults {
 }
 
 /// What released versions stored still works.
+#[cfg(feature = "full")]
 mod releases {
     mod dumps;
     mod orders;
@@ -236,41 +269,8 @@ mod releases {
     mod values;
 }
 
-/// The crash test, with which users try their handlers.
-mod crash_bench;
-
-/// The layer among what it is used with: routers of axum, the layers of tower-http, forms, tonic, and OpenAPI documents.
-mod ecosystem {
-    mod forms;
-    mod grpc;
-    mod neighbours;
-    mod openapi;
-    mod routers;
-}
-
-/// The program `idempotency`, as an operator runs it.
-mod cli {
-    mod commands;
-    mod forgetting;
-    mod half_done;
-    mod manners;
-    mod program;
-    mod safeguards;
-}
-
-/// The examples, as a user runs them.
-mod examples {
-    mod program;
-
-    mod checked;
-    mod metrics;
-    mod orders;
-    mod payments;
-    mod postgres;
-    mod servers;
-}
-
 /// What holds for any bytes. `scripts/fuzz` includes the same files.
+#[cfg(feature = "full")]
 mod properties {
     mod connection;
     mod fingerprints;
@@ -282,6 +282,7 @@ mod properties {
 
 /// What the README and the guide state.
 mod docs {
+    #[cfg(feature = "full")]
     mod advice {
         mod gateway_keys;
         mod import;
@@ -295,4 +296,56 @@ mod docs {
     }
     mod defaults;
     mod readme;
+}
+
+/// What the tests share. Most tests of the layer import `support::prelude::*` and nothing else.
+mod support {
+    pub(crate) mod calls;
+    pub(crate) mod charges;
+    pub(crate) mod concurrency;
+    pub(crate) mod fresh;
+    pub(crate) mod log;
+    pub(crate) mod map_store;
+    pub(crate) mod prelude;
+    pub(crate) mod sockets;
+    pub(crate) mod wire;
+
+    #[cfg(feature = "full")]
+    pub(crate) mod databases;
+    #[cfg(feature = "full")]
+    pub(crate) mod example;
+    #[cfg(feature = "full")]
+    pub(crate) mod failing_store;
+    #[cfg(feature = "full")]
+    pub(crate) mod mysql;
+    #[cfg(feature = "full")]
+    pub(crate) mod postgres;
+    #[cfg(feature = "full")]
+    pub(crate) mod postgres_program;
+    #[cfg(feature = "full")]
+    pub(crate) mod proxy;
+    #[cfg(feature = "full")]
+    pub(crate) mod redis_server;
+    #[cfg(feature = "full")]
+    pub(crate) mod replicas;
+    #[cfg(feature = "full")]
+    pub(crate) mod servers;
+    #[cfg(feature = "full")]
+    pub(crate) mod sql;
+    #[cfg(feature = "full")]
+    pub(crate) mod sqlite;
+
+    #[cfg(feature = "full")]
+    mod postgres_tests;
+
+    /// How often something random is tried: so often in `scripts/check`, and a tenth of it in `scripts/test`.
+    pub(crate) fn rounds(all: usize) -> usize {
+        if std::env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some() { all } else { all.div_ceil(10) }
+    }
+
+    /// The folder of the crate.
+    pub(crate) fn root() -> &'static std::path::Path {
+        let package = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        if cfg!(feature = "full") { package.parent().unwrap() } else { package }
+    }
 }

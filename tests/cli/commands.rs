@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_does_its_work_on_postgresql() {
-    let server = or_skip!(postgres::Server::shared());
+    let server = postgres::Server::shared();
     let database = server.database().await;
     let program = Program::on(database.url()).with(&["--table", "keys_of_the_shop", "--schema", "shop"]);
     let store = PostgresStore::new(database.pool(4).await).table("keys_of_the_shop").unwrap().schema("shop").unwrap();
@@ -24,7 +24,7 @@ async fn every_command_does_its_work_on_postgresql() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_does_its_work_on_mariadb() {
-    let server = or_skip!(mysql::Server::shared());
+    let server = mysql::Server::shared();
     let database = server.database().await;
     let program = Program::on(database.url());
     check(&program, MySqlStore::new(database.pool(4).await), true).await;
@@ -40,14 +40,14 @@ async fn every_command_does_its_work_on_sqlite() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_does_its_work_on_redis() {
-    let server = or_skip!(redis_server::Server::start(&["--requirepass", "secret"]));
+    let server = redis_server::Server::start(&["--requirepass", "secret"]);
     let program = Program::on(&server.url()).with(&["--prefix", "shop:"]);
     check(&program, RedisStore::new(server.connect().await).prefix("shop:"), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_does_its_work_on_a_redis_cluster() {
-    let cluster = or_skip!(redis_server::Cluster::start(false));
+    let cluster = redis_server::Cluster::start(false);
     let nodes: Vec<_> = cluster.primaries.iter().map(|node| node.address().to_string()).collect();
     let program = Program::on(&format!("redis+cluster://{}", nodes.join(",")));
     check(&program, RedisStore::cluster(cluster.connect().await), false).await;

@@ -162,7 +162,7 @@ async fn no_escape_sequence_of_a_body_or_an_argument_reaches_a_terminal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_error_prints_a_password_that_stands_in_the_wrong_place() {
     let (program, _store, _folder) = on_sqlite().await;
-    let database = or_skip!(postgres::Server::shared()).database().await;
+    let database = postgres::Server::shared().database().await;
     let urls = [
         "user=shop password=sesame host=::1",
         "Uid=shop;Pwd=sesame;Server=localhost:1",
@@ -180,12 +180,12 @@ async fn no_error_prints_a_password_that_stands_in_the_wrong_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_addresses_of_the_service_work_and_missing_tls_is_named() {
-    let server = or_skip!(redis_server::Server::start(&[]));
+    let server = redis_server::Server::start(&[]);
     Program::on(&format!("valkey://{}", server.address())).says(&["stats"]);
     for scheme in ["rediss", "valkeys", "rediss+cluster", "valkeys+cluster"] {
         Program::on(&format!("{scheme}://{}", server.address())).refuses(&["stats"], 1, "this build has no TLS");
     }
-    let database = or_skip!(postgres::Server::shared()).database().await;
+    let database = postgres::Server::shared().database().await;
     let url = database.url().split('?').next().unwrap();
     Program::on(&format!("{url}?application_name=anna@shop")).says(&["migrate"]);
     Program::on(&format!("{url}?sslmode=require")).refuses(&["stats"], 1, "sqlx/tls-rustls");

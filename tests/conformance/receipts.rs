@@ -138,16 +138,16 @@ macro_rules! on_server {
                 shop!(tower_idempotency::$store::new, pool, format!($begin, level))
             }
 
-            tower_idempotency::receipt_tests!(shop(or_skip!(Server::shared()), "repeatable read").await);
+            tower_idempotency::receipt_tests!(shop(Server::shared(), "repeatable read").await);
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_read_committed() {
-                race(&shop(or_skip!(Server::shared()), "read committed").await).await;
+                race(&shop(Server::shared(), "read committed").await).await;
             }
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_serializable() {
-                race(&shop(or_skip!(Server::shared()), "serializable").await).await;
+                race(&shop(Server::shared(), "serializable").await).await;
             }
         }
     };

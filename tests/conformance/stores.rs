@@ -29,10 +29,10 @@ mod mysql {
         server.lasting_database().await.pool(5).await
     }
 
-    tower_idempotency::store_tests!(store(pool(or_skip!(Server::shared())).await).await);
-    tower_idempotency::inspect_tests!(store(pool(or_skip!(Server::shared())).await).await);
-    tower_idempotency::forget_tests!(store(pool(or_skip!(Server::shared())).await).await);
-    tower_idempotency::transaction_tests!(orders(pool(or_skip!(Server::shared())).await).await);
+    tower_idempotency::store_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::inspect_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::forget_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::transaction_tests!(orders(pool(Server::shared()).await).await);
 
     mod in_a_strange_session_with_the_table_elsewhere {
         use super::*;
@@ -54,14 +54,14 @@ mod mysql {
             store
         }
 
-        tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await);
+        tower_idempotency::store_tests!(store(Server::shared()).await);
 
         mod on_connections_of_the_application {
             use super::*;
 
-            tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
-            tower_idempotency::inspect_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
-            tower_idempotency::forget_tests!(store(or_skip!(Server::shared())).await.own_connections(0));
+            tower_idempotency::store_tests!(store(Server::shared()).await.own_connections(0));
+            tower_idempotency::inspect_tests!(store(Server::shared()).await.own_connections(0));
+            tower_idempotency::forget_tests!(store(Server::shared()).await.own_connections(0));
         }
     }
 }
@@ -80,10 +80,10 @@ mod postgres {
         server.lasting_database().await.pool(5).await
     }
 
-    tower_idempotency::store_tests!(store(pool(or_skip!(Server::shared())).await).await);
-    tower_idempotency::inspect_tests!(store(pool(or_skip!(Server::shared())).await).await);
-    tower_idempotency::forget_tests!(store(pool(or_skip!(Server::shared())).await).await);
-    tower_idempotency::transaction_tests!(orders(pool(or_skip!(Server::shared())).await).await);
+    tower_idempotency::store_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::inspect_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::forget_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::transaction_tests!(orders(pool(Server::shared()).await).await);
 
     mod as_text_in_a_strange_session {
         use super::*;
@@ -101,22 +101,22 @@ mod postgres {
             store.without_prepared_statements().statement_time(PATIENCE)
         }
 
-        tower_idempotency::store_tests!(store(or_skip!(Server::shared())).await);
-        tower_idempotency::forget_tests!(store(or_skip!(Server::shared())).await);
+        tower_idempotency::store_tests!(store(Server::shared()).await);
+        tower_idempotency::forget_tests!(store(Server::shared()).await);
     }
 
     mod behind_pgbouncer {
         use super::*;
 
-        async fn store(server: &Server) -> Option<PostgresStore> {
+        async fn store(server: &Server) -> PostgresStore {
             let database = server.lasting_database().await;
             PostgresStore::new(database.pool(1).await).migrate().await.unwrap();
-            let pooler = Box::leak(Box::new(PgBouncer::start(database)?));
+            let pooler = Box::leak(Box::new(PgBouncer::start(database)));
             let pool = PgPoolOptions::new().max_connections(8).connect(pooler.url()).await.unwrap();
-            Some(PostgresStore::new(pool).without_prepared_statements().statement_time(PATIENCE))
+            PostgresStore::new(pool).without_prepared_statements().statement_time(PATIENCE)
         }
 
-        tower_idempotency::store_tests!(or_skip!(store(or_skip!(Server::shared())).await));
+        tower_idempotency::store_tests!(store(Server::shared()).await);
     }
 }
 
@@ -213,40 +213,43 @@ mod redis {
 
     use crate::support::redis_server::{Cluster, Server, prefix};
 
-    async fn store() -> Option<RedisStore> {
-        Some(RedisStore::new(Server::shared()?.connect_patiently().await).prefix(prefix()))
+    async fn store() -> RedisStore {
+        RedisStore::new(Server::shared().connect_patiently().await).prefix(prefix())
     }
 
     /// A list reads the names of all records on the server, so this one has no others.
-    async fn lone_store() -> Option<RedisStore> {
-        let server = Box::leak(Box::new(Server::start(&[])?));
-        Some(RedisStore::new(server.connect_patiently().await))
+    async fn lone_store() -> RedisStore {
+        let server = Box::leak(Box::new(Server::start(&[])));
+        RedisStore::new(server.connect_patiently().await)
     }
 
-    tower_idempotency::store_tests!(or_skip!(store().await));
-    tower_idempotency::inspect_tests!(or_skip!(lone_store().await));
-    tower_idempotency::forget_tests!(or_skip!(store().await));
+    tower_idempotency::store_tests!(store().await);
+    tower_idempotency::inspect_tests!(lone_store().await);
+    tower_idempotency::forget_tests!(store().await);
 
     mod with_a_replica {
         use super::*;
 
-        async fn store() -> Option<RedisStore> {
-            static PRIMARY: OnceCell<Option<(Server, Server)>> = OnceCell::const_new();
-            let start = async || Server::start(&[]).map(|primary| (primary.replica(), primary));
-            let (_, primary) = PRIMARY.get_or_init(start).await.as_ref()?;
+        async fn store() -> RedisStore {
+            static PRIMARY: OnceCell<(Server, Server)> = OnceCell::const_new();
+            let start = async || {
+                let primary = Server::start(&[]);
+                (primary.replica(), primary)
+            };
+            let (_, primary) = PRIMARY.get_or_init(start).await;
             let store = RedisStore::new(primary.connect_patiently().await).prefix(prefix());
-            Some(store.wait_for_replicas(1, Duration::from_secs(30), primary.connect_patiently().await))
+            store.wait_for_replicas(1, Duration::from_secs(30), primary.connect_patiently().await)
         }
 
-        tower_idempotency::store_tests!(or_skip!(store().await));
-        tower_idempotency::forget_tests!(or_skip!(store().await));
+        tower_idempotency::store_tests!(store().await);
+        tower_idempotency::forget_tests!(store().await);
     }
 
     // One test each, because a cluster takes seconds to agree on itself.
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cluster_of_three_primaries_keeps_the_contract() {
-        let cluster = or_skip!(Cluster::start(false));
+        let cluster = Cluster::start(false);
         let store = RedisStore::cluster(cluster.connect_patiently().await);
         join_all(testing::CASES.iter().map(|case| case.run(&store))).await;
         testing::erasing_replaces_the_response_and_nothing_else(&store).await;
@@ -263,7 +266,7 @@ mod redis {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cluster_that_waits_for_its_replicas_keeps_the_contract() {
-        let cluster = or_skip!(Cluster::start(true));
+        let cluster = Cluster::start(true);
         let store = RedisStore::cluster(cluster.connect_patiently().await);
         let store = store.wait_for_replicas(1, Duration::from_secs(30), cluster.connect_patiently().await);
         join_all(testing::CASES.iter().map(|case| case.run(&store))).await;

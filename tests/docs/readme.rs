@@ -102,7 +102,7 @@ fn the_pages_can_be_read_in_the_repository() {
 #[test]
 fn the_examples_for_senders_are_the_recipes_that_are_tested() {
     let page = read("docs/senders.md");
-    let files = ["checks/senders/src/recipes", "tests/http/senders/recipes"]
+    let files = ["checks/senders/src/recipes", "tests/senders/recipes"]
         .map(|folder| fs::read_dir(root().join(folder)).unwrap());
     let recipes: Vec<_> = files.into_iter().flatten().map(|file| read(file.unwrap().path())).collect();
     let examples: Vec<_> = page.split("```rust").skip(1).filter_map(|rest| rest.split("```").next()).collect();

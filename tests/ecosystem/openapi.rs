@@ -23,10 +23,10 @@ use tower_idempotency::{
 use utoipa::{Modify, OpenApi};
 
 use crate::{
-    ecosystem::neighbours::send_chunked,
+    ecosystem::other_layers::send_chunked,
     support::{
         charges::Charges,
-        loud::Loud,
+        failing_store::FailingStore,
         sockets::{Answer, Http, Server, VERSIONS, keyed, serve},
         sqlite::{Folder, run},
     },
@@ -141,7 +141,7 @@ async fn provoke(profile: Profile) -> Vec<Answer> {
     provoked.push(shop.pay("sealed", "").await);
 
     provoked.push(Shop::open(&strict(MemoryStore::new(), profile), &charges).await.pay("k", "no step").await);
-    let rejecting = strict(Loud(tower_idempotency::store::StoreError::rejected), profile);
+    let rejecting = strict(FailingStore(tower_idempotency::store::StoreError::rejected), profile);
     provoked.push(Shop::open(&rejecting, &charges).await.pay("k", "").await);
 
     shop.pay("last", "").await;

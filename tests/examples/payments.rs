@@ -75,8 +75,8 @@ fn an_invalid_value_is_a_usage_error() {
 
 #[tokio::test]
 async fn a_url_may_use_the_other_name_of_its_database() {
-    let postgres = or_skip!(crate::support::postgres::Server::shared()).database().await;
-    let mysql = or_skip!(crate::support::mysql::Server::shared()).database().await;
+    let postgres = crate::support::postgres::Server::shared().database().await;
+    let mysql = crate::support::mysql::Server::shared().database().await;
     for url in [postgres.url().replace("postgres:", "PostgreSQL:"), mysql.url().replace("mysql:", "mariadb:")] {
         assert!(Example::start(&["--store", &url]).charge(Some("a"), 1).is_first());
     }
@@ -190,7 +190,7 @@ fn on_sqlite_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
 
 #[test]
 fn on_mysql_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
-    let Some(server) = crate::support::mysql::Server::shared() else { return };
+    let server = crate::support::mysql::Server::shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let database = runtime.block_on(server.database());
     survives_and_is_shared(database.url(), true);
@@ -198,7 +198,7 @@ fn on_mysql_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
 
 #[test]
 fn on_postgres_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
-    let Some(server) = crate::support::postgres::Server::shared() else { return };
+    let server = crate::support::postgres::Server::shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let database = runtime.block_on(server.database());
     survives_and_is_shared(database.url(), true);
@@ -207,7 +207,7 @@ fn on_postgres_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_has_some() {
-    let Some(server) = crate::support::postgres::Server::shared() else { return };
+    let server = crate::support::postgres::Server::shared();
     let database = server.database().await;
     let example = Example::start(&["--store", database.url(), "--lease-ms", "500", "--pool", "4"]);
     let pool = database.pool(2).await;
@@ -239,13 +239,13 @@ async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_ha
 
 #[test]
 fn on_redis_keys_survive_a_kill_and_are_shared_by_two_processes() {
-    let Some(server) = crate::support::redis_server::Server::start(&["--requirepass", "sesame"]) else { return };
+    let server = crate::support::redis_server::Server::start(&["--requirepass", "sesame"]);
     survives_and_is_shared(&server.url(), false);
 }
 
 #[test]
 fn on_a_redis_cluster_keys_survive_a_kill_and_are_shared_by_two_processes() {
-    let Some(cluster) = crate::support::redis_server::Cluster::start(false) else { return };
+    let cluster = crate::support::redis_server::Cluster::start(false);
     let nodes: Vec<_> = cluster.primaries.iter().map(|node| format!("127.0.0.1:{}", node.port)).collect();
     let url = format!("redis+cluster://{}", nodes.join(","));
     survives_and_is_shared(&url, false);
@@ -283,10 +283,7 @@ fn survives_and_is_shared(url: &str, keeps_charges: bool) {
 #[cfg(unix)]
 #[test]
 fn the_printed_lines_work_when_pasted() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("skipped: there is no curl");
-        return;
-    }
+    crate::support::servers::installed(crate::support::servers::in_path("curl"), "curl", "curl");
     let example = Example::start(&[]);
     let run = |line: &String| {
         let output = Command::new("sh").arg("-c").arg(line).output().unwrap();

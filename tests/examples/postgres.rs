@@ -50,12 +50,12 @@ struct Shop {
 type Reply = (u16, bool, String);
 
 impl Shop {
-    async fn open(program: &'static str) -> Option<Self> {
-        let database = Server::shared()?.database().await;
+    async fn open(program: &'static str) -> Self {
+        let database = Server::shared().database().await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(2).await);
         pool.run(read("README.md").split("psql shop -c \"").nth(1).unwrap().split('"').next().unwrap()).await;
         let running = start(program, &database);
-        Some(Self { program, url: running.url(), running, gateway: Vec::new(), pool, database })
+        Self { program, url: running.url(), running, gateway: Vec::new(), pool, database }
     }
 
     /// Sends a payment. Its key is always the same.
@@ -109,7 +109,7 @@ fn start(program: &str, database: &Database) -> Running {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_that_is_killed_between_its_charge_and_its_booking_is_finished_by_its_retry() {
     for program in [README, EXAMPLE] {
-        let mut shop = or_skip!(Shop::open(program).await);
+        let mut shop = Shop::open(program).await;
         let lock = shop.pool.hold("lock table payments").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
         shop.blocked_session().await;
@@ -128,7 +128,7 @@ async fn a_payment_that_is_killed_between_its_charge_and_its_booking_is_finished
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
     for (program, failure) in [README, EXAMPLE].into_iter().flat_map(|it| [(it, "cancel"), (it, "terminate")]) {
-        let shop = or_skip!(Shop::open(program).await);
+        let shop = Shop::open(program).await;
         let lock = shop.pool.hold("lock table payments").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
         shop.pool.run(&format!("select pg_{failure}_backend({})", shop.blocked_session().await)).await;
@@ -142,7 +142,7 @@ async fn a_payment_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_authentication_and_invalid_input_leave_the_key_free_and_a_new_token_gets_the_replay() {
     for program in [README, EXAMPLE] {
-        let shop = or_skip!(Shop::open(program).await);
+        let shop = Shop::open(program).await;
         shop.pool.run("alter table tokens rename to away").await;
         assert_eq!(shop.send("anna", "1999").await.unwrap().0, 503);
         shop.pool.run("alter table away rename to tokens").await;
@@ -160,7 +160,7 @@ async fn failed_authentication_and_invalid_input_leave_the_key_free_and_a_new_to
 #[tokio::test(flavor = "multi_thread")]
 async fn a_decline_is_final_and_another_user_has_other_keys() {
     for program in [README, EXAMPLE] {
-        let shop = or_skip!(Shop::open(program).await);
+        let shop = Shop::open(program).await;
         assert_eq!(shop.pay("anna", "100001").await.0, 402);
         assert_eq!(shop.pay("anna", "100001").await, (402, true, "declined".into()));
         shop.pool.run("insert into tokens values ('bert', 2, 'infinity')").await;
@@ -178,7 +178,7 @@ async fn the_example_finishes_a_payment_whose_client_has_left_before_it_stops() 
     };
 
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
-        let mut shop = or_skip!(Shop::open(EXAMPLE).await);
+        let mut shop = Shop::open(EXAMPLE).await;
         let lock = shop.pool.hold("lock table payments").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
         shop.blocked_session().await;

@@ -20,12 +20,12 @@ use tokio::{
 use crate::{
     faults::{
         clients::{Client, Crowd, Manners},
+        deployment::{Deployment, Mode},
         fault::Fault,
-        ground::{Ground, Mode},
         instance::{Instance, Shared, clock_off_by, faketime, with},
         report::{Outcome, breaches, charges},
     },
-    support::servers::{found_or_skipped, skipped},
+    support::servers::installed,
 };
 
 /// Processes of the example on one store.
@@ -73,12 +73,12 @@ mod mariadb {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_a_charge_beside_its_key_in_mariadb_is_made_once() {
-        run(or_skip!(Ground::mysql(Mode::Transactional).await)).await;
+        run(Deployment::mysql(Mode::Transactional).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_only_an_attempt_that_was_told_charges_again_with_keys_in_mariadb() {
-        run(or_skip!(Ground::mysql(Mode::Plain).await)).await;
+        run(Deployment::mysql(Mode::Plain).await).await;
     }
 }
 
@@ -87,18 +87,18 @@ mod postgresql {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_a_charge_beside_its_key_in_postgresql_is_made_once() {
-        run(or_skip!(Ground::postgres(Mode::Transactional).await)).await;
+        run(Deployment::postgres(Mode::Transactional).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_only_an_attempt_that_was_told_charges_again_with_keys_in_postgresql() {
-        run(or_skip!(Ground::postgres(Mode::Plain).await)).await;
+        run(Deployment::postgres(Mode::Plain).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_rolling_restart_on_postgresql_shows_clients_their_one_response_or_a_status_to_retry() {
         for mode in [Mode::Transactional, Mode::Plain] {
-            restart_one_by_one(or_skip!(Ground::postgres(mode).await)).await;
+            restart_one_by_one(Deployment::postgres(mode).await).await;
         }
     }
 }
@@ -108,7 +108,7 @@ mod redis {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_only_an_attempt_that_was_told_charges_again_with_keys_in_redis() {
-        run(or_skip!(Ground::redis().await)).await;
+        run(Deployment::redis().await).await;
     }
 }
 
@@ -117,26 +117,26 @@ mod sqlite {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_a_charge_beside_its_key_in_sqlite_is_made_once() {
-        run(Ground::sqlite(Mode::Transactional)).await;
+        run(Deployment::sqlite(Mode::Transactional)).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn whatever_breaks_only_an_attempt_that_was_told_charges_again_with_keys_in_sqlite() {
-        run(Ground::sqlite(Mode::Plain)).await;
+        run(Deployment::sqlite(Mode::Plain)).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_rolling_restart_on_sqlite_shows_clients_their_one_response_or_a_status_to_retry() {
         for mode in [Mode::Transactional, Mode::Plain] {
-            restart_one_by_one(Ground::sqlite(mode)).await;
+            restart_one_by_one(Deployment::sqlite(mode)).await;
         }
     }
 }
 
 /// Breaks things for a while, prints what happened, and panics on a breach.
-async fn run(ground: Ground) {
+async fn run(deployment: Deployment) {
     let seed = seed();
-    let campaign = Campaign::start(ground, Manners::Rude).await;
+    let campaign = Campaign::start(deployment, Manners::Rude).await;
     let clients = campaign.clients(seed);
     let faults = campaign.break_things(Rng::with_seed(seed), duration()).await;
     campaign.end(clients, seed, faults).await;
@@ -144,9 +144,9 @@ async fn run(ground: Ground) {
 
 /// Stops one instance after the other under load, and starts it anew, as a deployment does. No client may notice more than an
 /// answer after which a retry is right, and no instance may leave a request unfinished.
-async fn restart_one_by_one(ground: Ground) {
+async fn restart_one_by_one(deployment: Deployment) {
     let seed = seed();
-    let campaign = Campaign::start(ground, Manners::Polite).await;
+    let campaign = Campaign::start(deployment, Manners::Polite).await;
     let clients = campaign.clients(seed);
     for instance in campaign.instances.iter().cycle().take(2 * INSTANCES) {
         sleep(Duration::from_millis(200)).await;
@@ -156,39 +156,36 @@ async fn restart_one_by_one(ground: Ground) {
 }
 
 /// How the clocks of the instances are set. Those that share a machine with their store have its clock.
-fn clocks(ground: &Ground) -> [i32; INSTANCES] {
-    let right = [0; INSTANCES];
-    if ground.has_the_clock_of_its_instances() {
-        return right;
+fn clocks(deployment: &Deployment) -> [i32; INSTANCES] {
+    // Only Linux has the library that sets clocks wrong.
+    if deployment.has_the_clock_of_its_instances() || cfg!(not(target_os = "linux")) {
+        return [0; INSTANCES];
     }
-    if cfg!(not(target_os = "linux")) {
-        skipped("only Linux has a library that sets clocks wrong");
-        return right;
-    }
-    found_or_skipped(faketime(), "library that sets clocks wrong", "libfaketime").map_or(right, |_| CLOCKS)
+    installed(faketime(), "library that sets clocks wrong", "libfaketime");
+    CLOCKS
 }
 
 pub(crate) struct Campaign {
-    pub(crate) ground: Arc<Ground>,
+    pub(crate) deployment: Arc<Deployment>,
     instances: Vec<Shared>,
     pub(crate) crowd: Arc<Crowd>,
     _turn: Option<SemaphorePermit<'static>>,
 }
 
 impl Campaign {
-    pub(crate) async fn start(ground: Ground, manners: Manners) -> Self {
-        let (ground, turn) = (Arc::new(ground), take_turn().await);
-        let clocks = clocks(&ground);
+    pub(crate) async fn start(deployment: Deployment, manners: Manners) -> Self {
+        let (deployment, turn) = (Arc::new(deployment), take_turn().await);
+        let clocks = clocks(&deployment);
         let mut instances = Vec::new();
         for (number, clock) in clocks.into_iter().enumerate() {
-            let mut arguments = ground.arguments(number);
+            let mut arguments = deployment.arguments(number);
             arguments.extend(["--lease-ms", LEASE, "--delay-ms", "10"].map(str::to_owned));
             let instance = Arc::new(Mutex::new(Instance::new(arguments, clock_off_by(clock))));
             with(&instance, Instance::start).await;
             instances.push(instance);
         }
         let addresses = instances.iter().map(|instance| instance.lock().unwrap().address()).collect();
-        let campaign = Self { ground, instances, crowd: Arc::new(Crowd::new(addresses, manners)), _turn: turn };
+        let campaign = Self { deployment, instances, crowd: Arc::new(Crowd::new(addresses, manners)), _turn: turn };
         campaign.check_the_clocks(clocks).await;
         campaign
     }
@@ -214,8 +211,8 @@ impl Campaign {
         for instance in &self.instances {
             codes.push(with(instance, Instance::terminate).await);
         }
-        let ledger = charges(&self.ground.ledger_url()).await;
-        let breaches = breaches(&self.ground, &self.crowd.answers.seen(), &ledger, &blocked, &codes, &faults);
+        let ledger = charges(&self.deployment.ledger_url()).await;
+        let breaches = breaches(&self.deployment, &self.crowd.answers.seen(), &ledger, &blocked, &codes, &faults);
         println!("reproduce with FAULTS_SEED={seed} FAULTS_SECONDS={}", duration().as_secs());
         breaches
     }
@@ -252,16 +249,16 @@ impl Campaign {
         let end = Instant::now() + duration;
         // The worst ones are part of every campaign, however short.
         let mut first = vec![Fault::Pause(1, Duration::from_secs(1)), Fault::Kill(0)];
-        if self.ground.may_restart() {
+        if self.deployment.may_restart() {
             first.push(Fault::CrashStore(Duration::from_millis(200)));
         }
         let mut lasting = JoinSet::new();
         let mut kinds = Vec::new();
         while Instant::now() < end {
             sleep(Duration::from_millis(random.u64(20..400))).await;
-            let fault = first.pop().unwrap_or_else(|| Fault::draw(&mut random, &self.ground));
+            let fault = first.pop().unwrap_or_else(|| Fault::draw(&mut random, &self.deployment));
             kinds.extend(format!("{fault:?}").split('(').next().map(str::to_owned));
-            lasting.spawn(fault.apply(Arc::clone(&self.ground), self.instances.clone()));
+            lasting.spawn(fault.apply(Arc::clone(&self.deployment), self.instances.clone()));
             // As many at the same time as there are instances.
             while lasting.len() > INSTANCES {
                 lasting.join_next().await.expect("it has some").unwrap();
@@ -271,7 +268,7 @@ impl Campaign {
             applied.unwrap();
         }
         for number in 0..INSTANCES {
-            if let Some(network) = self.ground.network(number) {
+            if let Some(network) = self.deployment.network(number) {
                 network.heal();
             }
         }

@@ -12,7 +12,7 @@ use crate::{
     faults::{
         campaign::{Campaign, duration, is_long, seed},
         clients::Manners,
-        ground::{Ground, Mode},
+        deployment::{Deployment, Mode},
     },
     support::{
         calls::until,
@@ -25,17 +25,17 @@ mod mariadb {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_charge_beside_its_key_is_made_once_though_a_semi_synchronous_replica_takes_over() {
-        nothing_is_lost(async || Ground::replicated_mariadb(Mode::Transactional, Synchronous).await).await;
+        nothing_is_lost(async || Deployment::replicated_mariadb(Mode::Transactional, Synchronous).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn only_an_attempt_that_was_told_charges_again_though_a_semi_synchronous_replica_takes_over() {
-        nothing_is_lost(async || Ground::replicated_mariadb(Mode::Plain, Synchronous).await).await;
+        nothing_is_lost(async || Deployment::replicated_mariadb(Mode::Plain, Synchronous).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_asynchronous_replica_that_takes_over_loses_acknowledged_charges() {
-        charges_are_lost(or_skip!(Ground::replicated_mariadb(Mode::Transactional, Asynchronous).await)).await;
+        charges_are_lost(Deployment::replicated_mariadb(Mode::Transactional, Asynchronous).await).await;
     }
 }
 
@@ -44,24 +44,24 @@ mod postgresql {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_charge_beside_its_key_is_made_once_though_a_synchronous_standby_takes_over() {
-        nothing_is_lost(async || Ground::replicated_postgres(Mode::Transactional, Synchronous).await).await;
+        nothing_is_lost(async || Deployment::replicated_postgres(Mode::Transactional, Synchronous).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn only_an_attempt_that_was_told_charges_again_though_a_synchronous_standby_takes_over() {
-        nothing_is_lost(async || Ground::replicated_postgres(Mode::Plain, Synchronous).await).await;
+        nothing_is_lost(async || Deployment::replicated_postgres(Mode::Plain, Synchronous).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_asynchronous_standby_that_takes_over_loses_acknowledged_charges() {
-        charges_are_lost(or_skip!(Ground::replicated_postgres(Mode::Transactional, Asynchronous).await)).await;
+        charges_are_lost(Deployment::replicated_postgres(Mode::Transactional, Asynchronous).await).await;
     }
 }
 
-async fn nothing_is_lost(ground: impl AsyncFn() -> Option<Ground>) {
+async fn nothing_is_lost(deployment: impl AsyncFn() -> Deployment) {
     let end = Instant::now() + duration();
     for seed in seed().. {
-        let breaches = fail_over(or_skip!(ground().await), Synchronous, seed).await;
+        let breaches = fail_over(deployment().await, Synchronous, seed).await;
         assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
         if !is_long() || Instant::now() > end {
             break;
@@ -70,29 +70,29 @@ async fn nothing_is_lost(ground: impl AsyncFn() -> Option<Ground>) {
 }
 
 /// Shows that the campaign notices a loss.
-async fn charges_are_lost(ground: Ground) {
-    let breaches = fail_over(ground, Asynchronous, seed()).await;
+async fn charges_are_lost(deployment: Deployment) {
+    let breaches = fail_over(deployment, Asynchronous, seed()).await;
     assert!(breaches.iter().any(|breach| breach.contains("got lost")), "{breaches:#?}");
 }
 
 /// Returns the breaches.
-async fn fail_over(ground: Ground, replication: Replication, seed: u64) -> Vec<String> {
+async fn fail_over(deployment: Deployment, replication: Replication, seed: u64) -> Vec<String> {
     let mut random = Rng::with_seed(seed);
-    let campaign = Campaign::start(ground, Manners::Rude).await;
+    let campaign = Campaign::start(deployment, Manners::Rude).await;
     let clients = campaign.clients(seed);
     let mut faults = Vec::new();
     if is_long() {
         faults = campaign.break_things(random.fork(), Duration::from_secs(2)).await;
     }
     until_paid(&campaign, "before the failover").await;
-    campaign.ground.until_the_replica_has_tables().await;
-    campaign.ground.replica().link.silence(true);
+    campaign.deployment.until_the_replica_has_tables().await;
+    campaign.deployment.replica().link.silence(true);
     match replication {
         // This is the length of the fault. Leases last 500 ms.
         Replication::Synchronous => sleep(Duration::from_millis(random.u64(..1000))).await,
         Replication::Asynchronous => until_paid(&campaign, "without the replica").await,
     }
-    campaign.ground.fail_over().await;
+    campaign.deployment.fail_over().await;
     faults.push("Failover".to_owned());
     until_paid(&campaign, "after the failover").await;
     campaign.verdict(clients, seed, faults).await

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::faults::{
     campaign::INSTANCES,
-    ground::Ground,
+    deployment::Deployment,
     instance::{Instance, Shared, with},
 };
 
@@ -39,18 +39,18 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// Draws the next fault among those that the store knows.
-    pub(crate) fn draw(random: &mut Rng, ground: &Ground) -> Self {
+    pub(crate) fn draw(random: &mut Rng, deployment: &Deployment) -> Self {
         let instance = random.usize(..INSTANCES);
         let mut millis = |from: u64, to: u64| Duration::from_millis(random.u64(from..to));
         let (pause, away, lock) = (millis(600, 1500), millis(0, 400), millis(50, 800));
         let (delay, stall) = (millis(5, 80), millis(100, 1500));
-        let has_network = ground.network(instance).is_some();
+        let has_network = deployment.network(instance).is_some();
         match random.u8(..if has_network { 16 } else { 9 }) {
             0..3 => Self::Kill(instance),
             3..5 => Self::Terminate(instance),
             5..7 => Self::Pause(instance, pause),
             _ if !has_network => Self::LockFile(lock),
-            7 if ground.may_restart() => Self::CrashStore(away),
+            7 if deployment.may_restart() => Self::CrashStore(away),
             7..10 => Self::Cut(instance),
             10 => Self::CutInHalf(instance, random.usize(1..4)),
             11 | 12 => Self::LoseAnswers(instance, random.usize(1..6)),
@@ -60,15 +60,15 @@ impl Fault {
     }
 
     /// Breaks something, and mends it after its time.
-    pub(crate) async fn apply(self, ground: Arc<Ground>, instances: Vec<Shared>) {
-        let network = |number| ground.network(number).expect("drawn only where there is one");
+    pub(crate) async fn apply(self, deployment: Arc<Deployment>, instances: Vec<Shared>) {
+        let network = |number| deployment.network(number).expect("drawn only where there is one");
         match self {
             Self::Kill(number) => with(&instances[number], Instance::kill).await,
             Self::Terminate(number) => drop(with(&instances[number], Instance::restart).await),
             Self::Pause(number, time) => with(&instances[number], move |instance| instance.pause(time)).await,
-            Self::CrashStore(away) => ground.crash(away).await,
+            Self::CrashStore(away) => deployment.crash(away).await,
             Self::LockFile(time) => {
-                let mut connection = SqliteConnection::connect(&ground.ledger_url()).await.unwrap();
+                let mut connection = SqliteConnection::connect(&deployment.ledger_url()).await.unwrap();
                 // It is busy, so the lock may not be had.
                 if sqlx::raw_sql("begin exclusive").execute(&mut connection).await.is_ok() {
                     sleep(time).await;

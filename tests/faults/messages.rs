@@ -53,12 +53,12 @@ mod postgresql {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn messages_are_booked_exactly_once_beside_their_keys_in_postgresql_though_consumers_are_killed() {
-        let server = or_skip!(postgres::Server::own());
+        let server = postgres::Server::own();
         let database = server.database().await;
         let pool = PgPool::connect(database.url()).await.unwrap();
         PostgresStore::new(pool.clone()).migrate().await.unwrap();
         sqlx::query("create table bookings (id bigserial, number bigint not null)").execute(&pool).await.unwrap();
-        let broker = or_skip!(Server::start(&[]));
+        let broker = Server::start(&[]);
         let messages = deliver(&broker, database.url()).await;
 
         let booked = "select count(*), count(distinct number) from bookings";
@@ -72,7 +72,7 @@ mod redis {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn messages_are_booked_once_for_each_key_of_a_step_in_redis_though_consumers_are_killed() {
-        let broker = or_skip!(Server::start(&[]));
+        let broker = Server::start(&[]);
         let messages = deliver(&broker, &broker.url()).await;
 
         let booked: Vec<i64> = broker.command(&["HVALS", "bookings"]);

@@ -27,8 +27,8 @@ use self::{
 use crate::{
     faults::{
         campaign::{INSTANCES, duration, is_long, seed, take_turn},
+        deployment::{Deployment, Mode},
         fault::Fault,
-        ground::{Ground, Mode},
         instance::{Address, Instance, Shared, with},
     },
     support::{calls::until, servers::PATIENCE},
@@ -40,26 +40,26 @@ const CLIENTS: u64 = 6;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mariadb_sees_each_charge_booked_or_refunded_once_though_nobody_retries() {
     for mode in modes() {
-        run(or_skip!(Ground::mysql(mode).await)).await;
+        run(Deployment::mysql(mode).await).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_sees_each_charge_booked_or_refunded_once_though_nobody_retries() {
     for mode in modes() {
-        run(or_skip!(Ground::postgres(mode).await)).await;
+        run(Deployment::postgres(mode).await).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_sees_each_charge_booked_or_refunded_once_though_nobody_retries() {
-    run(or_skip!(Ground::redis().await)).await;
+    run(Deployment::redis().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sqlite_sees_each_charge_booked_or_refunded_once_though_nobody_retries() {
     for mode in modes() {
-        run(Ground::sqlite(mode)).await;
+        run(Deployment::sqlite(mode)).await;
     }
 }
 
@@ -67,9 +67,9 @@ fn modes() -> impl Iterator<Item = Mode> {
     [Mode::Transactional].into_iter().chain(is_long().then_some(Mode::Plain))
 }
 
-async fn run(ground: Ground) {
+async fn run(deployment: Deployment) {
     let _turn = take_turn().await;
-    let (seed, campaign) = (seed(), Campaign::start(ground).await);
+    let (seed, campaign) = (seed(), Campaign::start(deployment).await);
     let is_over = AtomicBool::new(false);
     let clients = join_all((0..CLIENTS).map(|number| campaign.pay_until(&is_over, seed ^ (number + 1))));
     let faults = async {
@@ -88,23 +88,23 @@ struct Campaign {
     instances: Vec<Shared>,
     addresses: Vec<Address>,
     gateway: Gateway,
-    ground: Arc<Ground>,
+    deployment: Arc<Deployment>,
     http: reqwest::Client,
 }
 
 impl Campaign {
-    async fn start(ground: Ground) -> Self {
+    async fn start(deployment: Deployment) -> Self {
         let mut gateway = Gateway::bind().await;
         let mut instances = Vec::new();
         for number in 0..INSTANCES {
-            let instance = Arc::new(Mutex::new(shop::instance(&ground, number, &gateway.url)));
+            let instance = Arc::new(Mutex::new(shop::instance(&deployment, number, &gateway.url)));
             with(&instance, Instance::start).await;
             instances.push(instance);
         }
         gateway.serve(&instances);
         let addresses = instances.iter().map(|instance| instance.lock().unwrap().address()).collect();
         let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().unwrap();
-        Self { instances, addresses, gateway, ground: Arc::new(ground), http }
+        Self { instances, addresses, gateway, deployment: Arc::new(deployment), http }
     }
 
     async fn url(&self, instance: usize) -> String {
@@ -140,11 +140,11 @@ impl Campaign {
         while Instant::now() < end {
             sleep(Duration::from_millis(random.u64(100..800))).await;
             let kill = Fault::Kill(random.usize(..INSTANCES));
-            let fault = if is_long() { Fault::draw(&mut random, &self.ground) } else { kill };
-            fault.apply(Arc::clone(&self.ground), self.instances.clone()).await;
+            let fault = if is_long() { Fault::draw(&mut random, &self.deployment) } else { kill };
+            fault.apply(Arc::clone(&self.deployment), self.instances.clone()).await;
             faults += 1;
         }
-        (0..INSTANCES).filter_map(|number| self.ground.network(number)).for_each(|network| network.heal());
+        (0..INSTANCES).filter_map(|number| self.deployment.network(number)).for_each(|network| network.heal());
         faults
     }
 
@@ -204,7 +204,7 @@ impl Campaign {
     /// Compares the gateway with the books, prints what was counted, and returns the breaches.
     async fn verdict(&self, faults: usize) -> Vec<String> {
         let orders = self.closed_orders().await;
-        let mut booked: Vec<String> = match self.ground.mode {
+        let mut booked: Vec<String> = match self.deployment.mode {
             Mode::Transactional => serde_json::from_str(&self.ask("payments").await).unwrap(),
             Mode::Plain => orders.iter().flat_map(|(_, order)| order.bookings()).collect(),
         };
@@ -236,7 +236,7 @@ impl Campaign {
         println!(
             "{}, nobody retries: {} orders, {faults} random faults, {} handlers and {} recoveries killed at their points, \
              {} booked, {refunds} refunded, {} lost without `recover`, {} breaches",
-            self.ground.name(),
+            self.deployment.name(),
             orders.len(),
             kills().filter(|attempt| **attempt == 1).count(),
             kills().filter(|attempt| **attempt > 1).count(),

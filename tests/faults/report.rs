@@ -10,19 +10,19 @@ use http::StatusCode;
 use serde_json::Value;
 use sqlx::{Connection, MySqlConnection, PgConnection, SqliteConnection};
 
-use crate::faults::ground::{Ground, Mode};
+use crate::faults::deployment::{Deployment, Mode};
 
 /// Compares what the clients saw with the charges, prints what was counted, and returns every breach of a promise. `blocked`
 /// are the keys without an answer, long after everything was mended, and `codes` those that the instances ended with at last.
 pub(crate) fn breaches(
-    ground: &Ground,
+    deployment: &Deployment,
     seen: &Seen,
     ledger: &Ledger,
     blocked: &[String],
     codes: &[i32],
     faults: &[String],
 ) -> Vec<String> {
-    let transactional = ground.mode == Mode::Transactional;
+    let transactional = deployment.mode == Mode::Transactional;
     let mut breaches = seen.unexpected.clone();
     breaches.extend(blocked.iter().map(|key| format!("{key} is blocked")));
     if codes.iter().any(|code| *code != 0) {
@@ -68,7 +68,7 @@ pub(crate) fn breaches(
     let requests: usize = seen.statuses.values().sum();
     println!(
         "| {} | {} | {requests} | {} | {} | {again} | {compared} | {differing} | {} | {} |\n  faults: {}\n  answers: {}",
-        ground.name(),
+        deployment.name(),
         seen.keys.len(),
         faults.len(),
         ledger.values().map(Vec::len).sum::<usize>(),

@@ -23,7 +23,7 @@ async fn on_each_store(check: impl AsyncFn(Arc<dyn Store>)) {
     for home in Home::each().await {
         check(Arc::new(home.store(4).await)).await;
     }
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     check(Arc::new(RedisStore::new(server.connect_patiently().await))).await;
 }
 

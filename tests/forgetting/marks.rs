@@ -10,7 +10,7 @@ use axum::{
 use http::{Request, Response, StatusCode};
 use tower::ServiceExt;
 use tower_idempotency::{
-    IdempotencyLayer, MemoryStore, Scope, Settled, SqliteTransaction, StatusOnly, Store, StoredResponse,
+    IdempotencyLayer, MemoryStore, Scope, Settled, StatusOnly, Store, StoredResponse,
     store::{Fenced, Lease},
 };
 
@@ -18,7 +18,6 @@ use crate::support::{
     calls::{LONG, claimed, id, kept},
     log::Log,
     sockets::PATIENCE,
-    sqlite::Folder,
 };
 
 fn recommended<S: Store>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
@@ -50,8 +49,12 @@ async fn of_a_marked_response_only_the_status_is_stored_and_nothing_warns() {
     assert_eq!(log.lines(&["only the status"]), Vec::<String>::new());
 }
 
+#[cfg(feature = "full")]
 #[tokio::test]
 async fn a_marked_response_commits_its_transaction() {
+    use crate::support::sqlite::Folder;
+    use tower_idempotency::SqliteTransaction;
+
     let folder = Folder::new();
     let (store, pool) = (folder.store().await, folder.pool().await);
     sqlx::query("create table api_keys (n int)").execute(&pool).await.unwrap();

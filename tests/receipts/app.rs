@@ -43,14 +43,12 @@ impl Shop {
     pub(super) async fn without_receipts() -> Vec<Self> {
         let folder = Folder::new();
         let mut shops = vec![Self::create(format!("sqlite:{}", folder.file().display()), folder).await];
-        if let Some(server) = postgres::Server::shared() {
-            let database = server.database().await;
-            shops.push(Self::create(database.url().to_owned(), database).await);
-        }
-        if let Some(server) = mysql::Server::shared() {
-            let database = server.database().await;
-            shops.push(Self::create(database.url().to_owned(), database).await);
-        }
+        let server = postgres::Server::shared();
+        let database = server.database().await;
+        shops.push(Self::create(database.url().to_owned(), database).await);
+        let server = mysql::Server::shared();
+        let database = server.database().await;
+        shops.push(Self::create(database.url().to_owned(), database).await);
         shops
     }
 

@@ -109,7 +109,7 @@ impl Drop for Worker {
 #[tokio::test]
 #[ignore = "a process of the test above"]
 async fn work() {
-    let shop = Shop::open(&or_skip!(env::var(STORE).ok()));
+    let shop = Shop::open(&env::var(STORE).expect("the test above names the store"));
     thread::spawn(|| {
         let _ = io::stdin().read(&mut [0]);
         process::exit(0);

@@ -148,8 +148,8 @@ async fn receipts_are_encrypted_and_pass_through_the_cache() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_work_behind_pgbouncer_in_transaction_mode() {
-    let database = or_skip!(Server::shared()).database().await;
-    let pooler = or_skip!(PgBouncer::start(&database));
+    let database = Server::shared().database().await;
+    let pooler = PgBouncer::start(&database);
     let direct = Shop::create(database.url().to_owned(), database).await;
     let store = PostgresStore::connect(pooler.url()).await.unwrap().without_prepared_statements();
     store.migrate_receipts().await.unwrap();
@@ -174,14 +174,14 @@ async fn a_store_opens_from_a_url_or_says_why_not() {
         says(told(&error), "has to start with");
         assert_eq!(pay(store, &shop).await, "paid");
     }
-    let absent = or_skip!(Server::shared()).url() + "_absent";
+    let absent = Server::shared().url() + "_absent";
     says(told(&PostgresStore::connect(&absent).await.unwrap_err()), "does not exist");
 }
 
 #[ignore = "scripts/check-receipts builds the program"]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_for_each_driver_commits_once_with_the_store_on_tls() {
-    let (server, folder) = (or_skip!(Server::own()), Folder::new());
+    let (server, folder) = (Server::own(), Folder::new());
     let database = server.database().await;
     let (pool, certificate) = (database.pool(1).await, folder.path().join("root.crt"));
     // The server creates its key, because it accepts only a file of its own.

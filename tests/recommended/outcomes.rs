@@ -9,7 +9,6 @@ use tower_idempotency::{
 };
 
 use super::app::*;
-use crate::support::sql::Home;
 
 const CORRECTABLE: [u16; 6] = [400, 401, 403, 413, 415, 422];
 
@@ -132,9 +131,10 @@ async fn if_the_record_cannot_be_read_the_error_of_a_later_attempt_is_not_stored
     assert_eq!(fate(&layer, false, 500).await, "interrupted");
 }
 
+#[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_counts_once_it_has_begun() {
-    for home in Home::each().await {
+    for home in crate::support::sql::Home::each().await {
         let (store, pool) = (home.store(2).await, home.pool(1).await);
         pool.run("create table orders (id int)").await;
         let layer = recommended(IdempotencyLayer::transactional(store), &Sessions::default());
@@ -160,9 +160,10 @@ async fn a_transaction_counts_once_it_has_begun() {
     }
 }
 
+#[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
-    for home in Home::each().await {
+    for home in crate::support::sql::Home::each().await {
         let (store, pool) = (home.store(2).await, home.pool(1).await);
         let handler = async move |attempt: Attempt, request: Request| {
             step(&attempt, "charge", &Runs::default()).await;
@@ -177,9 +178,10 @@ async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
     }
 }
 
+#[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_booking_does_not_commit_over_the_refund_of_an_earlier_attempt_unless_it_is_skipped() {
-    for home in Home::each().await {
+    for home in crate::support::sql::Home::each().await {
         let (store, pool) = (home.store(2).await, home.pool(1).await);
         pool.run("create table orders (id int)").await;
         let own = pool.clone();

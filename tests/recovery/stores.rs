@@ -11,7 +11,7 @@ const SOON: Duration = Duration::from_millis(100);
 #[tokio::test]
 async fn three_instances_refund_each_charge_once() {
     let stores = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"].map(Fresh::of);
-    join_all(stores.into_iter().flatten().map(async |store| {
+    join_all(stores.map(async |store| {
         let instances = [(); 3].map(|()| refunding(layer(store.clone()).recover_after(SOON), "payments"));
         let layer = &instances[0].0;
         for key in 0..20 {

@@ -24,9 +24,9 @@ impl Database {
     pub(super) async fn empty(store: &str) -> Option<Self> {
         println!("on {store}");
         Some(match store {
-            "mysql" => Self::MySql(mysql::Server::shared()?.database().await),
-            "postgres" => Self::Postgres(postgres::Server::shared()?.database().await),
-            "redis" => Self::Redis(redis_server::Server::start(&[])?),
+            "mysql" => Self::MySql(mysql::Server::shared().database().await),
+            "postgres" => Self::Postgres(postgres::Server::shared().database().await),
+            "redis" => Self::Redis(redis_server::Server::start(&[])),
             _ => Self::Sqlite(sqlite::Folder::new()),
         })
     }

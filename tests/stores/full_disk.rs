@@ -20,7 +20,6 @@ use tower_idempotency::{
 use crate::support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
     mysql, postgres,
-    servers::skipped,
     sql::SqlPool,
     sqlite,
 };
@@ -28,7 +27,7 @@ use crate::support::{
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_sqlite_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
     let folder = sqlite::Folder::new();
-    let Some(disk) = Disk::mount(folder.path().join("disk"), "3m") else { return };
+    let disk = Disk::mount(folder.path().join("disk"), "3m");
     let file = disk.path().join("shop.db");
     assert_goes_on(&SqliteStore::open(&file).await.unwrap(), &disk).await;
     let pool = sqlx::SqlitePool::connect_with(SqliteStore::options(&file)).await.unwrap();
@@ -37,12 +36,12 @@ async fn a_full_disk_under_sqlite_fails_writes_and_when_there_is_room_again_the_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_postgresql_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
-    let Some(server) = postgres::Server::own() else { return };
+    let server = postgres::Server::own();
     let database = server.database().await;
     let pool = database.pool(4).await;
     let data = pool.text("show data_directory").await;
     // Only the table: PostgreSQL stops itself when there is no room for its log, as it must.
-    let Some(disk) = Disk::mount(format!("{data}/../small"), "3m") else { return };
+    let disk = Disk::mount(format!("{data}/../small"), "3m");
     let store = PostgresStore::new(pool.clone());
     store.migrate().await.unwrap();
     pool.run(&format!("create tablespace small location '{}'", disk.path().canonicalize().unwrap().display())).await;
@@ -52,15 +51,12 @@ async fn a_full_disk_under_postgresql_fails_writes_and_when_there_is_room_again_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_mariadb_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
-    if mysql::Server::is_mysql() {
-        skipped("MySQL crashes when there is no room for a table");
-        return;
-    }
-    let Some(server) = mysql::Server::own() else { return };
+    assert!(!mysql::Server::is_mysql(), "this test needs MariaDB: MySQL crashes when there is no room for a table");
+    let server = mysql::Server::own();
     let database = server.database().await;
     let pool = database.pool(4).await;
     let folder = pool.text("select concat(@@datadir, database())").await;
-    let Some(disk) = Disk::mount(folder, "3m") else { return };
+    let disk = Disk::mount(folder, "3m");
     let store = MySqlStore::new(pool);
     store.migrate().await.unwrap();
     assert_goes_on(&store, &disk).await;
@@ -98,21 +94,17 @@ struct Disk(PathBuf);
 
 impl Disk {
     /// Mounts one at a folder, which is made if it is not there; it belongs to whom the folder above belongs.
-    ///
-    /// `None`, and a line that says so, where that is not allowed: only root can mount.
     #[track_caller]
-    fn mount(path: impl Into<PathBuf>, size: &str) -> Option<Self> {
+    fn mount(path: impl Into<PathBuf>, size: &str) -> Self {
         let path = path.into();
         fs::create_dir_all(&path).unwrap();
         let options = format!("size={size},mode=0700");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&path).output();
-        if !mounted.is_ok_and(|mounted| mounted.status.success()) {
-            skipped("only root can mount a small disk");
-            return None;
-        }
+        let is_mounted = mounted.as_ref().is_ok_and(|mounted| mounted.status.success());
+        assert!(is_mounted, "this test mounts a small disk, so run it as root on Linux: {mounted:?}");
         let above = fs::metadata(path.parent().expect("it is in a folder")).unwrap();
         chown(&path, Some(above.uid()), Some(above.gid())).unwrap();
-        Some(Self(path))
+        Self(path)
     }
 
     fn path(&self) -> &Path {

@@ -27,7 +27,7 @@ fn steps(version: u32) -> StoredResponse {
 #[tokio::test(flavor = "multi_thread")]
 async fn older_steps_renew_the_lease_but_replace_nothing() {
     for kind in ["memory", "wrapped", "postgres", "mysql", "sqlite", "redis"] {
-        let Some(store) = Fresh::of(kind) else { continue };
+        let store = Fresh::of(kind);
         let (id, ended) = (id("k"), Lease { term: Duration::ZERO, ..LONG });
         let write = async |token, lease, steps: StoredResponse| {
             assert_eq!(store.renew(&id, token, lease, Some(&steps)).await.unwrap(), Fenced::Applied, "{kind}");
@@ -70,26 +70,23 @@ async fn overtake(direct: impl Store, delayed: impl Store, proxy: &Proxy) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_the_network_holds_back_erases_no_newer_step() {
-    if let Some(server) = postgres::Server::shared() {
-        let database = server.database().await;
-        let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
-        let delayed = PgPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
-        let direct = PostgresStore::new(pool);
-        direct.migrate().await.unwrap();
-        overtake(direct, PostgresStore::new(delayed).statement_time(PATIENCE), &proxy).await;
-    }
-    if let Some(server) = mysql::Server::shared() {
-        let database = server.database().await;
-        let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
-        let delayed = MySqlPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
-        let direct = MySqlStore::new(pool);
-        direct.migrate().await.unwrap();
-        overtake(direct, MySqlStore::new(delayed).statement_time(PATIENCE), &proxy).await;
-    }
-    if let Some(server) = redis_server::Server::shared() {
-        let (proxy, prefix) = (Proxy::before(server.address()).await, redis_server::prefix());
-        let delayed = redis_server::connect_patiently(&format!("redis://127.0.0.1:{}", proxy.port())).await;
-        let direct = RedisStore::new(server.connect_patiently().await).prefix(prefix.clone());
-        overtake(direct, RedisStore::new(delayed).prefix(prefix), &proxy).await;
-    }
+    let server = postgres::Server::shared();
+    let database = server.database().await;
+    let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
+    let delayed = PgPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
+    let direct = PostgresStore::new(pool);
+    direct.migrate().await.unwrap();
+    overtake(direct, PostgresStore::new(delayed).statement_time(PATIENCE), &proxy).await;
+    let server = mysql::Server::shared();
+    let database = server.database().await;
+    let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
+    let delayed = MySqlPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
+    let direct = MySqlStore::new(pool);
+    direct.migrate().await.unwrap();
+    overtake(direct, MySqlStore::new(delayed).statement_time(PATIENCE), &proxy).await;
+    let server = redis_server::Server::shared();
+    let (proxy, prefix) = (Proxy::before(server.address()).await, redis_server::prefix());
+    let delayed = redis_server::connect_patiently(&format!("redis://127.0.0.1:{}", proxy.port())).await;
+    let direct = RedisStore::new(server.connect_patiently().await).prefix(prefix.clone());
+    overtake(direct, RedisStore::new(delayed).prefix(prefix), &proxy).await;
 }

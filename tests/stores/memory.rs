@@ -8,7 +8,7 @@ use tower_idempotency::{
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
 };
 
-use crate::support::crowds;
+use crate::support::concurrency;
 
 mod conformance {
     tower_idempotency::store_tests!(tower_idempotency::MemoryStore::new());
@@ -239,7 +239,7 @@ async fn bytes_are_bounded_but_a_response_is_never_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn of_64_tasks_exactly_one_acquires_each_key() {
     let store = Arc::new(MemoryStore::new());
-    crowds::of_64_claims_one_is_acquired([Arc::clone(&store), Arc::clone(&store)], 500).await;
+    concurrency::of_64_claims_one_is_acquired([Arc::clone(&store), Arc::clone(&store)], 500).await;
     assert_eq!(store.len(), 500);
 }
 

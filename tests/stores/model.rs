@@ -110,7 +110,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn check(kind: &str) {
-    let Some(store) = Fresh::of(kind) else { return };
+    let store = Fresh::of(kind);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let config = Config {
         cases: rounds(100) as u32,

@@ -15,7 +15,7 @@ use tower_idempotency::{
 
 use crate::support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
-    crowds,
+    concurrency,
     mysql::{Database, IN_TRANSACTION, ROWS_READ, Server},
     proxy::Proxy,
     sql::SqlPool,
@@ -30,7 +30,7 @@ async fn migrated(database: &Database, connections: u32) -> (MySqlStore, MySqlPo
 
 #[tokio::test]
 async fn what_keeps_a_store_from_its_server_is_told() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let database = server.database().await;
     let (name, port) = (&database.name, database.port);
     for (url, says) in [
@@ -51,17 +51,17 @@ async fn what_keeps_a_store_from_its_server_is_told() {
 /// Each store has one connection, so that 100 transactions run side by side.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_deadlock_reaches_the_caller_at_100_connections_on_adjacent_new_keys() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     migrated(&database, 1).await;
     let pool = || MySqlPoolOptions::new().max_connections(1).connect_lazy(database.url()).unwrap();
     // Each has up to 5 connections.
     let stores: Vec<_> = (0..20).map(|_| MySqlStore::new(pool()).statement_time(Duration::from_secs(60))).collect();
-    crowds::calls_of_every_kind_succeed(&stores, 12).await;
+    concurrency::calls_of_every_kind_succeed(&stores, 12).await;
 }
 
 #[tokio::test]
 async fn a_store_that_gets_no_connection_of_its_own_takes_one_of_the_application() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (_, admin) = migrated(&database, 1).await;
     let user = format!("clerk_{}", &Token::random().as_uuid().simple().to_string()[..16]);
     let grant = format!("grant all on {}.* to {user}", database.name);
@@ -78,7 +78,7 @@ async fn a_store_that_gets_no_connection_of_its_own_takes_one_of_the_application
 
 #[tokio::test]
 async fn a_handler_that_moves_to_the_database_of_its_tenant_commits_all_the_same() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 1).await;
     let tenant = format!("`{}_tenant ``1`", database.name);
     pool.run(&format!("create database {tenant}; create table {tenant}.idempotency_keys like idempotency_keys")).await;
@@ -93,7 +93,7 @@ async fn a_handler_that_moves_to_the_database_of_its_tenant_commits_all_the_same
 /// As long as a backup has an old snapshot open, the server keeps what is removed.
 #[tokio::test]
 async fn a_purge_does_not_read_again_what_it_removed_before() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let (store, pool) = migrated(&database, 2).await;
     pool.run(
@@ -122,7 +122,7 @@ async fn a_purge_does_not_read_again_what_it_removed_before() {
 
 #[tokio::test]
 async fn a_session_of_the_application_gets_back_what_it_had() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let options = MySqlPoolOptions::new().max_connections(1);
     let pool = options.connect(database.url()).await.unwrap();
     pool.run("set session innodb_lock_wait_timeout = 37, wait_timeout = 4321").await;
@@ -144,7 +144,7 @@ async fn a_session_of_the_application_gets_back_what_it_had() {
 
 #[tokio::test]
 async fn a_response_that_no_message_has_room_for_is_rejected_and_the_fact_can_be_kept() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 2).await;
     // A busy machine needs its time for as many bytes.
     let store = store.statement_time(Duration::from_secs(60));
@@ -160,7 +160,7 @@ async fn a_response_that_no_message_has_room_for_is_rejected_and_the_fact_can_be
 
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_that_are_longer_than_a_message_may_be_are_sent_one_by_one() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     database.pool(1).await.run("set global max_allowed_packet = 65536").await;
     let (store, _) = migrated(&database, 8).await;
@@ -180,7 +180,7 @@ async fn groups_that_are_longer_than_a_message_may_be_are_sent_one_by_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_store_gives_up_is_ended_by_the_server() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let (patient, root) = migrated(&database, 1).await;
     let token = claimed(&patient, "k").await;
@@ -203,7 +203,7 @@ async fn what_the_store_gives_up_is_ended_by_the_server() {
 
 #[tokio::test]
 async fn the_mode_of_a_session_and_its_autocommit_do_not_matter_to_handlers_and_lists() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let options = MySqlPoolOptions::new().max_connections(1).after_connect(|connection, _| {
         Box::pin(async {
             // MySQL skips the comment, and has no mode for Oracle.
@@ -228,7 +228,7 @@ async fn the_mode_of_a_session_and_its_autocommit_do_not_matter_to_handlers_and_
 
 #[tokio::test]
 async fn a_table_of_another_engine_is_refused() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (_, pool) = migrated(&database, 2).await;
     // Its key is too long for any other engine.
     pool.run("alter table idempotency_keys drop primary key, engine = MyISAM").await;
@@ -241,12 +241,12 @@ async fn a_table_of_another_engine_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_a_server_that_is_killed_under_load() {
-    crowds::what_was_acknowledged_survives_a_kill(&or_skip!(Server::own())).await;
+    concurrency::what_was_acknowledged_survives_a_kill(&Server::own()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_only_reads_is_a_clear_error_until_another_one_takes_its_place() {
-    let (old, new) = (or_skip!(Server::own()), or_skip!(Server::own()));
+    let (old, new) = (Server::own(), Server::own());
     let database = old.database().await;
     let name = &database.name;
     let (_, old_root) = migrated(&database, 1).await;
@@ -300,7 +300,7 @@ async fn a_server_that_only_reads_is_a_clear_error_until_another_one_takes_its_p
 
 #[tokio::test]
 async fn the_tests_see_a_transaction_as_soon_as_it_is_open() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = database.pool(1).await;
     for (statement, open) in [("do 0", 0), ("start transaction", 1), ("rollback", 0)] {
         pool.run(statement).await;
@@ -311,7 +311,7 @@ async fn the_tests_see_a_transaction_as_soon_as_it_is_open() {
 /// If sqlx logs the statements of a connection, their values are in a variable.
 #[tokio::test]
 async fn on_connections_of_the_application_any_bytes_are_kept_and_found_by_the_index() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (other, pool) = migrated(&database, 1).await;
     let keys: Vec<_> = (0..1000).map(|at| format!("x'{at:04}'")).collect();
     let tokens = join_all(keys.iter().map(|key| claimed(&other, key))).await;
@@ -333,7 +333,7 @@ async fn on_connections_of_the_application_any_bytes_are_kept_and_found_by_the_i
 
 #[tokio::test]
 async fn in_a_batch_of_completions_each_owner_stores_its_own_response_and_nobody_else_does() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     // Without connections of its own, the store passes the values in a variable.
     for connections in [5, 0] {
         let store = &MySqlStore::new(database.pool(2).await).own_connections(connections);

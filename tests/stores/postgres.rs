@@ -14,7 +14,7 @@ use tower_idempotency::{
 
 use crate::support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
-    crowds,
+    concurrency,
     postgres::{Database, Server, end_idle_sessions},
     sql::SqlPool,
 };
@@ -41,7 +41,7 @@ const OVER: &str = "now() - interval '1 minute'";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_instances_may_make_the_schema_at_the_same_time_whatever_the_default_isolation_is() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = database.pool(1).await;
     let name = pool.text("select current_database()").await;
     pool.run(&format!("alter database {name} set default_transaction_isolation = serializable")).await;
@@ -56,7 +56,7 @@ async fn ten_instances_may_make_the_schema_at_the_same_time_whatever_the_default
 
 #[tokio::test]
 async fn the_table_that_a_store_saw_first_stays_its_table_whatever_new_sessions_see() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 1).await;
     claimed(&store, "k").await;
     pool.run("create schema \"Tenant $1\"; create table \"Tenant $1\".idempotency_keys (like idempotency_keys including all)").await;
@@ -85,7 +85,7 @@ async fn the_table_that_a_store_saw_first_stays_its_table_whatever_new_sessions_
 
 #[tokio::test]
 async fn a_role_that_owns_its_schema_and_nothing_else_can_migrate() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let admin = database.pool(1).await;
     let role = format!("shop_{}", Token::random().as_uuid().simple());
     admin.run(&format!("create role {role} login; create schema payments authorization {role}")).await;
@@ -100,7 +100,7 @@ async fn a_role_that_owns_its_schema_and_nothing_else_can_migrate() {
 
 #[tokio::test]
 async fn no_time_zone_matters() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, _) = migrated(&database, 2).await;
     for zone in ["Pacific/Kiritimati", "Pacific/Pago_Pago", "Europe/Berlin"] {
         let options = database.url().parse::<PgConnectOptions>().unwrap().options([("timezone", zone)]);
@@ -120,7 +120,7 @@ async fn no_time_zone_matters() {
 
 #[tokio::test]
 async fn a_long_response_has_more_time_to_get_there_than_others() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 4).await;
     let token = claimed(&store, "k").await;
     let long = answer(&"x".repeat(8 << 20));
@@ -132,7 +132,7 @@ async fn a_long_response_has_more_time_to_get_there_than_others() {
 /// Neither a lock on the table nor a synchronous standby that is away ends because nobody waits any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_that_are_given_up_leave_no_server_processes_behind() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let (_, admin) = migrated(&database, 1).await;
     let blocker = database.pool(1).await;
@@ -161,7 +161,7 @@ async fn statements_that_are_given_up_leave_no_server_processes_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_only_reads_since_another_one_took_its_place_is_left_at_once() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (_, admin) = migrated(&database, 1).await;
     let alter = format!("alter database {}", database.name);
     admin.run(&format!("{alter} set default_transaction_read_only = on")).await;
@@ -178,7 +178,7 @@ async fn a_server_that_only_reads_since_another_one_took_its_place_is_left_at_on
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_serialization_failure_that_does_not_end_fails_the_call_after_five_tries() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 2).await;
     let held = claimed(&store, "held").await;
     pool.run(
@@ -207,7 +207,7 @@ async fn a_serialization_failure_that_does_not_end_fails_the_call_after_five_tri
 
 #[tokio::test]
 async fn the_connections_of_a_store_follow_the_options_of_the_pool_and_close_with_it() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 1).await;
     // So that the store cannot borrow it.
     let held = pool.acquire().await.unwrap();
@@ -227,7 +227,7 @@ async fn the_connections_of_a_store_follow_the_options_of_the_pool_and_close_wit
 
 #[tokio::test]
 async fn a_connection_that_is_on_its_way_back_closes_with_the_pool() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (_, admin) = migrated(&database, 1).await;
     let (gate, is_open) = tokio::sync::watch::channel(true);
     let pool = PgPoolOptions::new().after_release(move |_, _| {
@@ -250,7 +250,7 @@ async fn a_connection_that_is_on_its_way_back_closes_with_the_pool() {
 
 #[tokio::test]
 async fn a_store_that_gets_no_connection_of_its_own_takes_one_of_the_application() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (_, admin) = migrated(&database, 1).await;
     let role = format!("clerk_{}", Token::random().as_uuid().simple());
     admin.run(&format!("create role {role} login connection limit 2; grant all on idempotency_keys to {role}")).await;
@@ -267,7 +267,7 @@ async fn a_store_that_gets_no_connection_of_its_own_takes_one_of_the_application
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_that_takes_too_long_is_ended_by_the_server_and_smaller_ones_follow() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 4).await;
     // Each row takes 10 ms to delete.
     pool.run(
@@ -283,7 +283,7 @@ async fn a_batch_that_takes_too_long_is_ended_by_the_server_and_smaller_ones_fol
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_of_a_purge_does_not_read_what_the_ones_before_removed() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (store, pool) = migrated(&database, 1).await;
     fill(&pool, 2000, OVER).await;
     pool.run("update idempotency_keys set purge_at = purge_at - random() * interval '1 hour'").await;
@@ -311,7 +311,7 @@ async fn a_batch_of_a_purge_does_not_read_what_the_ones_before_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completion_changes_no_index_also_if_interrupted_runs_are_kept_for_ever() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let ((store, _), admin) = (migrated(&database, 1).await, database.pool(1).await);
     for (key, unsettled) in [("a", DAY), ("b", Duration::MAX)] {
         let claim = Claim::new(Token::random(), claim().fingerprint, Lease { unsettled, ..LONG });
@@ -325,7 +325,7 @@ async fn a_completion_changes_no_index_also_if_interrupted_runs_are_kept_for_eve
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_a_crash_where_commits_are_asynchronous() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let pool = database.pool(5).await;
     pool.run("alter system set wal_writer_delay = '10s'").await;
@@ -351,5 +351,5 @@ async fn what_was_acknowledged_survives_a_crash_where_commits_are_asynchronous()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_a_server_that_is_killed_under_load() {
-    crowds::what_was_acknowledged_survives_a_kill(&or_skip!(Server::own())).await;
+    concurrency::what_was_acknowledged_survives_a_kill(&Server::own()).await;
 }

@@ -31,8 +31,8 @@ async fn session_mode_mixes_no_statements() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_mode_for_a_pool_that_only_the_store_gets_mixes_no_statements() {
     for own_connections in [5, 0] {
-        let database = or_skip!(Server::shared()).database().await;
-        let pooler = or_skip!(PgBouncer::start(&database));
+        let database = Server::shared().database().await;
+        let pooler = PgBouncer::start(&database);
         let store =
             PostgresStore::new(pool_behind(&pooler)).without_prepared_statements().own_connections(own_connections);
         refund_and_read(&store, &database.pool(6).await).await;
@@ -42,8 +42,8 @@ async fn transaction_mode_for_a_pool_that_only_the_store_gets_mixes_no_statement
 #[tokio::test(flavor = "multi_thread")]
 async fn without_support_for_prepared_statements_check_names_the_cure_and_connect_applies_it() {
     for settings in ["", "server_round_robin = 1", "default_pool_size = 1"] {
-        let database = or_skip!(Server::shared()).database().await;
-        let pooler = or_skip!(PgBouncer::without_prepared_statements(&database, settings));
+        let database = Server::shared().database().await;
+        let pooler = PgBouncer::without_prepared_statements(&database, settings);
         let store = PostgresStore::new(pool_behind(&pooler));
         store.migrate_receipts().await.unwrap();
         let error = told(&store.check().await.unwrap_err());
@@ -57,8 +57,8 @@ fn pool_behind(pooler: &PgBouncer) -> PgPool {
 }
 
 async fn one_pool_for_everything(settings: &str) {
-    let database = or_skip!(Server::shared()).database().await;
-    let pooler = or_skip!(PgBouncer::with_settings(&database, settings));
+    let database = Server::shared().database().await;
+    let pooler = PgBouncer::with_settings(&database, settings);
     let pool = pool_behind(&pooler);
     let store = PostgresStore::new(pool.clone());
     refund_and_read(&store, &pool).await;

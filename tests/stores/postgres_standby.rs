@@ -7,7 +7,7 @@ use tower_idempotency::{PostgresStore, Store};
 
 use crate::support::{
     calls::{DAY, answer, claim, claimed, id, until},
-    crowds::{Clients, forgotten},
+    concurrency::{Clients, forgotten},
     postgres::{Server, Standby},
     proxy::Proxy,
     sockets::PATIENCE,
@@ -30,7 +30,7 @@ async fn next_waiting(admin: &PgPool, except: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_the_promotion_of_a_standby() {
-    let primary = or_skip!(Server::own());
+    let primary = Server::own();
     let database = primary.database().await;
     require_standby(&primary, &database.pool(1).await).await;
     let mut standby = Standby::of(&primary);
@@ -51,7 +51,7 @@ async fn what_was_acknowledged_survives_the_promotion_of_a_standby() {
 /// If its session is ended while a commit waits, the write is on the primary alone, where a second try finds it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_is_sent_again_still_waits_for_the_standby() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let admin = database.pool(1).await;
     admin.store().migrate().await.unwrap();
@@ -78,7 +78,7 @@ async fn a_write_that_is_sent_again_still_waits_for_the_standby() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_ends_only_its_own_statements() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let admin = database.pool(2).await;
     let patient = PostgresStore::new(admin.clone()).statement_time(Duration::MAX);
     patient.migrate().await.unwrap();

@@ -9,7 +9,7 @@ use tower_idempotency::{
 
 use crate::support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
-    crowds::{self, Clients, forgotten},
+    concurrency::{self, Clients, forgotten},
     proxy::Proxy,
     redis_server::{Cluster, Server, connect},
     rounds,
@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_millis(300);
 
 #[tokio::test]
 async fn scripts_that_a_server_has_forgotten_are_loaded_again() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (plain, waiting) = (store(&server).await, store(&server).await);
     let _replica = server.replica();
     let waiting = waiting.wait_for_replicas(1, Duration::from_secs(30), server.connect_patiently().await);
@@ -52,13 +52,13 @@ async fn scripts_that_a_server_has_forgotten_are_loaded_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_64_claims_at_once_through_two_stores_exactly_one_is_acquired() {
-    let server = or_skip!(Server::start(&[]));
-    crowds::of_64_claims_one_is_acquired([store(&server).await, store(&server).await], rounds(50)).await;
+    let server = Server::start(&[]);
+    concurrency::of_64_claims_one_is_acquired([store(&server).await, store(&server).await], rounds(50)).await;
 }
 
 #[tokio::test]
 async fn stores_with_different_prefixes_share_no_record() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (one, other) = (store(&server).await.prefix("one:"), store(&server).await.prefix("other:"));
     let (_, _) = (claimed(&one, "k").await, claimed(&other, "k").await);
     let mut names: Vec<String> = server.command(&["KEYS", "*"]);
@@ -109,7 +109,7 @@ async fn change(server: &Server, store: &RedisStore, id: &RecordId, token: Token
 /// The store that claimed a record may complete it by `SET … IFEQ`, and any other one needs a script.
 #[tokio::test]
 async fn a_completion_has_the_same_outcome_with_and_without_a_script() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (own, other) = (store(&server).await, store(&server).await);
     let token = Token::from_uuid(uuid::Uuid::from_u128(1));
     let claim = Claim::new(token, Fingerprint::from_bytes([7; 32]), LONG);
@@ -134,7 +134,7 @@ async fn a_completion_has_the_same_outcome_with_and_without_a_script() {
 
 #[tokio::test]
 async fn a_first_request_needs_no_script_if_the_server_can_compare() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let mut compare = redis::cmd("SET");
     let can_compare = compare.arg(&["x", "y", "IFEQ", "z"]).exec(&mut server.connection()).is_ok();
     let store = store(&server).await;
@@ -148,7 +148,7 @@ async fn a_first_request_needs_no_script_if_the_server_can_compare() {
 
 #[tokio::test]
 async fn an_operator_can_read_a_record() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let store = store(&server).await;
     let token = claimed(&store, "k").await;
     let hash = "07".repeat(32);
@@ -163,7 +163,7 @@ async fn an_operator_can_read_a_record() {
 
 #[tokio::test]
 async fn a_record_that_cannot_be_read_is_damaged_and_stays_as_it_is() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let store = store(&server).await;
     let name = "idempotency:tenant:k";
     let owner = format!("{} {} 0000000001", Token::random().as_uuid(), "07".repeat(32));
@@ -192,7 +192,7 @@ async fn a_record_that_cannot_be_read_is_damaged_and_stays_as_it_is() {
 
 #[tokio::test]
 async fn a_response_that_is_too_long_is_rejected() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let store = store(&server).await;
     let token = claimed(&store, "k").await;
     let error = store.complete(&id("k"), token, &answer(&"x".repeat(129 << 20)), DAY).await.unwrap_err();
@@ -203,7 +203,7 @@ async fn a_response_that_is_too_long_is_rejected() {
 
 #[tokio::test]
 async fn a_server_that_is_out_of_memory_refuses_new_keys_and_finishes_what_was_begun() {
-    let server = or_skip!(Server::start(&["--maxmemory", "64mb", "--maxmemory-policy", "noeviction"]));
+    let server = Server::start(&["--maxmemory", "64mb", "--maxmemory-policy", "noeviction"]);
     let (plain, waiting) = (store(&server).await, store(&server).await);
     let _replica = server.replica();
     let waiting = waiting.wait_for_replicas(1, Duration::from_secs(30), server.connect_patiently().await);
@@ -231,8 +231,7 @@ async fn a_server_that_is_out_of_memory_refuses_new_keys_and_finishes_what_was_b
 
 #[tokio::test]
 async fn what_may_cost_a_promise_is_told_at_the_start() {
-    let server =
-        or_skip!(Server::start(&["--appendonly", "yes", "--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]));
+    let server = Server::start(&["--appendonly", "yes", "--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
     let store = store(&server).await;
     let policy = "allkeys-lru".to_owned();
     assert_eq!(store.check().await.unwrap(), [RedisWarning::MayEvict { policy }]);
@@ -247,7 +246,7 @@ async fn what_may_cost_a_promise_is_told_at_the_start() {
 
 #[tokio::test]
 async fn a_server_that_cannot_serve_is_a_clear_error() {
-    let server = or_skip!(Server::start(&["--requirepass", "secret"]));
+    let server = Server::start(&["--requirepass", "secret"]);
     let wrong = redis::Client::open(format!("redis://:wrong@127.0.0.1:{}", server.port)).unwrap();
     let error = redis::aio::ConnectionManager::new(wrong).await.unwrap_err();
     assert!(error.to_string().contains("uthentication") || error.to_string().contains("WRONGPASS"), "{error}");
@@ -264,7 +263,7 @@ async fn a_server_that_cannot_serve_is_a_clear_error() {
 
 #[tokio::test]
 async fn a_replica_is_refused_at_the_start_and_a_demoted_primary_is_left_for_the_new_one() {
-    let primary = or_skip!(Server::start(&[]));
+    let primary = Server::start(&[]);
     let replica = primary.replica();
     let error = store(&replica).await.check().await.unwrap_err();
     assert!(told(&error).contains("replica"), "{}", told(&error));
@@ -286,7 +285,7 @@ async fn a_replica_is_refused_at_the_start_and_a_demoted_primary_is_left_for_the
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_killed_and_comes_back_is_used_again_with_what_it_had() {
-    let server = or_skip!(Server::start(&["--appendonly", "yes", "--appendfsync", "always"]));
+    let server = Server::start(&["--appendonly", "yes", "--appendfsync", "always"]);
     let store = store(&server).await;
     let token = claimed(&store, "begun").await;
     let done = claimed(&store, "done").await;
@@ -302,15 +301,15 @@ async fn a_server_that_is_killed_and_comes_back_is_used_again_with_what_it_had()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_the_server_ended_while_it_was_idle_fails_no_call() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let store = RedisStore::new(server.connect_patiently().await);
     let end = async || server.command::<()>(&["CLIENT", "KILL", "TYPE", "normal"]);
-    crowds::a_connection_that_ended_while_it_was_idle_fails_no_call(&store, end).await;
+    concurrency::a_connection_that_ended_while_it_was_idle_fails_no_call(&store, end).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_hangs_is_an_error_in_time_and_is_used_again() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let store = RedisStore::new(server.connect().await);
     let token = claimed(&store, "k").await;
     server.pause();
@@ -330,8 +329,8 @@ async fn a_server_that_hangs_is_an_error_in_time_and_is_used_again() {
 
 /// Promotes a replica, by hand, that lags behind a primary which dies, and returns how many of how many charges were
 /// forgotten.
-async fn promote(wait: bool) -> Option<(usize, usize)> {
-    let primary = Server::start(&[])?;
+async fn promote(wait: bool) -> (usize, usize) {
+    let primary = Server::start(&[]);
     let (line, name) = (Proxy::before(primary.address()).await, Proxy::before(primary.address()).await);
     let line_port = line.port();
     let (primary, replica) = tokio::task::spawn_blocking(move || {
@@ -365,25 +364,25 @@ async fn promote(wait: bool) -> Option<(usize, usize)> {
     let _second = wait.then(|| replica.replica());
     clients.until_charged(500).await;
     let charged = clients.stop().await;
-    Some((forgotten(&store, &charged).await, charged.len()))
+    (forgotten(&store, &charged).await, charged.len())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_wait_the_promotion_of_a_replica_that_lags_forgets_what_was_acknowledged() {
-    let Some((forgotten, charged)) = promote(false).await else { return };
+    let (forgotten, charged) = promote(false).await;
     println!("{forgotten} of {charged} charges forgotten");
     assert!(forgotten > 0, "Redis does not promise it, and neither does the README");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_wait_the_promotion_of_a_replica_that_lags_forgets_nothing_that_was_acknowledged() {
-    let Some((forgotten, charged)) = promote(true).await else { return };
+    let (forgotten, charged) = promote(true).await;
     assert_eq!(forgotten, 0, "of {charged}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_loses_a_primary_goes_on_with_its_replica() {
-    let cluster = or_skip!(Cluster::start(true));
+    let cluster = Cluster::start(true);
     let store = RedisStore::cluster(cluster.connect().await);
     let store = store.wait_for_replicas(1, PATIENCE, cluster.connect().await);
     let clients = Clients::start(&store);
@@ -399,7 +398,7 @@ async fn a_cluster_that_loses_a_primary_goes_on_with_its_replica() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_follow_their_slot_to_another_node() {
-    let cluster = or_skip!(Cluster::start(false));
+    let cluster = Cluster::start(false);
     let store = RedisStore::cluster(cluster.connect().await);
     let mut tokens = Vec::new();
     for at in 0..50 {
@@ -433,7 +432,7 @@ async fn records_follow_their_slot_to_another_node() {
 
 #[tokio::test]
 async fn a_node_of_a_cluster_asks_for_the_right_kind_of_store() {
-    let cluster = or_skip!(Cluster::start(false));
+    let cluster = Cluster::start(false);
     let error = store(&cluster.primaries[0]).await.check().await.unwrap_err();
     assert!(told(&error).contains("RedisStore::cluster"), "{}", told(&error));
     let store = RedisStore::cluster(cluster.connect().await);

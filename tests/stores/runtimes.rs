@@ -48,10 +48,9 @@ fn on_each_store(test: impl Fn(&dyn Fn(&Runtime) -> Shared, Option<Kind>)) {
         test(&|runtime| runtime.block_on(open()), Some(home.kind));
         main.block_on(async { drop(held) });
     }
-    if let Some(server) = Server::shared() {
-        println!("on Redis");
-        test(&|runtime| Arc::new(runtime.block_on(RedisStore::connect(server.url())).unwrap().prefix(prefix())), None);
-    }
+    let server = Server::shared();
+    println!("on Redis");
+    test(&|runtime| Arc::new(runtime.block_on(RedisStore::connect(server.url())).unwrap().prefix(prefix())), None);
 }
 
 /// Takes some records through their lives, side by side.
@@ -170,7 +169,7 @@ fn the_transactions_of_a_blocked_worker_leave_no_stalled_connection_in_the_pool(
 
 #[test]
 fn a_store_that_follows_sentinels_outlives_the_runtime_that_has_created_it() {
-    let Some(primary) = Server::start(&[]) else { return };
+    let primary = Server::start(&[]);
     let (_replica, sentinel, first) = (primary.replica(), primary.sentinel(), worker());
     let store = first.block_on(RedisStore::connect_sentinel([sentinel.url()], "redis://shop")).unwrap();
     drop(first);

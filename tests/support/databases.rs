@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use sqlx::{Pool, pool::PoolOptions};
 use uuid::Uuid;
 
-use crate::support::servers::{Membership, PATIENCE, Program, Supervisor, found_or_skipped};
+use crate::support::servers::{Membership, PATIENCE, Program, Supervisor, installed};
 use crate::support::sql::Seen;
 
 /// What is special to a kind of server.
@@ -47,32 +47,28 @@ pub(crate) struct Server<DB: Hosted> {
 
 impl<DB: Hosted> Server<DB> {
     /// The server of all test processes that run at the same time. The first one starts it.
-    ///
-    /// `None`, and a line that says so, where the programs are missing.
     #[track_caller]
-    pub(crate) fn shared() -> Option<&'static Self> {
-        let program = found_or_skipped(DB::program(false), DB::MISSING.0, DB::MISSING.1)?;
+    pub(crate) fn shared() -> &'static Self {
+        let program = installed(DB::program(false), DB::MISSING.0, DB::MISSING.1);
         let (server, _) = DB::shared().get_or_init(|| {
             let membership = Membership::obtain(&program);
             (Self { port: membership.port(), own: None, kind: PhantomData }, membership)
         });
-        Some(server)
+        server
     }
 
     /// A server for one test, which may stop it.
-    ///
-    /// `None`, and a line that says so, where the programs are missing.
     #[track_caller]
-    pub(crate) fn own() -> Option<Self> {
+    pub(crate) fn own() -> Self {
         Self::of(DB::program(true))
     }
 
     /// The same with a program that the caller has set up.
     #[track_caller]
-    pub(crate) fn of(program: Option<Program>) -> Option<Self> {
-        let program = found_or_skipped(program, DB::MISSING.0, DB::MISSING.1)?;
+    pub(crate) fn of(program: Option<Program>) -> Self {
+        let program = installed(program, DB::MISSING.0, DB::MISSING.1);
         let (supervisor, port) = program.start();
-        Some(Self { port, own: Some(Arc::new(Mutex::new(supervisor))), kind: PhantomData })
+        Self { port, own: Some(Arc::new(Mutex::new(supervisor))), kind: PhantomData }
     }
 
     pub(crate) fn port(&self) -> u16 {

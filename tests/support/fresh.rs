@@ -1,8 +1,13 @@
 //! The store that the tests run on: in memory, or the one that an environment variable names.
 
+#[cfg(feature = "full")]
+mod any_store;
+#[cfg(not(feature = "full"))]
+mod only_memory;
+
 use std::{
     collections::HashSet,
-    env, fmt, mem,
+    env, mem,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -10,9 +15,14 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::OnceCell;
 use tower_idempotency::{
-    MemoryStore, Store, StoredResponse,
+    Store, StoredResponse,
     store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, StoreError, Token},
 };
+
+#[cfg(feature = "full")]
+use any_store::Place;
+#[cfg(not(feature = "full"))]
+use only_memory::Place;
 
 /// Names the kind of store: `memory` (the default), `postgres`, `mysql`, `sqlite`, `redis`, and
 /// `encrypted` and `cached` for these wrappers around one in memory, `wrapped` for both.
@@ -22,7 +32,7 @@ const KIND: &str = "TOWER_IDEMPOTENCY_TEST_STORE";
 #[track_caller]
 pub(crate) fn fresh_store() -> Fresh {
     let kind = env::var(KIND).unwrap_or_else(|_| "memory".to_owned());
-    Fresh::of(&kind).expect("who names this store has its server")
+    Fresh::of(&kind)
 }
 
 /// A store that is empty, and of the kind that was asked for.
@@ -39,100 +49,12 @@ struct Shared {
     claimed: Mutex<HashSet<RecordId>>,
 }
 
-/// Where the records are; it is there before the first call, so that no call takes longer for it.
-enum Place {
-    Memory,
-    Cached,
-    Encrypted,
-    Wrapped,
-    MySql(crate::support::mysql::Database),
-    Postgres(crate::support::postgres::Database),
-    Redis(&'static crate::support::redis_server::Server),
-    Sqlite(crate::support::sqlite::Folder),
-}
-
-impl fmt::Debug for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Place")
-    }
-}
-
-impl Place {
-    async fn open(&self) -> Box<dyn Store> {
-        match self {
-            Self::Memory => Box::new(MemoryStore::new()),
-            Self::Cached => Box::new(tower_idempotency::CachedStore::new(MemoryStore::new())),
-            Self::Encrypted => Box::new(encrypted()),
-            Self::Wrapped => Box::new(tower_idempotency::CachedStore::new(encrypted())),
-            Self::MySql(database) => Box::new(tower_idempotency::MySqlStore::new(database.pool(8).await)),
-            Self::Postgres(database) => Box::new(tower_idempotency::PostgresStore::new(database.pool(8).await)),
-            Self::Redis(server) => {
-                let prefix = crate::support::redis_server::prefix();
-                Box::new(tower_idempotency::RedisStore::new(redis(server).await).prefix(prefix))
-            }
-            Self::Sqlite(folder) => Box::new(tower_idempotency::SqliteStore::new(folder.pool().await)),
-        }
-    }
-}
-
-fn encrypted() -> tower_idempotency::EncryptedStore<MemoryStore> {
-    let keys = tower_idempotency::EncryptionKeys::new(1, [1; 32]);
-    tower_idempotency::EncryptedStore::new(MemoryStore::new(), keys)
-}
-
-async fn mysql(server: &crate::support::mysql::Server) -> crate::support::mysql::Database {
-    let database = server.database().await;
-    tower_idempotency::MySqlStore::new(database.pool(1).await).migrate().await.unwrap();
-    database
-}
-
-async fn postgres(server: &crate::support::postgres::Server) -> crate::support::postgres::Database {
-    let database = server.database().await;
-    tower_idempotency::PostgresStore::new(database.pool(1).await).migrate().await.unwrap();
-    database
-}
-
-/// Connects on a runtime that no test ends: the connection would end with it, and the next call would fail.
-async fn redis(server: &crate::support::redis_server::Server) -> redis::aio::ConnectionManager {
-    static RUNTIME: std::sync::OnceLock<tokio::runtime::Runtime> = std::sync::OnceLock::new();
-    let runtime = RUNTIME.get_or_init(|| tokio::runtime::Runtime::new().unwrap());
-    let url = server.url();
-    runtime.spawn(async move { crate::support::redis_server::connect_patiently(&url).await }).await.unwrap()
-}
-
-async fn sqlite() -> crate::support::sqlite::Folder {
-    let folder = crate::support::sqlite::Folder::new();
-    folder.store().await;
-    folder
-}
-
-/// Waits for a future, which runs on a thread and a runtime of its own.
-fn elsewhere<T: Send>(future: impl Future<Output = T> + Send) -> T {
-    std::thread::scope(|scope| {
-        let thread = scope.spawn(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(future)
-        });
-        thread.join().unwrap()
-    })
-}
-
 impl Fresh {
-    /// Returns an empty store of this kind; `None`, and a line that says so, where its server is missing.
+    /// Returns an empty store of this kind.
     #[track_caller]
-    pub(crate) fn of(kind: &str) -> Option<Self> {
-        let place = match kind {
-            "memory" => Place::Memory,
-            "cached" => Place::Cached,
-            "encrypted" => Place::Encrypted,
-            "wrapped" => Place::Wrapped,
-            "mysql" => Place::MySql(elsewhere(mysql(crate::support::mysql::Server::shared()?))),
-            "postgres" => Place::Postgres(elsewhere(postgres(crate::support::postgres::Server::shared()?))),
-            "redis" => Place::Redis(crate::support::redis_server::Server::shared()?),
-            "sqlite" => Place::Sqlite(elsewhere(sqlite())),
-            kind => panic!("there is no store {kind:?}, or its feature is off"),
-        };
-        Some(Self { shared: Arc::new(Shared { place, store: OnceCell::new(), claimed: Mutex::default() }) })
+    pub(crate) fn of(kind: &str) -> Self {
+        let place = Place::of(kind);
+        Self { shared: Arc::new(Shared { place, store: OnceCell::new(), claimed: Mutex::default() }) }
     }
 
     async fn get(&self) -> &dyn Store {

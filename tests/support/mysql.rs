@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection, Executor, MySql, MySqlConnection, Row, poo
 
 use crate::support::{
     databases::{self, Hosted},
-    servers::{Membership, Program, in_path, skipped},
+    servers::{Membership, Program, in_path},
     sql::Seen,
 };
 
@@ -93,11 +93,8 @@ impl Hosted for MySql {
 
 impl Server {
     /// A durable MariaDB for one test, with more options on its command line.
-    pub(crate) fn with(options: &str) -> Option<Self> {
-        if Self::is_mysql() {
-            skipped("the options are those of MariaDB");
-            return None;
-        }
+    pub(crate) fn with(options: &str) -> Self {
+        assert!(!Self::is_mysql(), "this test needs MariaDB, so unset {MYSQL}");
         Self::of(MySql::program(true).map(|mut program| {
             program.arguments[2] = options.into();
             program

@@ -9,7 +9,7 @@ use crate::support::{
     calls::until,
     databases::{self, Hosted},
     postgres_program::{program, programs},
-    servers::{Membership, Program, Supervisor, found_or_skipped, in_path},
+    servers::{Membership, Program, Supervisor, in_path, installed},
     sql::{Seen, SqlPool},
 };
 
@@ -129,26 +129,25 @@ stop() { kill_by "$dir/pid"; }
 "#;
 
 impl PgBouncer {
-    /// `None`, and a line that says so, where the program is missing.
     #[track_caller]
-    pub(crate) fn start(database: &Database) -> Option<Self> {
+    pub(crate) fn start(database: &Database) -> Self {
         Self::with_settings(database, "")
     }
 
     /// The same with lines of `pgbouncer.ini` that replace the usual settings.
     #[track_caller]
-    pub(crate) fn with_settings(database: &Database, settings: &str) -> Option<Self> {
-        let program = found_or_skipped(in_path("pgbouncer"), "PgBouncer", "pgbouncer")?;
+    pub(crate) fn with_settings(database: &Database, settings: &str) -> Self {
+        let program = installed(in_path("pgbouncer"), "PgBouncer", "pgbouncer");
         let arguments =
             vec![program.into(), database.name.clone().into(), database.port.to_string().into(), settings.into()];
         let (supervisor, port) = Program { name: "pg", script: POOLER, arguments }.start();
-        Some(Self { url: format!("postgres://postgres@127.0.0.1:{port}/{}", database.name), _supervisor: supervisor })
+        Self { url: format!("postgres://postgres@127.0.0.1:{port}/{}", database.name), _supervisor: supervisor }
     }
 
     /// The same, and it does not track prepared statements, which newer versions do by default.
     #[track_caller]
-    pub(crate) fn without_prepared_statements(database: &Database, settings: &str) -> Option<Self> {
-        let program = found_or_skipped(in_path("pgbouncer"), "PgBouncer", "pgbouncer")?;
+    pub(crate) fn without_prepared_statements(database: &Database, settings: &str) -> Self {
+        let program = installed(in_path("pgbouncer"), "PgBouncer", "pgbouncer");
         let version = String::from_utf8(Command::new(program).arg("--version").output().unwrap().stdout).unwrap();
         let is_old = version.split('.').nth(1).unwrap().parse::<u32>().unwrap() < 21;
         let off = if is_old { "" } else { "max_prepared_statements = 0" };

@@ -29,7 +29,7 @@ const HERE: &str = "support::postgres_tests";
 
 #[tokio::test]
 async fn a_database_is_dropped_with_its_value_though_a_pool_is_open() {
-    let server = or_skip!(Server::shared());
+    let server = Server::shared();
     let database = server.database().await;
     let url = database.url().to_owned();
     let _pool = database.pool(2).await;
@@ -40,7 +40,7 @@ async fn a_database_is_dropped_with_its_value_though_a_pool_is_open() {
 
 #[test]
 fn processes_that_come_and_go_share_one_server_and_leave_nothing_when_they_are_killed() {
-    or_skip!(Server::shared());
+    Server::shared();
     let folder = Folder::new();
     let starting: Vec<_> = (0..6).map(|_| Holder::spawn(holder_in(&folder, "holds_the_shared_server"))).collect();
     let mut holders: Vec<_> = starting.into_iter().map(Holder::ready).collect();
@@ -62,7 +62,7 @@ fn processes_that_come_and_go_share_one_server_and_leave_nothing_when_they_are_k
 
 #[test]
 fn a_process_that_is_killed_leaves_nothing_of_its_private_server_and_its_pooler() {
-    or_skip!(Server::shared());
+    Server::shared();
     let folder = Folder::new();
     let holder = Holder::start(holder_in(&folder, "holds_a_private_server"));
     let port = holder.port;
@@ -72,7 +72,7 @@ fn a_process_that_is_killed_leaves_nothing_of_its_private_server_and_its_pooler(
 
 #[test]
 fn a_server_waits_for_the_next_process_and_is_replaced_when_its_supervisor_was_killed() {
-    or_skip!(Server::shared());
+    Server::shared();
     let folder = Folder::new();
     let mut command = holder_in(&folder, "holds_the_shared_server");
     command.env("TOWER_IDEMPOTENCY_LINGER", "30");
@@ -100,23 +100,9 @@ fn a_server_waits_for_the_next_process_and_is_replaced_when_its_supervisor_was_k
 }
 
 #[test]
-fn a_missing_program_skips_a_test_aloud_or_fails_it_where_it_is_required() {
-    let run = |required: &str| {
-        let mut command = Command::new(env::current_exe().unwrap());
-        command.env("CI", "true").env("TOWER_IDEMPOTENCY_REQUIRE_SERVERS", required);
-        command
-            .args(["--exact", &format!("{HERE}::lacks_a_program"), "--ignored", "--test-threads=2"])
-            .output()
-            .unwrap()
-    };
-    let skipped = run("0");
-    assert!(skipped.status.success());
-    let line = "::lacks_a_program: no PostgreSQL server programs (Debian: apt-get install postgresql)\n";
-    let told = String::from_utf8_lossy(&skipped.stderr);
-    assert!(told.contains(&format!("SKIPPED: {HERE}{line}")), "{skipped:?}");
-    let failed = run("1");
-    assert!(!failed.status.success());
-    assert!(String::from_utf8_lossy(&failed.stdout).contains("apt-get install postgresql"), "{failed:?}");
+#[should_panic = "no PostgreSQL server programs (Debian: apt-get install postgresql)"]
+fn a_missing_program_fails_the_test_with_the_name_of_its_package() {
+    servers::installed(None::<()>, "PostgreSQL server programs", "postgresql");
 }
 
 // ---- what the tests above run in processes of their own ----
@@ -124,7 +110,7 @@ fn a_missing_program_skips_a_test_aloud_or_fails_it_where_it_is_required() {
 #[tokio::test]
 #[ignore = "a part of other tests"]
 async fn holds_the_shared_server() {
-    let server = Server::shared().unwrap();
+    let server = Server::shared();
     let database = server.database().await;
     PgConnection::connect(database.url()).await.unwrap();
     hold_until_input_ends(server);
@@ -133,16 +119,10 @@ async fn holds_the_shared_server() {
 #[tokio::test]
 #[ignore = "a part of other tests"]
 async fn holds_a_private_server() {
-    let server = Server::own().unwrap();
+    let server = Server::own();
     let database = server.database().await;
     let _pooler = PgBouncer::start(&database);
     hold_until_input_ends(&server);
-}
-
-#[test]
-#[ignore = "a part of other tests"]
-fn lacks_a_program() {
-    assert!(servers::found_or_skipped(None::<()>, "PostgreSQL server programs", "postgresql").is_none());
 }
 
 fn hold_until_input_ends(server: &Server) {

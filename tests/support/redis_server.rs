@@ -6,7 +6,7 @@ use std::{
     collections::HashMap,
     ffi::OsString,
     net::SocketAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use redis::{
 use tower_idempotency::{ManagedRedis, RedisStore};
 use uuid::Uuid;
 
-use crate::support::servers::{Program, Supervisor, found_or_skipped, free_port, in_path, wait_until};
+use crate::support::servers::{Program, Supervisor, free_port, in_path, installed, wait_until};
 
 /// How long an answer may take where nothing is broken.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -52,27 +52,21 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts a server with these words of configuration; none of them may contain a space.
-    ///
-    /// `None`, and a line that says so, where the program is missing.
     #[track_caller]
-    pub(crate) fn start(settings: &[&str]) -> Option<Self> {
+    pub(crate) fn start(settings: &[&str]) -> Self {
         let program = ["redis-server", "valkey-server"].into_iter().find_map(in_path);
-        let program = found_or_skipped(program, "Redis server program", "redis-server")?;
+        let program = installed(program, "Redis server program", "redis-server");
         let arguments = [program.into()].into_iter().chain(settings.iter().map(OsString::from)).collect();
         let (supervisor, port) = Program { name: "redis", script: SCRIPT, arguments }.start();
         let password = settings.windows(2).find(|pair| pair[0] == "--requirepass").map(|pair| pair[1].to_owned());
-        Some(Self { supervisor: Mutex::new(supervisor), port, password })
+        Self { supervisor: Mutex::new(supervisor), port, password }
     }
 
     /// Returns the server of all tests of this process that break nothing. Each store takes a [`prefix`] of its own there.
     #[track_caller]
-    pub(crate) fn shared() -> Option<&'static Self> {
-        static SHARED: Mutex<Option<&Server>> = Mutex::new(None);
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        if shared.is_none() {
-            *shared = Some(Box::leak(Box::new(Self::start(&[])?)));
-        }
-        *shared
+    pub(crate) fn shared() -> &'static Self {
+        static SHARED: OnceLock<Server> = OnceLock::new();
+        SHARED.get_or_init(|| Self::start(&[]))
     }
 
     /// Starts a server that copies this one, and waits until it has what this one has.
@@ -82,7 +76,7 @@ impl Server {
 
     /// The same, by way of a port that leads to this one.
     pub(crate) fn replica_by(&self, port: u16) -> Self {
-        let replica = Self::start(&["--replicaof", "127.0.0.1", &port.to_string()]).expect("the primary has a program");
+        let replica = Self::start(&["--replicaof", "127.0.0.1", &port.to_string()]);
         replica.wait_for_info("replication", "master_link_status:up");
         self.wait_for_info("replication", "state=online");
         replica
@@ -90,7 +84,7 @@ impl Server {
 
     /// Starts a sentinel that monitors this server as `shop`, and waits until it could promote a replica.
     pub(crate) fn sentinel(&self) -> Self {
-        let sentinel = Self::start(&["--sentinel"]).expect("the primary has a program");
+        let sentinel = Self::start(&["--sentinel"]);
         sentinel.command::<()>(&["SENTINEL", "MONITOR", "shop", "127.0.0.1", &self.port.to_string(), "1"]);
         wait_until("the sentinel knows a replica", || {
             let replicas: Vec<HashMap<String, String>> = sentinel.command(&["SENTINEL", "REPLICAS", "shop"]);
@@ -196,16 +190,15 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// `None`, and a line that says so, where the program is missing.
     #[track_caller]
-    pub(crate) fn start(with_replicas: bool) -> Option<Self> {
+    pub(crate) fn start(with_replicas: bool) -> Self {
         let node = || {
             let bus = free_port().to_string();
             let settings = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000", "--cluster-port", &bus];
-            Some((Server::start(&settings)?, bus))
+            (Server::start(&settings), bus)
         };
-        let primaries = (0..3).map(|_| node()).collect::<Option<Vec<_>>>()?;
-        let replicas = (0..if with_replicas { 3 } else { 0 }).map(|_| node()).collect::<Option<Vec<_>>>()?;
+        let primaries = (0..3).map(|_| node()).collect::<Vec<_>>();
+        let replicas = (0..if with_replicas { 3 } else { 0 }).map(|_| node()).collect::<Vec<_>>();
         for ((primary, _), slots) in primaries.iter().zip([["0", "5460"], ["5461", "10922"], ["10923", "16383"]]) {
             primary.command::<()>(&["CLUSTER", "ADDSLOTSRANGE", slots[0], slots[1]]);
         }
@@ -240,7 +233,7 @@ impl Cluster {
         cluster.wait("cluster_state:ok");
         // The short timeout spreads news quickly, but would take a slow node for a dead one.
         cluster.set_node_timeout(Duration::from_secs(15));
-        Some(cluster)
+        cluster
     }
 
     /// Sets after how long a silent node counts as failed.

@@ -33,8 +33,8 @@ const SEMI_SYNCHRONOUS: &str = "--rpl-semi-sync-master-enabled=ON --rpl-semi-syn
     --rpl-semi-sync-master-timeout=4294967295 --rpl-semi-sync-master-wait-no-slave=ON";
 
 impl Replica {
-    pub(crate) async fn postgres(replication: Replication) -> Option<(postgres::Server, Self)> {
-        let primary = postgres::Server::own()?;
+    pub(crate) async fn postgres(replication: Replication) -> (postgres::Server, Self) {
+        let primary = postgres::Server::own();
         let link = Proxy::before(([127, 0, 0, 1], primary.port()).into()).await;
         let standby = block_in_place(|| Standby::by(link.port()));
         let url = primary.url();
@@ -49,13 +49,13 @@ impl Replica {
             is_ready = "select from pg_stat_replication where state = 'streaming' and sync_state = 'sync'";
         }
         until("the standby follows", async || (ask(is_ready).await == 1).then_some(())).await;
-        Some((primary, Self { server: Kind::Postgres(standby.into()), link }))
+        (primary, Self { server: Kind::Postgres(standby.into()), link })
     }
 
-    pub(crate) async fn mariadb(replication: Replication) -> Option<(mysql::Server, Self)> {
+    pub(crate) async fn mariadb(replication: Replication) -> (mysql::Server, Self) {
         let waiting = if replication == Replication::Synchronous { SEMI_SYNCHRONOUS } else { "" };
-        let primary = mysql::Server::with(&format!("--server-id=1 --log-bin=log --binlog-format=ROW {waiting}"))?;
-        let replica = mysql::Server::with("--server-id=2 --relay-log=relay --rpl-semi-sync-slave-enabled=ON")?;
+        let primary = mysql::Server::with(&format!("--server-id=1 --log-bin=log --binlog-format=ROW {waiting}"));
+        let replica = mysql::Server::with("--server-id=2 --relay-log=relay --rpl-semi-sync-slave-enabled=ON");
         let link = Proxy::before(([127, 0, 0, 1], primary.port()).into()).await;
         let follow = format!(
             "change master to master_host = '127.0.0.1', master_port = {}, master_user = 'root', \
@@ -64,7 +64,7 @@ impl Replica {
         );
         let mut admin = MySqlConnection::connect(&replica.url()).await.unwrap();
         sqlx::raw_sql(AssertSqlSafe(follow)).execute(&mut admin).await.unwrap();
-        Some((primary, Self { server: Kind::MariaDb(replica), link }))
+        (primary, Self { server: Kind::MariaDb(replica), link })
     }
 
     pub(crate) fn port(&self) -> u16 {

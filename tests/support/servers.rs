@@ -5,13 +5,12 @@ use std::{
     env,
     ffi::OsString,
     fs::{self, File, OpenOptions},
-    io::{self, BufRead, BufReader, Write},
+    io::{BufRead, BufReader, Write},
     net::{TcpListener, TcpStream},
     os::unix::{
         fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown, symlink},
         process::CommandExt,
     },
-    panic::Location,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
     sync::Mutex,
@@ -26,9 +25,6 @@ use nix::{
     unistd::{User, geteuid, mkfifo},
 };
 use uuid::Uuid;
-
-/// Set to 1, a missing program is a failure and no reason to skip; set to 0, it is none even where `CI` is set.
-const REQUIRE: &str = "TOWER_IDEMPOTENCY_REQUIRE_SERVERS";
 
 /// Seconds for which a shared server waits for the next process.
 const LINGER: &str = "TOWER_IDEMPOTENCY_LINGER";
@@ -276,33 +272,11 @@ pub(crate) fn path() -> impl Iterator<Item = PathBuf> {
     env::split_paths(&path).collect::<Vec<_>>().into_iter().chain(more)
 }
 
-/// What was found, or `None` and a line that says what is missing; a panic where servers are required.
+/// Returns what was found, or fails the test and says how to get it. `scripts/test` reads the package from the message.
 #[track_caller]
-pub(crate) fn found_or_skipped<T>(found: Option<T>, what: &str, package: &str) -> Option<T> {
-    if found.is_none() {
-        let how = format!("no {what} (Debian: apt-get install {package})");
-        let required = [REQUIRE, "CI"].into_iter().find_map(env::var_os);
-        let required = required.is_some_and(|value| !["", "0", "false"].map(OsString::from).contains(&value));
-        assert!(!required, "{how}; it is required where {REQUIRE}, or else CI, is set");
-        skipped(&how);
-    }
+pub(crate) fn installed<T>(found: Option<T>, what: &str, package: &str) -> T {
+    let Some(found) = found else { panic!("this test found no {what} (Debian: apt-get install {package})") };
     found
-}
-
-/// Says that a test is skipped, and why.
-#[track_caller]
-pub(crate) fn skipped(why: &str) {
-    let line = format!("SKIPPED: {}: {why}\n", test_name(Location::caller()));
-    // Not `eprintln`, which the test harness captures: a test that is skipped must not look like one that passed.
-    let _ = io::stderr().write_all(line.as_bytes());
-}
-
-/// The harness names threads after tests, unless it runs them one at a time.
-fn test_name(caller: &Location<'_>) -> String {
-    match thread::current().name() {
-        Some(name) if name != "main" && !name.starts_with("tokio") => name.to_owned(),
-        _ => caller.to_string(),
-    }
 }
 
 /// The right of this process to a shared server, which lives while anybody has one.

@@ -31,15 +31,13 @@ pub(crate) struct Home {
 }
 
 impl Home {
-    /// One on each kind of database whose programs are there. A test that fails has printed on which it was.
+    /// One on each kind of database. A test that fails has printed on which it was.
     pub(crate) async fn each() -> impl Iterator<Item = Self> {
         let mut homes: Vec<Self> = Vec::new();
-        if let Some(server) = crate::support::mysql::Server::shared() {
-            homes.push(Self { kind: Kind::MySql, place: Box::new(server.database().await) });
-        }
-        if let Some(server) = crate::support::postgres::Server::shared() {
-            homes.push(Self { kind: Kind::Postgres, place: Box::new(server.database().await) });
-        }
+        let server = crate::support::mysql::Server::shared();
+        homes.push(Self { kind: Kind::MySql, place: Box::new(server.database().await) });
+        let server = crate::support::postgres::Server::shared();
+        homes.push(Self { kind: Kind::Postgres, place: Box::new(server.database().await) });
         homes.push(Self { kind: Kind::Sqlite, place: Box::new(crate::support::sqlite::Folder::new()) });
         homes.into_iter().inspect(|home| println!("on {:?}", home.kind))
     }

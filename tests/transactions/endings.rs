@@ -79,7 +79,7 @@ async fn fail_to_begin(connection: &mut PgConnection) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_commits_on_postgres_after_the_driver_has_rolled_back() {
-    let database = or_skip!(postgres::Server::shared()).database().await;
+    let database = postgres::Server::shared().database().await;
     let session =
         "select pg_backend_pid() || setting || source from pg_settings where name = 'default_transaction_read_only'";
     let shop = Shop { pool: database.pool(1).await, session };
@@ -114,7 +114,7 @@ async fn lose_deadlock(connection: &mut MySqlConnection, url: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_commits_on_mysql_after_the_server_has_rolled_back() {
-    let database = or_skip!(mysql::Server::shared()).database().await;
+    let database = mysql::Server::shared().database().await;
     let shop = Shop { pool: database.pool(1).await, session: "select concat(connection_id(), @@autocommit)" };
     let rows: Vec<_> = (0..50).map(|id| format!("({id}, 0)")).collect();
     let create = "create table counts (id int primary key, n int); insert into counts values";
@@ -161,8 +161,8 @@ async fn a_task_that_outlives_its_run_commits_nothing_on_sqlite() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_a_pooler_the_connection_is_ended_and_no_session_stays_read_only() {
-    let database = or_skip!(postgres::Server::shared()).database().await;
-    let pooler = or_skip!(PgBouncer::start(&database));
+    let database = postgres::Server::shared().database().await;
+    let pooler = PgBouncer::start(&database);
     let pool = PgPool::connect(pooler.url()).await.unwrap();
     let store = PostgresStore::new(pool.clone()).without_prepared_statements();
     let overlook = async |transaction: PostgresTransaction| {
@@ -183,7 +183,7 @@ async fn behind_a_pooler_the_connection_is_ended_and_no_session_stays_read_only(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_on_postgres_can_write_again_however_its_transaction_ends() {
-    let database = or_skip!(postgres::Server::shared()).database().await;
+    let database = postgres::Server::shared().database().await;
     let pool = database.pool(1).await;
     let store = pool.store();
     store.migrate().await.unwrap();

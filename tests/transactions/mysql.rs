@@ -22,7 +22,7 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = MySqlPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(3));
     let pool = pool.connect(database.url()).await.unwrap();
     let _held = pool.acquire().await.unwrap();
@@ -33,7 +33,7 @@ async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
 /// A commit that takes too long may still be under way when the layer marks the run as interrupted.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_committed_after_the_layer_has_given_the_run_up() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = database.pool(8).await;
     let store = MySqlStore::new(pool.clone());
     store.migrate().await.unwrap();
@@ -50,7 +50,7 @@ async fn nothing_is_committed_after_the_layer_has_given_the_run_up() {
 /// As an instance that stood still for longer than its lease, and is killed when it goes on.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_that_has_lost_its_record_commits_nothing_even_if_its_connection_breaks() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
     let options = database.url().parse::<MySqlConnectOptions>().unwrap().port(proxy.port());
     let (pool, direct) = (MySqlPool::connect_with(options).await.unwrap(), database.pool(1).await);
@@ -73,7 +73,7 @@ async fn a_run_that_has_lost_its_record_commits_nothing_even_if_its_connection_b
 #[tokio::test(flavor = "multi_thread")]
 async fn at_every_isolation_level_a_handler_slower_than_its_lease_commits_and_its_client_may_be_gone() {
     for level in [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable] {
-        let database = or_skip!(Server::shared()).database().await;
+        let database = Server::shared().database().await;
         let pool = database.pool(8).await;
         let store = MySqlStore::new(pool.clone()).isolation(level);
         let set = |layer: app::Layer| layer.lease(Duration::from_millis(300));
@@ -86,7 +86,7 @@ async fn at_every_isolation_level_a_handler_slower_than_its_lease_commits_and_it
 /// that the server rolled its own one back.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_lost_a_deadlock_is_a_503_with_nothing_done_and_the_next_attempt_is_told() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = database.pool(8).await;
     let app = App::with(Arc::new(pool.clone()), Arc::new(MySqlStore::new(pool.clone())), |layer| layer).await;
     pool.run("create table counts (id int primary key, n int); insert into counts values (1, 0), (2, 0)").await;
@@ -110,7 +110,7 @@ async fn a_transaction_that_lost_a_deadlock_is_a_503_with_nothing_done_and_the_n
 
 #[tokio::test]
 async fn with_snapshot_isolation_a_handler_commits_whose_lease_was_renewed_after_its_first_read() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = database.pool(1).await;
     pool.run("create table charges (n int)").await;
     let store = MySqlStore::new(pool.clone());

@@ -32,7 +32,7 @@ fn new_role() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(3));
     let pool = pool.connect(database.url()).await.unwrap();
     let _held = pool.acquire().await.unwrap();
@@ -42,7 +42,7 @@ async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_slower_than_its_lease_commits_and_its_client_may_be_gone() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool: Arc<dyn SqlPool> = Arc::new(database.pool(8).await);
     let app = App::with(pool.clone(), pool.store(), |layer| layer.lease(Duration::from_millis(300))).await;
     app::a_slow_handler_commits_without_its_client(&app).await;
@@ -51,7 +51,7 @@ async fn a_handler_slower_than_its_lease_commits_and_its_client_may_be_gone() {
 /// Row-level security and a schema for each tenant are set so, with or without `local`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_may_set_role_and_path_which_hold_until_its_commit_and_no_longer() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (admin, role) = (database.pool(1).await, new_role());
     // Its role can take no other one.
     let plain = database.application_pool(8).await;
@@ -94,7 +94,7 @@ async fn a_handler_may_set_role_and_path_which_hold_until_its_commit_and_no_long
 #[tokio::test(flavor = "multi_thread")]
 async fn the_right_to_take_a_role_may_be_granted_while_the_application_runs() {
     // The stores of other tests would see the grant.
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let (pool, role) = (database.application_pool(8).await, new_role());
     let app = App::with(Arc::new(pool.clone()), Arc::new(PostgresStore::new(pool)), |layer| layer).await;
@@ -129,7 +129,7 @@ async fn the_right_to_take_a_role_may_be_granted_while_the_application_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_keep_the_role_that_their_pool_gave_them() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (admin, role) = (database.pool(1).await, new_role());
     admin.run(&format!("create role {role}")).await;
     let set = format!("set role {role}");
@@ -153,7 +153,7 @@ async fn sessions_keep_the_role_that_their_pool_gave_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_on_a_server_that_only_reads_is_the_last_one_there() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (admin, alter) = (database.pool(1).await, format!("alter database {}", database.name));
     admin.run(&format!("{alter} set default_transaction_read_only = on")).await;
     let old = database.pool(1).await;
@@ -171,7 +171,7 @@ async fn a_transaction_on_a_server_that_only_reads_is_the_last_one_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_serialization_failure_at_the_commit_is_a_503_and_the_retry_succeeds() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let app = start(&database, |store| store.isolation(Isolation::Serializable)).await;
     // Two transactions that would each read what the other one writes.
     app.pool
@@ -196,8 +196,8 @@ async fn a_serialization_failure_at_the_commit_is_a_503_and_the_retry_succeeds()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_work_behind_pgbouncer_in_transaction_mode() {
-    let database = or_skip!(Server::shared()).database().await;
-    let pooler = or_skip!(PgBouncer::start(&database));
+    let database = Server::shared().database().await;
+    let pooler = PgBouncer::start(&database);
     let options = pooler.url().parse::<PgConnectOptions>().unwrap();
     let pool = PgPoolOptions::new().max_connections(8).connect_with(options).await.unwrap();
     let store = PostgresStore::new(pool.clone()).without_prepared_statements();
@@ -217,7 +217,7 @@ async fn transactions_work_behind_pgbouncer_in_transaction_mode() {
 /// These are the errors of a named statement after a pooler has switched connections.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_prepared_statement_that_is_missing_or_exists_already_is_not_stored_as_the_response() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let app = start(&database, |store| store).await;
     for (key, mistake) in [("a", "execute missing"), ("b", "prepare twice as select; prepare twice as select")] {
         let steps = format!("charge\n{mistake}");
@@ -228,7 +228,7 @@ async fn a_prepared_statement_that_is_missing_or_exists_already_is_not_stored_as
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_connection_is_held_while_a_handler_runs_that_has_not_begun() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let pool: Arc<dyn SqlPool> = Arc::new(database.pool(5).await);
     let app = App::with(pool.clone(), pool.store(), |layer| layer.lease(Duration::from_millis(500))).await;
     let sent: Vec<_> = (0..50).map(|at| app.spawn(&format!("k{at}"), "wait")).collect();
@@ -258,7 +258,7 @@ async fn start_behind_a_proxy(database: &Database, limit: Duration) -> (Arc<App>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_response_is_lost_is_found_and_its_response_goes_out() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (app, proxy) = start_behind_a_proxy(&database, PATIENCE).await;
     for key in ["a", "b", "c"] {
         let before = proxy.broken();
@@ -275,7 +275,7 @@ async fn a_commit_whose_response_is_lost_is_found_and_its_response_goes_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_network_that_goes_silent_refuses_in_time_and_serves_again_when_it_is_back() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (app, proxy) = start_behind_a_proxy(&database, Duration::from_secs(1)).await;
     let first = app.until_answered("before", "charge").await;
     for key in ["a", "b", "c"] {

@@ -13,7 +13,6 @@ use crate::support::{
     calls::{DAY, LONG, answer, claim, claimed, id, told, until},
     postgres::{Database, Server},
     proxy::Proxy,
-    servers::skipped,
     sql::SqlPool,
 };
 
@@ -24,8 +23,8 @@ struct Shop {
 }
 
 impl Shop {
-    async fn open(has_function: bool) -> Option<Self> {
-        Some(Self::on(Server::shared()?.database().await, has_function).await)
+    async fn open(has_function: bool) -> Self {
+        Self::on(Server::shared().database().await, has_function).await
     }
 
     async fn on(database: Database, has_function: bool) -> Self {
@@ -38,8 +37,8 @@ impl Shop {
         Self { pool, store, database }
     }
 
-    async fn both() -> impl Iterator<Item = Self> {
-        Self::open(true).await.into_iter().chain(Self::open(false).await)
+    async fn both() -> [Self; 2] {
+        [Self::open(true).await, Self::open(false).await]
     }
 
     /// Claims a key, inserts a charge, and sends further statements.
@@ -81,7 +80,7 @@ async fn nothing_commits_after_the_layer_has_given_up_but_a_lease_that_ran_out_d
 
 #[tokio::test]
 async fn a_run_that_has_lost_its_record_commits_nothing_even_if_its_connection_breaks() {
-    let mut shop = or_skip!(Shop::open(true).await);
+    let mut shop = Shop::open(true).await;
     let proxy = Proxy::before(([127, 0, 0, 1], shop.database.port).into()).await;
     shop.store =
         PostgresStore::new(PgPool::connect_lazy_with((*shop.pool.connect_options()).clone().port(proxy.port())));
@@ -174,7 +173,7 @@ async fn any_scope_key_response_and_retention_arrive_as_they_are() {
 #[tokio::test]
 async fn a_function_that_is_dropped_or_revoked_fails_one_commit_and_no_later_one() {
     for change in ["drop function {}", "revoke execute on function {} from public, shop"] {
-        let mut shop = or_skip!(Shop::open(true).await);
+        let mut shop = Shop::open(true).await;
         shop.pool.run(&change.replace("{}", "idempotency_keys_complete_1")).await;
         assert!(shop.commit("a", "").await.is_err());
         assert_eq!(shop.commit("b", "").await, Ok(Committed::Applied));
@@ -187,7 +186,7 @@ async fn a_function_that_is_dropped_or_revoked_fails_one_commit_and_no_later_one
 
 #[tokio::test]
 async fn an_outdated_function_is_not_called_and_one_that_cannot_be_created_fails_no_migration() {
-    let mut shop = or_skip!(Shop::open(true).await);
+    let mut shop = Shop::open(true).await;
     let rename = "alter schema public rename to moved; create schema public authorization shop;
         alter table moved.charges set schema public; alter schema moved owner to current_user;
         revoke create on schema moved from public";
@@ -199,12 +198,12 @@ async fn an_outdated_function_is_not_called_and_one_that_cannot_be_created_fails
 
 #[tokio::test]
 async fn commits_share_one_entry_without_values_in_pg_stat_statements() {
-    let server = or_skip!(Server::own());
+    let server = Server::own();
     let database = server.database().await;
     let admin = database.pool(1).await;
-    if admin.number("select count(*) from pg_available_extensions where name = 'pg_stat_statements'").await == 0 {
-        return skipped("PostgreSQL lacks pg_stat_statements");
-    }
+    let available =
+        admin.number("select count(*) from pg_available_extensions where name = 'pg_stat_statements'").await;
+    assert_eq!(available, 1, "PostgreSQL lacks pg_stat_statements (Fedora: dnf install postgresql-contrib)");
     admin.run("alter system set shared_preload_libraries = pg_stat_statements").await;
     server.stop().await;
     server.start().await;

@@ -51,16 +51,16 @@ async fn a_step_that_wrote_in_the_transaction_counts_only_if_that_commits() {
     }
 }
 
-async fn postgres() -> Option<(Home, Arc<App>, Once)> {
-    let home = Home::each().await.find(|home| home.kind == Kind::Postgres)?;
+async fn postgres() -> (Home, Arc<App>, Once) {
+    let home = Home::each().await.find(|home| home.kind == Kind::Postgres).unwrap();
     let app = App::on(&home).await;
     let once = Once::transactional(app.pool.store()).store_timeout(PATIENCE);
-    Some((home, app, once))
+    (home, app, once)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_steps_beside_an_open_transaction_only_the_one_that_borrows_it_runs_again() {
-    let ((_home, app, once), calls) = (or_skip!(postgres().await), Runs::default());
+    let ((_home, app, once), calls) = (postgres().await, Runs::default());
     for expected in [None, Some(Ran::Now(1))] {
         let gateway = calls.clone();
         let ran = once.key("orders", "k").run(async move |attempt| -> Result<usize, BoxError> {
@@ -82,7 +82,7 @@ async fn of_two_steps_beside_an_open_transaction_only_the_one_that_borrows_it_ru
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_cannot_succeed_reports_the_cause_and_its_attempts_count_up() {
-    let (_home, app, once) = or_skip!(postgres().await);
+    let (_home, app, once) = postgres().await;
     app.pool.run(CHARGE).await;
     for number in 1..=3 {
         let ran = once.key("orders", "k").run(async |attempt| -> Result<(), BoxError> {

@@ -12,7 +12,7 @@ use crate::{
     programs::{
         example::Running,
         postgres_program::program,
-        servers::{Membership, found_or_skipped},
+        servers::{Membership, installed},
     },
     support::*,
 };
@@ -25,14 +25,14 @@ pub struct Database {
 }
 
 impl Database {
-    pub async fn new() -> Option<Self> {
-        let server = Membership::obtain(&found_or_skipped(program(), "PostgreSQL server programs", "postgresql")?);
+    pub async fn new() -> Self {
+        let server = Membership::obtain(&installed(program(), "PostgreSQL server programs", "postgresql"));
         let host = format!("postgres://postgres@127.0.0.1:{}", server.port());
         let name = format!("test_{}", uuid::Uuid::new_v4().simple());
         let create = sqlx::AssertSqlSafe(format!("create database {name} template template0"));
         raw_sql(create).execute(&PgPool::connect(&format!("{host}/postgres")).await.unwrap()).await.unwrap();
         let url = format!("{host}/{name}");
-        Some(Self { pool: PgPool::connect(&url).await.unwrap(), url, _server: server })
+        Self { pool: PgPool::connect(&url).await.unwrap(), url, _server: server }
     }
 
     async fn execute(&self, statements: &'static str) {
@@ -98,7 +98,7 @@ impl Shop {
 
 #[actix_web::test]
 async fn sigterm_lets_a_payment_finish_with_and_without_its_client() {
-    let Some(database) = Database::new().await else { return };
+    let database = Database::new().await;
     for has_client in [true, false] {
         let mut shop = database.start().await;
         database.execute("delete from bookings; delete from idempotency_keys").await;
@@ -129,7 +129,7 @@ async fn sigterm_lets_a_payment_finish_with_and_without_its_client() {
 
 #[actix_web::test]
 async fn after_a_kill_between_the_charge_and_the_booking_the_retry_only_books() {
-    let Some(database) = Database::new().await else { return };
+    let database = Database::new().await;
     let shop = database.start().await;
     let (client, lock) = database.hold_payment(&shop).await;
     assert_eq!((shop.kill(), client.response().await.status), (1, 0));
@@ -143,7 +143,7 @@ async fn after_a_kill_between_the_charge_and_the_booking_the_retry_only_books() 
 
 #[actix_web::test]
 async fn after_a_kill_between_the_booking_and_the_stored_response_the_retry_books_nothing() {
-    let Some(database) = Database::new().await else { return };
+    let database = Database::new().await;
     let shop = database.start().await;
     database.execute("alter table idempotency_keys add constraint no_responses check (status = 'STARTED')").await;
     assert_eq!(shop.pay().await.body, "booking 1");

@@ -13,7 +13,7 @@ async fn pay_many(server: &Server, name: &str) {
 
 #[actix_web::test]
 async fn workers_that_block_or_stop_cost_the_others_no_request() {
-    let Some(database) = Database::new().await else { return };
+    let database = Database::new().await;
     let store = PostgresStore::new(database.pool.clone()).statement_time(2 * PATIENCE);
     store.migrate().await.unwrap();
     let layer = recommended(store);

@@ -22,7 +22,7 @@ use support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipes_survive_broken_and_silent_connections_while_their_pools_are_exhausted() {
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&[]);
     let proxy = Proxy::before(server.address()).await;
     let url = format!("redis://127.0.0.1:{}", proxy.port());
     let deadpool = deadpool_redis::Config::from_url(&url).builder().unwrap().max_size(1).build().unwrap();
@@ -50,7 +50,7 @@ fn the_program_reaches_a_cluster_over_tls_and_says_when_an_address_lacks_it() {
         "--tls-port {port} --tls-cert-file {pem} --tls-key-file {pem} --tls-ca-cert-file {pem} --tls-auth-clients no \
          --tls-cluster yes --cluster-enabled yes --cluster-port {bus} --cluster-announce-ip 127.0.0.1"
     );
-    let node = Server::start(&settings.split(' ').collect::<Vec<_>>()).unwrap();
+    let node = Server::start(&settings.split(' ').collect::<Vec<_>>());
     node.command::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     wait_until("the cluster is up", || node.command::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok"));
     for (scheme, command, says) in [

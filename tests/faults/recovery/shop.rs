@@ -19,7 +19,7 @@ use tower_idempotency::{
 };
 
 use super::gateway::{Action, Call};
-use crate::faults::{ground::Ground, instance::Instance};
+use crate::faults::{deployment::Deployment, instance::Instance};
 
 /// The arguments of the payments example for the store, one on each line, and where the gateway is.
 const ARGUMENTS: &str = "TEST_ARGUMENTS";
@@ -43,8 +43,8 @@ impl Route {
     }
 }
 
-pub(super) fn instance(ground: &Ground, number: usize, gateway: &str) -> Instance {
-    let environment = [(ARGUMENTS, ground.arguments(number).join("\n")), (GATEWAY, format!("{gateway}{number}"))];
+pub(super) fn instance(deployment: &Deployment, number: usize, gateway: &str) -> Instance {
+    let environment = [(ARGUMENTS, deployment.arguments(number).join("\n")), (GATEWAY, format!("{gateway}{number}"))];
     Instance::of_test("faults::recovery::shop::open", environment.map(|(name, value)| (name.to_owned(), value)).into())
 }
 

@@ -8,7 +8,7 @@ use tower_idempotency::{ManagedRedis, RedisStore, Store, store::Fenced};
 
 use crate::support::{
     calls::{LONG, answer, claim, claimed, completed, id, kept, told, until},
-    crowds,
+    concurrency,
     proxy::Proxy,
     redis_server::{Cluster, Server},
 };
@@ -33,7 +33,7 @@ async fn silence_fails_no_call(store: &impl Store, proxy: &Proxy) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_connection_is_replaced_and_fails_no_call() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (store, proxy) = behind_proxy(&server).await;
     silence_fails_no_call(&store, &proxy).await;
     let _replica = server.replica();
@@ -44,7 +44,7 @@ async fn a_silent_connection_is_replaced_and_fails_no_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_connection_to_one_node_of_a_cluster_fails_no_call() {
-    let cluster = or_skip!(Cluster::start(false));
+    let cluster = Cluster::start(false);
     let proxy = Proxy::before(cluster.primaries[0].address()).await;
     cluster.primaries[0].command::<()>(&["CONFIG", "SET", "cluster-announce-port", &proxy.port().to_string()]);
     let knows = |node: &Server| node.command::<String>(&["CLUSTER", "NODES"]).contains(&format!(":{}@", proxy.port()));
@@ -55,7 +55,7 @@ async fn a_silent_connection_to_one_node_of_a_cluster_fails_no_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silence_is_noticed_although_every_caller_gives_up_early() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (store, proxy) = behind_proxy(&server).await;
     proxy.silence_open();
     until("a reply", async || timeout(Duration::from_millis(100), store.lookup(&id("k"))).await.ok()?.ok()).await;
@@ -63,7 +63,7 @@ async fn silence_is_noticed_although_every_caller_gives_up_early() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_that_is_only_slow_arrives() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (store, proxy) = behind_proxy(&server).await;
     let body = "x".repeat(2 << 20);
     completed(&store, "k", claimed(&store, "k").await, &body).await;
@@ -74,15 +74,15 @@ async fn a_reply_that_is_only_slow_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_connections_a_restart_and_a_demoted_primary_are_left_behind() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let (store, proxy) = behind_proxy(&server).await;
     let end = async || server.command::<()>(&["CLIENT", "KILL", "TYPE", "normal"]);
-    crowds::a_connection_that_ended_while_it_was_idle_fails_no_call(&store, end).await;
+    concurrency::a_connection_that_ended_while_it_was_idle_fails_no_call(&store, end).await;
     server.kill();
     assert!(store.claim(&id("down"), &claim()).await.unwrap_err().is_unavailable());
     server.start_again();
     claimed(&store, "back").await;
-    let successor = or_skip!(Server::start(&[]));
+    let successor = Server::start(&[]);
     server.command::<()>(&["REPLICAOF", "127.0.0.1", &successor.port.to_string()]);
     proxy.lead_to(successor.address());
     claimed(&store, "moved").await;
@@ -90,7 +90,7 @@ async fn broken_connections_a_restart_and_a_demoted_primary_are_left_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_user_and_password_are_used_when_the_old_ones_are_gone() {
-    let server = or_skip!(Server::start(&[]));
+    let server = Server::start(&[]);
     let user = |name: &str| {
         server.command::<()>(&["ACL", "SETUSER", name, "on", &format!(">sesame-{name}"), "~*", "+@all"]);
         redis::Client::open(format!("redis://{name}:sesame-{name}@{}", server.address())).unwrap()

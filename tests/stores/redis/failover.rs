@@ -6,7 +6,7 @@ use tower_idempotency::{ManagedRedis, RedisStore, Store};
 
 use crate::support::{
     calls::{claim, id, told, until},
-    crowds::{Clients, forgotten},
+    concurrency::{Clients, forgotten},
     redis_server::{Cluster, Server},
 };
 
@@ -22,9 +22,9 @@ async fn until_promoted(sentinel: &Server, replica: &Server) {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_planned_failover_nothing_goes_to_an_old_primary_that_still_accepts_writes() {
     // The sentinel cannot demote it.
-    let primary = or_skip!(Server::start(&["--rename-command", "SLAVEOF", "a", "--rename-command", "REPLICAOF", "b"]));
+    let primary = Server::start(&["--rename-command", "SLAVEOF", "a", "--rename-command", "REPLICAOF", "b"]);
     let replica = primary.replica();
-    let (sentinel, unaware) = (primary.sentinel(), or_skip!(Server::start(&["--sentinel"])));
+    let (sentinel, unaware) = (primary.sentinel(), Server::start(&["--sentinel"]));
     let error = RedisStore::connect_sentinel([unaware.url()], "redis://shop").await.unwrap_err();
     assert!(told(&error).contains("No such master"), "{}", told(&error));
     let store = RedisStore::connect_sentinel([unaware.url(), sentinel.url()], "redis://shop").await.unwrap();
@@ -47,7 +47,7 @@ async fn after_a_planned_failover_nothing_goes_to_an_old_primary_that_still_acce
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sentinel_replaces_a_dead_primary_and_nothing_that_was_acknowledged_is_lost() {
-    let primary = or_skip!(Server::start(&[]));
+    let primary = Server::start(&[]);
     let (replica, sentinel) = (primary.replica(), primary.sentinel());
     let store = waiting(&RedisStore::connect_sentinel([sentinel.url()], "redis://shop").await.unwrap());
     let clients = Clients::start(&store);
@@ -67,7 +67,7 @@ async fn sentinel_replaces_a_dead_primary_and_nothing_that_was_acknowledged_is_l
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_loses_nothing_while_a_busy_slot_moves_and_its_new_primary_hangs() {
-    let cluster = or_skip!(Cluster::start(true));
+    let cluster = Cluster::start(true);
     // The hash tag puts all records into slot 3300, which the first primary has.
     let (store, slot) = (waiting(&cluster.store().await.prefix("{b}:")), "3300");
     let clients = Clients::start(&store);

@@ -20,7 +20,7 @@ fn documented_rights() -> Vec<String> {
 
 #[tokio::test]
 async fn the_documented_rights_are_enough_and_a_check_names_each_missing_one() {
-    let server = or_skip!(Server::start(&["--appendonly", "yes"]));
+    let server = Server::start(&["--appendonly", "yes"]);
     let grant = |right: &str| server.command::<()>(&["ACL", "SETUSER", "shop", "on", ">one", right]);
     let rights = documented_rights();
     rights.iter().for_each(|right| grant(right));
@@ -41,7 +41,7 @@ async fn the_documented_rights_are_enough_and_a_check_names_each_missing_one() {
 
 #[tokio::test]
 async fn a_right_that_any_one_node_of_a_cluster_lacks_is_found() {
-    let cluster = or_skip!(Cluster::start(false));
+    let cluster = Cluster::start(false);
     let mut rights = documented_rights();
     rights.extend(["+cluster|slots", "+asking", "+readonly", "+ping", "+scan", "+strlen"].map(str::to_owned));
     for node in &cluster.primaries {
@@ -92,7 +92,7 @@ impl ConnectionLike for Hosted {
 
 #[tokio::test]
 async fn a_server_that_does_not_report_its_eviction_or_persistence_gets_a_warning() {
-    let server = or_skip!(Server::start(&["--appendonly", "yes", "--rename-command", "CONFIG", "other"]));
+    let server = Server::start(&["--appendonly", "yes", "--rename-command", "CONFIG", "other"]);
     for (hidden, expected) in [
         ("nothing", None),
         ("maxmemory", Some(RedisWarning::EvictionUnknown)),
@@ -105,7 +105,7 @@ async fn a_server_that_does_not_report_its_eviction_or_persistence_gets_a_warnin
 
 #[tokio::test]
 async fn one_node_of_a_cluster_that_refuses_info_is_a_warning_and_hides_nothing_about_the_others() {
-    let cluster = or_skip!(Cluster::start(false));
+    let cluster = Cluster::start(false);
     let store = cluster.store().await;
     for node in &cluster.primaries {
         node.command::<()>(&["ACL", "SETUSER", "default", "-info"]);
@@ -116,7 +116,7 @@ async fn one_node_of_a_cluster_that_refuses_info_is_a_warning_and_hides_nothing_
 
 #[tokio::test]
 async fn a_refused_info_a_full_server_and_a_bare_connection_are_warnings() {
-    let server = or_skip!(Server::start(&["--maxmemory", "1", "--rename-command", "INFO", "other"]));
+    let server = Server::start(&["--maxmemory", "1", "--rename-command", "INFO", "other"]);
     let config = redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let client = redis::Client::open(server.url()).unwrap();
     let store = RedisStore::new(client.get_multiplexed_async_connection_with_config(&config).await.unwrap());

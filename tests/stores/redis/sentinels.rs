@@ -16,7 +16,7 @@ use crate::support::{
 /// Starts a sentinel that names this primary in this epoch, also after a restart. It has no quorum for a failover.
 fn sentinel(primary: &Server, epoch: u32) -> Server {
     let settings = format!("--sentinel monitor shop 127.0.0.1 {} 9 --sentinel config-epoch shop {epoch}", primary.port);
-    let sentinel = Server::start(&Vec::from_iter(settings.split(' '))).expect("the primary has a program");
+    let sentinel = Server::start(&Vec::from_iter(settings.split(' ')));
     wait_until("the sentinel has met its primary", || {
         let fields: Vec<String> = sentinel.command(&["SENTINEL", "MASTER", "shop"]);
         let has = |name: &str, value: &str| fields.windows(2).any(|pair| pair == [name, value]);
@@ -62,7 +62,7 @@ async fn until_asked(sentinel: &Server) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sentinel_from_before_a_manual_promotion_outvotes_nobody_whether_it_is_dead_or_back() {
-    let (old, new) = (or_skip!(Server::start(&[])), or_skip!(Server::start(&[])));
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
     let (survivor, lost) = (sentinel(&old, 3), sentinel(&old, 3));
     let store = connect(&[&survivor, &lost]).await;
     assert!(writes_to(&store, &old).await);
@@ -80,7 +80,7 @@ async fn a_sentinel_from_before_a_manual_promotion_outvotes_nobody_whether_it_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sentinel_that_is_behind_leads_back_only_when_an_operator_says_so() {
-    let (old, new) = (or_skip!(Server::start(&[])), or_skip!(Server::start(&[])));
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
     let (behind, leader) = (sentinel(&old, 0), sentinel(&new, 1));
     old.kill();
     let store = connect(&[&behind, &leader]).await;
@@ -100,7 +100,7 @@ async fn a_sentinel_that_is_behind_leads_back_only_when_an_operator_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_whose_leader_died_is_forgotten_once_its_primary_is_a_replica_again() {
-    let (old, new) = (or_skip!(Server::start(&[])), or_skip!(Server::start(&[])));
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
     let (behind, leader) = (sentinel(&old, 0), sentinel(&new, 1));
     old.kill();
     let store = connect(&[&behind, &leader]).await;
@@ -112,7 +112,7 @@ async fn a_failover_whose_leader_died_is_forgotten_once_its_primary_is_a_replica
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_store_does_not_choose_between_two_primaries_that_each_have_a_sentinel() {
-    let (old, new) = (or_skip!(Server::start(&[])), or_skip!(Server::start(&[])));
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
     let (stale, survivor) = (sentinel(&old, 3), sentinel(&new, 0));
     let error = RedisStore::connect_sentinel([stale.url(), survivor.url()], "redis://shop").await.unwrap_err();
     assert!(told(&error).contains("name different primaries"), "{}", told(&error));

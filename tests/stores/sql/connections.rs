@@ -28,7 +28,7 @@ macro_rules! on_each_server {
         mod $module {$(
             #[tokio::test(flavor = "multi_thread")]
             async fn $test() {
-                or_skip!(super::Shop::<sqlx::$database>::open().await).$test().await;
+                super::Shop::<sqlx::$database>::open().await.$test().await;
             }
         )*}
     };
@@ -128,7 +128,7 @@ where
     }
 
     async fn a_store_follows_its_pool_to_another_database(self) {
-        let (pool, new) = (self.database.pool(1).await, Self::open().await.unwrap());
+        let (pool, new) = (self.database.pool(1).await, Self::open().await);
         let (_held, store) = (pool.acquire().await.unwrap(), pool.store());
         keep_busy(&store).await;
         pool.set_connect_options(new.database.url().parse().unwrap());
@@ -291,11 +291,11 @@ where
         assert_eq!(kept(&store, "k").await, Some(answer("x")));
     }
 
-    async fn open() -> Option<Self> {
-        let database = Server::<DB>::shared()?.database().await;
+    async fn open() -> Self {
+        let database = Server::<DB>::shared().database().await;
         let admin = database.pool(2).await;
         admin.run(&admin.store().ddl()).await;
-        Some(Self { admin, proxy: Proxy::before(([127, 0, 0, 1], database.port).into()).await, database })
+        Self { admin, proxy: Proxy::before(([127, 0, 0, 1], database.port).into()).await, database }
     }
 
     /// Creates a user with the rights that the documentation lists.

@@ -179,7 +179,7 @@ async fn a_dropped_call_leaves_no_transaction_and_no_setting_on_a_pooled_connect
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_redis_a_dropped_call_leaves_its_response_to_nobody() {
-    let server = or_skip!(redis_server::Server::start(&[]));
+    let server = redis_server::Server::start(&[]);
     let connection = server.connect().await;
     let store = RedisStore::new(connection.clone());
     let call = async |name: &str, id: &RecordId, token| match name {

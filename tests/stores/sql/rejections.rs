@@ -28,7 +28,7 @@ async fn only_this_scope_is_rejected(store: &impl Store, scope: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scope_that_latin1_cannot_hold_is_rejected_and_the_others_are_listed() {
-    let database = or_skip!(Server::shared()).database().await;
+    let database = Server::shared().database().await;
     let (admin, name) = (database.pool(1).await, format!("{}_latin1", database.name));
     admin.run(&format!("create database {name} encoding 'LATIN1' locale 'C' template template0")).await;
     let pool = PgPool::connect_lazy_with((*admin.connect_options()).clone().database(&name));

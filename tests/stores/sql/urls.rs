@@ -15,7 +15,7 @@ async fn connect(url: &str) -> Result<(), String> {
 
 #[tokio::test]
 async fn a_url_that_asks_for_tls_in_any_spelling_never_connects_in_plain_text() {
-    for url in [or_skip!(postgres::Server::shared()).url(), or_skip!(mysql::Server::shared()).url()] {
+    for url in [postgres::Server::shared().url(), mysql::Server::shared().url()] {
         for query in [
             "ssl=true",
             "ssl",
@@ -47,7 +47,7 @@ async fn a_url_that_asks_for_tls_in_any_spelling_never_connects_in_plain_text() 
 
 #[tokio::test]
 async fn the_urls_of_jdbc_and_prisma_connect() {
-    let (postgres, mysql) = (or_skip!(postgres::Server::shared()).port(), or_skip!(mysql::Server::shared()).port());
+    let (postgres, mysql) = (postgres::Server::shared().port(), mysql::Server::shared().port());
     for url in [
         format!(
             "jdbc:postgresql://127.0.0.1:{postgres}/postgres?user=postgres&ApplicationName=shop&prepareThreshold=0"
@@ -62,7 +62,7 @@ async fn the_urls_of_jdbc_and_prisma_connect() {
 #[tokio::test]
 async fn what_sqlx_cannot_do_gets_a_warning_and_no_password_is_shown() {
     let (log, _guard) = Log::start();
-    for url in [or_skip!(postgres::Server::shared()).url(), or_skip!(mysql::Server::shared()).url()] {
+    for url in [postgres::Server::shared().url(), mysql::Server::shared().url()] {
         let (scheme, address) = (url.split_once("://").unwrap().0, url.split_once('@').unwrap().1);
         for url in [
             format!("{url}?channel_binding=require&sslpassword=hunter2"),

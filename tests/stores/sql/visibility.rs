@@ -27,7 +27,7 @@ async fn shows_response(proxy: &Proxy, pool: &dyn SqlPool, store: impl SqlStore,
 
 #[tokio::test]
 async fn with_hide_values_no_statement_contains_a_response() {
-    let database = or_skip!(postgres::Server::shared()).database().await;
+    let database = postgres::Server::shared().database().await;
     let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
     let pool = PgPool::connect_lazy_with(PostgresStore::options(database.url()).unwrap().port(proxy.port()));
     let store = PostgresStore::new(pool.clone());
@@ -35,7 +35,7 @@ async fn with_hide_values_no_statement_contains_a_response() {
     assert!(!shows_response(&proxy, &pool, store.clone().hide_values(), "b").await);
     assert!(!shows_response(&proxy, &pool, store.hide_values().without_prepared_statements(), "c").await);
 
-    let database = or_skip!(mysql::Server::shared()).database().await;
+    let database = mysql::Server::shared().database().await;
     let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
     let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
     assert!(shows_response(&proxy, &pool, MySqlStore::new(pool.clone()), "a").await);

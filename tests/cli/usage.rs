@@ -1,0 +1,346 @@
+//! How the program behaves towards people, terminals and other programs.
+
+use std::{
+    env,
+    ffi::OsString,
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{SocketAddr, TcpListener},
+    path::Path,
+    process::{Child, Command, Stdio},
+    thread,
+    time::Duration,
+};
+
+use nix::{
+    pty::openpty,
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use sqlx::SqlitePool;
+use tower_idempotency::{
+    EncryptedStore, EncryptionKeys, Store, StoredResponse,
+    store::{Claimed, Filter, Inspect},
+};
+
+use crate::{
+    cli::{
+        commands::on_sqlite,
+        program::{Program, SCOPE, Service, claimed, id},
+    },
+    support::{calls::claim, mysql, postgres, redis_server, root, sqlite},
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Adds so many expired records, or so many that live, as one statement.
+async fn fill(pool: &SqlitePool, records: u32, life: i64) {
+    let insert = "with recursive n(i) as (select 1 union all select i + 1 from n where i < $1)
+        insert into idempotency_keys (scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
+            lease_until, expires_at, purge_at)
+        select 'many', 'key-' || i, 'STARTED', 1, randomblob(16), randomblob(32), 0, 0, 0,
+            unixepoch() * 1000 + $2, unixepoch() * 1000 + $2 from n";
+    sqlx::query(insert).bind(records).bind(life).execute(pool).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_client_chose_cannot_drive_the_terminal() {
+    let (program, store, _folder) = on_sqlite().await;
+    let scope = "\x1b[2J\u{9b}31m\u{202e}\nabandoned";
+    claimed(&store, &id(scope, "k"), Duration::ZERO).await;
+    let table = program.says(&["list"]);
+    assert!(table.ends_with("$'\\033[2J\\302\\23331m\\342\\200\\256\\012abandoned'\n"), "{table:?}");
+    assert_eq!(program.json(&["list"])[0]["scope"], scope);
+    assert!(program.says(&["stats"]).lines().count() == 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_has_seen_enough_ends_a_list_quietly() {
+    let (program, _store, folder) = on_sqlite().await;
+    // More than a pipe holds.
+    fill(&folder.pool().await, 5000, 60_000).await;
+    let mut listing = program.command(&["list"]).spawn().unwrap();
+    let mut first = String::new();
+    BufReader::new(listing.stdout.take().unwrap()).read_line(&mut first).unwrap();
+    let ended = tokio::task::block_in_place(|| listing.wait_with_output().unwrap());
+    assert!(first.starts_with("STATUS"));
+    assert!(ended.status.success() && ended.stderr.is_empty(), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_exit_code_is_true_also_where_nobody_reads_what_went_wrong() {
+    let (program, _store, _folder) = on_sqlite().await;
+    for (arguments, code) in [(&["list"][..], 0), (&["show", "nowhere"], 3), (&["purge"], 2)] {
+        // Its reader is gone at once.
+        let (_, nobody) = io::pipe().unwrap();
+        let ended = program.command(arguments).stderr(nobody).status().unwrap();
+        assert_eq!(ended.code(), Some(code), "{arguments:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_address_is_told_in_one_line_without_its_password() {
+    let told = |url: &str, code: i32, words: &str| {
+        Program::on(url).refuses(&["list"], code, words);
+        assert!(!Program::on(url).run(&["list"]).error.contains("hunter2"), "{url}");
+    };
+    told("", 2, "no store is set");
+    told("hunter2", 2, "not a URL");
+    told("oracle://u:hunter2@h/d", 2, "oracle: URLs are not supported");
+    told("memory:", 2, "cannot be reached from outside");
+    told("sqlite:nowhere.db", 1, "`idempotency migrate` creates it");
+    for scheme in ["postgres", "mysql", "redis", "redis+cluster"] {
+        told(&format!("{scheme}://u:hunter2@127.0.0.1:1/0"), 1, "is it running?");
+        told(&format!("{scheme}://u:hunter2@[::1/0"), 1, "cannot be read");
+        // What comes before the sign would be taken for the host.
+        for sign in ["/", "?", "#"] {
+            told(&format!("{scheme}://u:p@hunter2{sign}x@127.0.0.1:1/0"), 1, "cannot be read");
+        }
+    }
+    told("sqlite:", 2, "has no file name");
+    told("sqlite:/", 2, "is a directory");
+    Program::on("sqlite://shop.db?mode=rwc").refuses(&["migrate"], 2, "without parameters");
+    told("rediss://u:hunter2@127.0.0.1:1/0", 1, "redis/tokio-native-tls-comp");
+    Program::on("sqlite:x").refuses(&["list", "--prefix", "p"], 2, "--prefix does not apply to sqlite: URLs");
+}
+
+/// A server that refuses each connection as PostgreSQL does whose password is wrong. Those of the tests believe everybody.
+fn refusing_postgres() -> SocketAddr {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap();
+    thread::spawn(move || {
+        while let Ok((mut connection, _)) = server.accept() {
+            let mut length = [0; 4];
+            connection.read_exact(&mut length).unwrap();
+            let mut startup = vec![0; u32::from_be_bytes(length) as usize - 4];
+            connection.read_exact(&mut startup).unwrap();
+            let fields = b"SFATAL\0VFATAL\0C28P01\0Mpassword authentication failed\0\0";
+            let length = u32::try_from(fields.len() + 4).unwrap().to_be_bytes();
+            connection.write_all(&[b"E".as_slice(), &length, fields].concat()).unwrap();
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_refuses_the_connection_is_told_without_the_password() {
+    let told = |url: &str, words: &str| {
+        let ran = Program::on(url).run(&["list"]);
+        assert!(ran.code != Some(0) && ran.error.contains(words) && !ran.error.contains("hunter2"), "{url}: {ran:?}");
+    };
+    told(
+        &format!("postgres://u:hunter2@{}/shop?sslmode=disable", refusing_postgres()),
+        "rejected the password of the user u",
+    );
+    let database = postgres::Server::shared().database().await;
+    let (server, _) = database.url().rsplit_once('/').unwrap();
+    told(&format!("{server}/nowhere"), "no database nowhere; create it with `createdb nowhere`");
+    let port = mysql::Server::shared().port();
+    told(&format!("mysql://root:hunter2@127.0.0.1:{port}/shop"), "rejected the password");
+    told(&format!("mysql://root@127.0.0.1:{port}/no_such"), "create it with `create database no_such`");
+    told(&format!("mysql://root@127.0.0.1:{port}"), "names no database");
+    let server = redis_server::Server::start(&["--requirepass", "sesame"]);
+    told(&format!("redis://:hunter2@127.0.0.1:{}", server.port), "refused the connection");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_is_settled_in_the_way_in_which_the_service_encrypts_its_own() {
+    let (program, store, folder) = on_sqlite().await;
+    let encrypted = EncryptedStore::new(store, EncryptionKeys::new(3, [7; 32]));
+    let answered = id("shop", "k");
+    let token = claimed(&encrypted, &answered, MINUTE).await;
+    let answer = StoredResponse::of(&http::Response::new("secret".into()));
+    let _ = encrypted.complete(&answered, token, &answer, MINUTE).await.unwrap();
+    let service = Service::start(encrypted).await;
+    assert_eq!(service.charge("pay-1").await.status, 504);
+    // The answer is not on the first page of a list.
+    fill(&folder.pool().await, 1500, 60_000).await;
+
+    let settle = ["settle", "pay-1", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    program.refuses(&settle, 2, "add --encryption-key");
+    let file = folder.path().join("key");
+    fs::write(&file, "07".repeat(32)).unwrap();
+    let program = program.with(&["--encryption-key", &format!("3:{}", file.display())]);
+    program.says(&settle);
+    assert_eq!(service.charge("pay-1").await.text(), "charged");
+    assert_eq!(program.says(&["show", "k", "--scope", "shop", "--body"]), "secret");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encryption_key_that_the_service_does_not_have_settles_nothing_and_is_never_shown() {
+    let (program, store, folder) = on_sqlite().await;
+    let service = Service::start(store).await;
+    let file = folder.path().join("key");
+    fs::write(&file, [7; 32]).unwrap();
+    let key = format!("3:{}", file.display());
+
+    assert_eq!(service.charge("pay-1").await.status, 504);
+    assert_eq!(service.charge("pay-2").await.status, 201);
+    let settle = ["settle", "pay-1", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    let digits = "07".repeat(32);
+    for (keys, says) in [
+        (&["--encryption-key", &key][..], "leave out --encryption-key"),
+        (&["--encryption-key", &key, "--encryption-key", &key], "two encryption keys"),
+        (&["--encryption-key", &format!("3:{digits}")], "the name of a file"),
+    ] {
+        program.refuses(&[&settle[..], keys].concat(), 2, says);
+        assert!(!program.run(&[&settle[..], keys].concat()).error.contains(&digits));
+    }
+    program.says(&settle);
+    assert_eq!(service.charge("pay-1").await.text(), "charged");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_waits_to_be_settled_is_kept_for_ever_also_after_an_attempt_that_failed() {
+    let (program, store, folder) = on_sqlite().await;
+    let mut claim = claim();
+    (claim.lease.term, claim.lease.unsettled) = (Duration::ZERO, Duration::MAX);
+    assert!(matches!(store.claim(&id("", "k"), &claim).await.unwrap(), Claimed::Acquired { .. }));
+    let full = "create trigger full before update on idempotency_keys when new.status = 'COMPLETED'
+        begin select raise(abort, 'no room'); end";
+    sqlx::query(full).execute(&folder.pool().await).await.unwrap();
+
+    let ran = program.run(&["settle", "k", "--status", "201", "--yes"]);
+    assert_ne!(ran.code, Some(0), "{ran:?}");
+    let kept = &folder.store().await.list(&Filter::new().abandoned(), None, 10).await.unwrap().records[0];
+    assert!(kept.expires_in > 1000 * 365 * 24 * 60 * MINUTE, "a retry would run again after {:?}", kept.expires_in);
+}
+
+/// A program at a terminal, whose other end is here.
+struct AtTerminal {
+    process: Child,
+    terminal: File,
+    seen: String,
+}
+
+impl AtTerminal {
+    fn start(program: &Program, arguments: &[&str]) -> Self {
+        let terminal = openpty(None, None).unwrap();
+        let end = || Stdio::from(terminal.slave.try_clone().unwrap());
+        let process = program.command(arguments).stdin(end()).stderr(end()).env("TERM", "xterm").spawn().unwrap();
+        Self { process, terminal: terminal.master.into(), seen: String::new() }
+    }
+
+    fn read_until(&mut self, words: &str) {
+        let mut bytes = [0; 1024];
+        while !self.seen.contains(words) {
+            let count = self.terminal.read(&mut bytes).unwrap_or_else(|error| panic!("{error}: {}", self.seen));
+            self.seen.push_str(&String::from_utf8_lossy(&bytes[..count]));
+        }
+    }
+
+    fn answer(&mut self, line: &str) {
+        writeln!(self.terminal, "{line}").unwrap();
+    }
+
+    fn end(mut self) -> (Option<i32>, String) {
+        let mut out = String::new();
+        self.process.stdout.take().unwrap().read_to_string(&mut out).unwrap();
+        (self.process.wait().unwrap().code(), out)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_said_of_one_run_is_not_done_to_a_later_one() {
+    let (program, store, _folder) = on_sqlite().await;
+    let id = id("", "k");
+    claimed(&store, &id, Duration::ZERO).await;
+    for arguments in [&["release", "k"][..], &["settle", "k", "--status", "201"]] {
+        let mut asking = AtTerminal::start(&program, arguments);
+        tokio::task::block_in_place(|| asking.read_until("[y/N]"));
+
+        let before = store.lookup(&id).await.unwrap().unwrap();
+        let mut retry = claim().replacing(before.token);
+        retry.lease.term = Duration::ZERO;
+        assert!(matches!(store.claim(&id, &retry).await.unwrap(), Claimed::Acquired { .. }));
+
+        tokio::task::block_in_place(|| {
+            asking.answer("y");
+            asking.read_until("a retry with the key k was interrupted in the meantime");
+            assert_eq!(asking.end(), (Some(3), String::new()));
+        });
+        assert_eq!(store.lookup(&id).await.unwrap().unwrap().token, retry.token);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_a_terminal_a_purge_asks_and_counts_along() {
+    let (program, _store, folder) = on_sqlite().await;
+    fill(&folder.pool().await, 3000, -1000).await;
+    tokio::task::block_in_place(|| {
+        let mut purge = AtTerminal::start(&program, &["purge"]);
+        purge.read_until("Remove all expired records? [y/N]");
+        purge.answer("n");
+        purge.read_until("nothing was changed");
+        assert_eq!(purge.end(), (Some(3), String::new()));
+
+        let mut purge = AtTerminal::start(&program, &["purge"]);
+        purge.read_until("[y/N]");
+        purge.answer("y");
+        purge.read_until("3000 removed");
+        assert_eq!(purge.end(), (Some(0), "removed 3000 records\n".to_owned()));
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
+    let (program, _store, folder) = on_sqlite().await;
+    let pool = folder.pool().await;
+    fill(&pool, 12_000, -1000).await;
+    // The last records come back, so the purge cannot end before the signal.
+    let refill = "create table spare as select * from idempotency_keys limit 3000;
+        create trigger refill after delete on idempotency_keys when not exists (select 1 from idempotency_keys)
+        begin insert into idempotency_keys select * from spare; end";
+    sqlx::raw_sql(refill).execute(&pool).await.unwrap();
+    tokio::task::block_in_place(|| {
+        let mut purge = AtTerminal::start(&program, &["purge", "--yes"]);
+        purge.read_until("000 removed");
+        kill(Pid::from_raw(purge.process.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+        purge.read_until("the next purge removes the rest");
+        assert_eq!(purge.end(), (Some(130), String::new()));
+    });
+    sqlx::raw_sql("drop trigger refill").execute(&pool).await.unwrap();
+    let left = sqlite::number(&pool, "select count(*) from idempotency_keys").await;
+    assert!(left > 0 && left < 12_000, "{left}");
+    assert_eq!(program.says(&["purge", "--yes"]), format!("removed {left} records\n"));
+}
+
+/// The commands of the session, each with what it prints.
+fn session(page: &str) -> Vec<(String, String)> {
+    let text = page.split("```console\n").nth(1).and_then(|rest| rest.split("```").next()).expect("it has a session");
+    let step = |step: &str| {
+        // A backslash continues a command on the next line.
+        let (end, _) = step.match_indices('\n').find(|(end, _)| !step[..*end].ends_with('\\'))?;
+        Some((step[..end].to_owned(), step[end + 1..].to_owned()))
+    };
+    format!("\n{text}").split("\n$ ").skip(1).filter_map(|text| step(&format!("{}\n", text.trim_end()))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_session_in_the_guide_is_what_happens() {
+    let (_program, store, folder) = on_sqlite().await;
+    claimed(&store, &id("tenant-42", "8e03978e-40d5-43e8-bc93-6894a57f9324"), Duration::ZERO).await;
+    // Cut short two hours ago, and kept for a day.
+    let aged = "update idempotency_keys set created_at = created_at - 7530000, lease_until = lease_until - 7510000,
+        expires_at = unixepoch() * 1000 + 78870000";
+    sqlite::run(&folder.pool().await, aged).await;
+
+    let program = Path::new(env!("CARGO_BIN_EXE_idempotency")).parent().unwrap();
+    let mut path = OsString::from(program);
+    path.push(":");
+    path.push(env::var_os("PATH").unwrap());
+    let page = fs::read_to_string(root().join("docs/operating.md")).unwrap();
+    let steps = session(&page);
+    assert!(steps.len() > 3, "{steps:?}");
+    let mut before = String::new();
+    for (command, expected) in steps {
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("{before}{command}")).env("PATH", &path).current_dir(folder.path());
+        let ran = tokio::task::block_in_place(|| shell.output().unwrap());
+        let said = String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap();
+        assert_eq!(said, expected, "$ {command}");
+        if command.starts_with("export ") {
+            before.push_str(&format!("{command}\n"));
+        }
+    }
+}

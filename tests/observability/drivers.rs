@@ -1,0 +1,142 @@
+//! The drivers of the stores log no key, scope or response either.
+
+use std::{env, io::Write, process::Command, sync::Arc};
+
+use http::Extensions;
+use tower_idempotency::{
+    IdempotencyKey, MySqlStore, PostgresStore, Scope, Store,
+    store::{Claimed, Committed, Fenced, Filter, RecordId, State, Token},
+};
+
+use super::{Log, SECRET};
+use crate::support::{
+    calls::{DAY, LONG, answer, claim, until},
+    fresh::Fresh,
+    mysql, postgres,
+    sql::{Home, SqlPool, SqlStore},
+};
+
+#[tokio::test]
+async fn no_store_logs_a_key_scope_or_response() {
+    for kind in ["memory", "wrapped", "mysql", "postgres", "redis", "sqlite"] {
+        let store = Fresh::of(kind);
+        let (log, _guard) = Log::start();
+        make_each_call(&store).await;
+        assert_no_secret(&log);
+    }
+}
+
+#[tokio::test]
+async fn statements_that_are_sent_as_text_log_no_values_on_connections_of_the_application() {
+    let mysql = mysql::Server::shared().database().await;
+    let postgres = postgres::Server::shared().database().await;
+    let (mysql, postgres) = (mysql.pool(2).await, postgres.pool(2).await);
+    let stores: [(&dyn SqlPool, Arc<dyn SqlStore>); 2] = [
+        (&mysql, Arc::new(MySqlStore::new(mysql.clone()).own_connections(0))),
+        (&postgres, Arc::new(PostgresStore::new(postgres.clone()).own_connections(0).without_prepared_statements())),
+    ];
+    for (pool, store) in stores {
+        store.migrate().await.unwrap();
+        let (log, _guard) = Log::start();
+        make_each_call(&store).await;
+        commit(pool, &*store).await;
+        assert_eq!(store.list(&Filter::new().scope(Scope::new(SECRET)), None, 9).await.unwrap().records.len(), 2);
+        assert!(log.text().contains("by the handler"), "the application's statements are still logged");
+        assert_no_secret(&log);
+    }
+}
+
+#[tokio::test]
+async fn a_commit_that_a_shutdown_cuts_off_logs_no_values() {
+    let database = postgres::Server::shared().database().await;
+    let cut_off = move || {
+        let (log, _guard) = Log::start();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let pool = database.application_pool(3).await;
+            let store = pool.store();
+            store.migrate().await.unwrap();
+            pool.run(
+                "create function stall() returns trigger language plpgsql as $$ begin perform pg_sleep(600); end $$;
+                 create trigger stall after update on idempotency_keys execute function stall()",
+            )
+            .await;
+            let asleep =
+                "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'";
+            tokio::select! {
+                () = commit(&pool, &*store) => panic!("it has committed"),
+                () = until("it is under way", async || (pool.number(asleep).await == 1).then_some(())) => {}
+            }
+        });
+        drop(runtime);
+        assert_no_secret(&log);
+    };
+    tokio::task::spawn_blocking(cut_off).await.unwrap();
+}
+
+/// `tracing` passes events to `log` only in a process that never had a subscriber, so this starts one.
+#[tokio::test]
+async fn an_application_with_the_crate_log_keeps_its_log_and_gets_no_values() {
+    struct Logger(Log);
+    impl log::Log for Logger {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+        fn log(&self, record: &log::Record<'_>) {
+            writeln!(self.0.clone(), "{}", record.args()).unwrap();
+        }
+        fn flush(&self) {}
+    }
+    if env::var_os("ALONE_WITH_LOG").is_none() {
+        let mut alone = Command::new(env::current_exe().unwrap());
+        let output = alone.arg("an_application_with_the_crate_log").env("ALONE_WITH_LOG", "1").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        return assert!(text.contains("ok. 1 passed"), "{text}");
+    }
+    let log = Log::default();
+    log::set_logger(Box::leak(Box::new(Logger(log.clone())))).unwrap();
+    log::set_max_level(log::LevelFilter::Trace);
+    for home in Home::each().await {
+        let pool = home.pool(2).await;
+        let store = pool.store();
+        store.migrate().await.unwrap();
+        commit(&*pool, &*store).await;
+        let later = format!("select 'later on {:?}'", home.kind);
+        pool.run(&later).await;
+        until("it is logged", async || log.text().contains(&later).then_some(())).await;
+    }
+    assert_no_secret(&log);
+}
+
+async fn commit(pool: &dyn SqlPool, store: &dyn SqlStore) {
+    let ((id, token), mut prepared) = (claimed(store).await, Extensions::new());
+    let mut transaction = store.prepare(&id, token, &mut prepared);
+    pool.write(&prepared, "select 'by the handler'").await.unwrap();
+    assert_eq!(transaction.commit(&answer(SECRET), DAY).await.unwrap(), Committed::Applied);
+}
+
+async fn claimed(store: &(impl Store + ?Sized)) -> (RecordId, Token) {
+    let claim = claim();
+    let key = IdempotencyKey::new(&format!("{SECRET}-{}", claim.token.as_uuid())).unwrap();
+    let id = RecordId::new(Scope::new(SECRET), key);
+    assert!(matches!(store.claim(&id, &claim).await.unwrap(), Claimed::Acquired { .. }));
+    (id, claim.token)
+}
+
+async fn make_each_call(store: &impl Store) {
+    let (id, token) = claimed(store).await;
+    assert_eq!(store.renew(&id, token, LONG, Some(&answer(SECRET))).await.unwrap(), Fenced::Applied);
+    assert_eq!(store.complete(&id, token, &answer(SECRET), DAY).await.unwrap(), Fenced::Applied);
+    assert_eq!(store.lookup(&id).await.unwrap().unwrap().state, State::Completed(answer(SECRET)));
+    let (id, token) = claimed(store).await;
+    assert_eq!(store.release(&id, token).await.unwrap(), Fenced::Applied);
+    let (id, token) = claimed(store).await;
+    assert_eq!(store.complete(&id, token, &answer(SECRET), Default::default()).await.unwrap(), Fenced::Applied);
+    store.purge(10).await.unwrap();
+}
+
+fn assert_no_secret(log: &Log) {
+    let hexadecimal: String = SECRET.bytes().map(|byte| format!("{byte:02x}")).collect();
+    let text = log.text().to_lowercase().replace(r"\\x", "").replace(r"\x", "");
+    assert_eq!(text.lines().find(|line| line.contains(SECRET) || line.contains(&hexadecimal)), None);
+}

@@ -1,0 +1,114 @@
+//! Requests as senders make them: keys in the body, webhooks, retries that are built anew, and other protocols.
+
+mod agentic_commerce;
+mod deliveries;
+mod iceberg;
+mod key_source;
+mod option_pairs;
+mod semantic;
+mod status;
+mod webhooks;
+
+#[path = "../checks/senders/src/recipes/lambda.rs"]
+mod lambda;
+
+/// The examples of `docs/senders.md`.
+mod recipes {
+    pub(super) mod iceberg;
+    pub(super) mod status;
+    pub(super) mod teams;
+}
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{Router, routing::any};
+use http::{HeaderMap, Request, StatusCode, request::Parts};
+use serde_json::Value;
+use tokio::sync::Notify;
+use tower::ServiceExt;
+use tower_idempotency::{Attempt, IdempotencyLayer, Scope, Store};
+
+use crate::support::{
+    fresh::{Fresh, fresh_store},
+    sockets::{Answer, Http, Runs, Server, serve},
+};
+
+type Line<'a> = (&'a str, &'a str);
+
+const KEY: Line<'_> = ("idempotency-key", "k");
+const JSON: Line<'_> = ("content-type", "application/json");
+/// Makes the handler wait for its gate.
+const HOLD: Line<'_> = ("x-hold", "");
+
+fn layer() -> IdempotencyLayer<Fresh> {
+    layer_on(&fresh_store())
+}
+
+fn layer_on<S: Store + Clone>(store: &S) -> IdempotencyLayer<S> {
+    IdempotencyLayer::new(store.clone()).store_timeout(Duration::from_secs(60))
+}
+
+fn caller(head: &Parts) -> Option<Scope> {
+    Some(head.headers.get("x-caller").map_or("tenant", |name| name.to_str().unwrap()).into())
+}
+
+/// A server whose handler responds with the status in `x-status` or 201, and with what it has seen.
+struct Shop {
+    app: Router,
+    server: Server,
+    runs: Runs,
+    gate: Arc<Notify>,
+}
+
+impl Shop {
+    async fn open(layer: IdempotencyLayer<impl Store>) -> Self {
+        Self::with(|routes| routes.route_layer(layer)).await
+    }
+
+    async fn with(guard: impl FnOnce(Router) -> Router) -> Self {
+        let (runs, gate) = (Runs::default(), Arc::new(Notify::new()));
+        let (counter, opened) = (runs.clone(), Arc::clone(&gate));
+        let handler = move |attempt: Option<Attempt>, headers: HeaderMap, body: String| async move {
+            let mut seen = serde_json::json!({ "run": counter.count(), "body": body });
+            if headers.contains_key(HOLD.0) {
+                opened.notified().await;
+            }
+            if let Some(attempt) = attempt {
+                (seen["key"], seen["attempt"]) = (attempt.key().as_str().into(), attempt.number().into());
+                if headers.contains_key("x-gateway") {
+                    // The step fails, so each attempt calls the gateway.
+                    let failed = attempt.step("charge", async |key| Err::<(), _>(key)).await;
+                    let Err(tower_idempotency::StepError::Failed(key)) = failed else { panic!("{failed:?}") };
+                    seen["gateway"] = key.into();
+                }
+            }
+            let status = headers.get("x-status").map_or(&b"201"[..], |status| status.as_bytes());
+            (StatusCode::from_bytes(status).unwrap(), seen.to_string())
+        };
+        let app = guard(Router::new().route("/{*path}", any(handler)));
+        Self { server: serve(app.clone()).await, app, runs, gate }
+    }
+
+    fn send(&self, method: &str, path: &str, lines: &[Line<'_>], body: &str) -> impl Future<Output = Answer> + use<> {
+        let request = Request::builder().method(method).uri(self.server.uri(path));
+        let request = lines.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
+        let response = Http::each()[0].send(request.body(body.to_owned().into()).unwrap());
+        async { response.await.unwrap() }
+    }
+
+    fn post(&self, lines: &[Line<'_>], body: &str) -> impl Future<Output = Answer> + use<> {
+        self.send("POST", "/pay", lines, body)
+    }
+
+    /// Lets paused time pass, posts without a socket, and returns the number of runs.
+    async fn runs_after(&self, hours: u64, lines: [Line<'_>; 2]) -> usize {
+        tokio::time::advance(Duration::from_secs(hours * 3600)).await;
+        let request = lines.iter().fold(Request::post("/pay"), |request, (name, value)| request.header(*name, *value));
+        assert_eq!(self.app.clone().oneshot(request.body(String::new()).unwrap()).await.unwrap().status(), 201);
+        self.runs.total()
+    }
+}
+
+fn json(response: &Answer) -> Value {
+    serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("{response:?}"))
+}

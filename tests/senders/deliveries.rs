@@ -1,0 +1,98 @@
+//! What real senders of webhooks deliver: handshakes, unusual IDs, batches and large bodies.
+
+use tower_idempotency::{KeySource, KeySyntax};
+
+use super::{recipes::teams::per_team, *};
+
+const FORGED: Line<'_> = ("x-forged", "");
+
+fn webhook(id: KeySource) -> IdempotencyLayer<Fresh> {
+    layer().webhook("webhook/chat", id, |head, _| !head.headers.contains_key(FORGED.0))
+}
+
+fn in_header() -> KeySource {
+    KeySource::header("webhook-id".parse().unwrap())
+}
+
+/// Delivers an event that has to run, and a duplicate that must not. Returns its key.
+async fn book(shop: &Shop, lines: &[Line<'_>], body: &str) -> String {
+    let first = shop.post(lines, body).await;
+    assert!(first.status == 201 && !first.is_replay(), "{body}: {first:?}");
+    assert!(shop.post(lines, body).await.is_replay(), "{body}");
+    json(&first)["key"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn a_verified_handshake_without_an_id_reaches_the_handler() {
+    for source in [KeySource::json("/id"), KeySource::json_fields(["/id", "/time"]), in_header()] {
+        let layer = webhook(source);
+        let (plain, guarded) = (Shop::open(layer.clone()).await, Shop::open(layer.clone().guard_keyless()).await);
+        let strict = Shop::open(layer.require_key()).await;
+        for (run, body) in (1..).zip([r#"{"challenge":"c"}"#, r#"{"id":""}"#, "", ""]) {
+            assert_eq!(plain.post(&[FORGED], body).await.problem(), "bad-signature");
+            assert_eq!(json(&plain.post(&[], body).await), serde_json::json!({ "run": run, "body": body }));
+            assert_eq!(json(&guarded.post(&[], body).await)["attempt"], 1);
+            assert_eq!(strict.post(&[], body).await.problem(), "key-missing");
+        }
+        assert_eq!((guarded.runs.total(), strict.runs.total()), (4, 0));
+    }
+}
+
+#[tokio::test]
+async fn an_id_may_have_any_parts_and_each_names_its_own_event() {
+    let shop = Shop::open(webhook(KeySource::json_fields(["/id", "/part"]))).await;
+    let long = ["a", "b"].map(|end| format!(r#""{}{end}""#, "x".repeat(2000)));
+    for part in [r#""é""#, r#""è""#, r#""""#, r#"" ""#, r#""\t""#, "true", "false", "1.5", "1.6", &long[0], &long[1]]
+    {
+        book(&shop, &[], &format!(r#"{{"id":"e","part":{part}}}"#)).await;
+        assert!(shop.post(&[], &format!(r#"{{"retry":2,"part":{part},"id":"e"}}"#)).await.is_replay(), "{part}");
+    }
+    // Without one of its parts, the rest of an ID does not tell events apart.
+    for body in [r#"{"id":"e","customer":1}"#, r#"{"id":"e","customer":2}"#] {
+        book(&shop, &[], body).await;
+    }
+    assert_eq!(shop.post(&[], r#"{"id":"e","part":{}}"#).await.problem(), "key-malformed");
+}
+
+#[tokio::test]
+async fn an_id_keeps_its_stored_form_in_every_source() {
+    const DIGEST: &str = "sha256-47b6dfa944b20fb881450e4aca5b8af33997b99999af59529e9ab097aa955f99";
+    for (id, key) in [("a:1", "a:1"), ("Müller", DIGEST)] {
+        for (source, body) in [
+            (KeySource::json("/id"), format!(r#"{{"id":"{id}"}}"#)),
+            (KeySource::json_any(["/ID", "/id"]), format!(r#"{{"id":"{id}"}}"#)),
+            (KeySource::form("id"), format!("id={id}")),
+            (in_header(), String::new()),
+        ] {
+            assert_eq!(book(&Shop::open(webhook(source)).await, &[("webhook-id", id)], &body).await, key);
+        }
+    }
+    let long = "x".repeat(300);
+    let shop = Shop::open(webhook(in_header()).key_syntax(KeySyntax::new().max_length(300))).await;
+    assert_eq!(book(&shop, &[("webhook-id", &long)], "").await, long);
+}
+
+#[tokio::test]
+async fn a_batch_is_refused_and_never_acknowledged_for_its_first_event() {
+    let shop = Shop::open(webhook(KeySource::json("/statuses/0/id"))).await;
+    assert_eq!(book(&shop, &[], r#"{"statuses":[{"id":"a"}]}"#).await, "a");
+    let batch = shop.post(&[], r#"{"statuses":[{"id":"a"},{"id":"b"}]}"#).await;
+    assert!(batch.status == 400 && batch.text().contains("several events"), "{batch:?}");
+}
+
+#[tokio::test]
+async fn a_delivery_that_axum_accepts_is_not_too_large() {
+    let (shop, id) = (Shop::open(webhook(in_header())).await, [("webhook-id", "1")]);
+    assert_eq!(shop.post(&id, &" ".repeat(2 << 20)).await.status, 201);
+    let own = Shop::open(layer().request_limit(10).webhook("webhook/chat", in_header(), |_, _| true)).await;
+    assert_eq!(own.post(&id, "eleven bytes").await.problem(), "body-too-large");
+}
+
+#[tokio::test]
+async fn one_route_books_an_event_once_for_each_tenant() {
+    let shop = Shop::open(per_team(webhook(in_header()))).await;
+    for (path, is_replay) in [("/hooks/review", false), ("/hooks/deploy", false), ("/hooks/deploy", true)] {
+        assert_eq!(shop.send("POST", path, &[("webhook-id", "1")], "").await.is_replay(), is_replay);
+    }
+    assert_eq!(shop.runs.total(), 2);
+}

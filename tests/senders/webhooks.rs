@@ -1,0 +1,82 @@
+//! The webhook preset. `checks/senders` runs it with real signatures.
+
+use tower_idempotency::{KeySource, MemoryStore, Once};
+
+use super::*;
+
+const ID: Line<'_> = ("webhook-id", "msg_1");
+const SIGNED: Line<'_> = ("x-signed", "");
+
+fn webhook<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
+    layer.webhook("tenant", KeySource::header(ID.0.parse().unwrap()), |head, _| head.headers.contains_key(SIGNED.0))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_webhook_is_remembered_for_35_days() {
+    let shop = Shop::open(webhook(IdempotencyLayer::new(MemoryStore::new()))).await;
+    for (hours, runs) in [(0, 1), (35 * 24 - 1, 1), (2, 2)] {
+        assert_eq!(shop.runs_after(hours, [ID, SIGNED]).await, runs);
+    }
+}
+
+#[tokio::test]
+async fn a_failed_event_runs_again_with_a_new_body_until_it_gets_2xx() {
+    let shop = Shop::open(webhook(layer())).await;
+    for (attempt, status) in (1..).zip(["500", "404", "302", "503", "200"]) {
+        assert_eq!(json(&shop.post(&[ID, SIGNED, ("x-status", status)], status).await)["attempt"], attempt);
+    }
+    let duplicate = shop.send("POST", "/pay?retry=5", &[ID, SIGNED, JSON], "later").await;
+    assert!(duplicate.status == 200 && duplicate.is_replay());
+}
+
+#[tokio::test]
+async fn an_unsigned_delivery_neither_uses_up_an_id_nor_reads_its_response() {
+    let store = fresh_store();
+    for (records, layer) in [webhook(layer_on(&store)), webhook(layer_on(&store)).key_headers([ID.0.parse().unwrap()])]
+        .into_iter()
+        .enumerate()
+    {
+        let shop = Shop::open(layer).await;
+        for (method, lines) in [("POST", &[ID][..]), ("POST", &[]), ("PUT", &[ID])] {
+            assert_eq!(shop.send(method, "/pay", lines, "").await.problem(), "bad-signature");
+        }
+        assert_eq!((store.len().await, shop.runs.total()), (records, 0));
+        assert_eq!(json(&shop.post(&[ID, SIGNED], "").await)["attempt"], 1);
+    }
+}
+
+#[tokio::test]
+async fn a_duplicate_gets_2xx_only_after_the_event_is_done_even_without_a_stored_response() {
+    let shop = Shop::open(webhook(layer().response_limit(1).wait(Duration::from_millis(1)))).await;
+    let first = tokio::spawn(shop.post(&[ID, SIGNED, HOLD], ""));
+    shop.runs.reach(1).await;
+    assert_eq!(shop.post(&[ID, SIGNED], "").await.problem(), "in-flight");
+    shop.gate.notify_one();
+    assert_eq!(first.await.unwrap().status, 201);
+    assert_eq!(shop.post(&[ID, SIGNED], "").await.status, 200);
+    assert_eq!(shop.runs.total(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_duplicate_waits_for_a_running_event() {
+    let shop = Shop::open(webhook(IdempotencyLayer::new(MemoryStore::new()))).await;
+    let held = Request::post("/pay").header(ID.0, ID.1).header(SIGNED.0, "").header(HOLD.0, "");
+    tokio::spawn(shop.app.clone().oneshot(held.body(String::new()).unwrap()));
+    shop.runs.reach(1).await;
+    let finish = async {
+        tokio::time::sleep(Duration::from_secs(9)).await;
+        shop.gate.notify_one();
+    };
+    assert_eq!(tokio::join!(shop.runs_after(0, [ID, SIGNED]), finish).0, 1);
+}
+
+#[tokio::test]
+async fn events_that_were_booked_without_the_preset_stay_booked() {
+    let layer = layer().scope(caller);
+    Shop::open(layer.clone()).await.post(&[KEY], "first").await;
+    Once::from(layer.clone()).key("tenant", ID.1).run(async |_| Ok::<_, ()>(())).await.unwrap();
+    let shop = Shop::open(webhook(layer)).await;
+    for id in [KEY.1, ID.1] {
+        assert!(shop.post(&[(ID.0, id), SIGNED], "second").await.is_replay());
+    }
+}
