@@ -266,16 +266,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs the vectors of RFC 8785 in $TOWER_IDEMPOTENCY_VECTORS/jcs"]
     fn public_vectors_have_their_canonical_form() {
         // The one number in these documents that no double holds exactly, and the double that is meant.
         const INEXACT: (&str, &str) = ("333333333.33333329", "333333333.3333333");
-        let vectors = env::var_os("TOWER_IDEMPOTENCY_VECTORS").map(PathBuf::from);
-        let folder =
-            vectors.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../shared/vectors")).join("jcs");
-        if !folder.is_dir() {
-            println!("SKIPPED: there is no folder {}", folder.display());
-            return;
-        }
+        let vectors = env::var_os("TOWER_IDEMPOTENCY_VECTORS").expect("TOWER_IDEMPOTENCY_VECTORS names a folder");
+        let folder = PathBuf::from(vectors).join("jcs");
+        assert!(folder.is_dir(), "there is no folder {}", folder.display());
         let mut checked = 0;
         for input in fs::read_dir(folder.join("input")).unwrap() {
             let input = input.unwrap().path();
