@@ -1,12 +1,26 @@
-//! Guides to this crate, page by page.
+//! Guides to this crate, page by page. The [glossary](crate#glossary) explains their terms.
+//!
+//! # Choose a mode
+//!
+//! The layer always handles duplicates and lost connections. The modes differ in what happens if your process dies
+//! after the handler has done its work and before the response is stored.
+//!
+//! | your handler | use | after a crash |
+//! | --- | --- | --- |
+//! | does nothing that a rare second run would harm | plain mode, with any store | the retry runs the handler again |
+//! | writes in one transaction, with sqlx 0.9 | [transactional mode](transactions) | the writes and the response both exist, or neither |
+//! | commits its own transactions, with any driver | [receipts] | the retry skips the transactions that have committed |
+//! | calls a payment gateway or another service | [steps](gateways), in any mode | the retry skips finished calls, and repeats an unfinished one with the same key |
+//!
+//! In every mode, [choose a store](stores), [set a scope](tenants), and follow the [set-up for production](production).
+//!
+//! # All pages
 //!
 //! * Build: [options and behaviour](behaviour), [choosing a store](stores), [transactional mode](transactions),
-//!   [receipts in your own transaction](receipts),
-//!   [external gateways](gateways), [work that nobody retries](recovery),
-//!   [scoping tenants](tenants), [messages, jobs and tools](work),
-//!   [HTML forms](forms), [webhooks, gRPC and other senders](senders),
-//!   [layer order](layers), [clients and their retries](clients), [recipes for other libraries](recipes).
-//! * Other frameworks: [actix-web](actix).
+//!   [receipts in your own transaction](receipts), [external gateways](gateways), [work that nobody retries](recovery),
+//!   [scoping tenants](tenants), [messages, jobs and tools](work), [HTML forms](forms),
+//!   [webhooks, gRPC and other senders](senders), [layer order](layers), [clients and their retries](clients).
+//! * Integrate: [actix-web](actix), [poem and salvo](frameworks), [recipes for other libraries](recipes).
 //! * Run: [running in production](production), [operating a service](operating),
 //!   [metrics, spans and events](observability), [migrating keys](migrating), [upgrading this crate](upgrading).
 //! * Evaluate: [what is guaranteed](guarantees), [what is tested](tested), [what it costs](costs),
@@ -38,6 +52,11 @@ pub mod costs {}
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/forms.md")]
 pub mod forms {}
+
+// `checks/frameworks` compiles and runs its examples.
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("../docs/frameworks.md")]
+pub mod frameworks {}
 
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("../docs/gateways.md")]

@@ -9,10 +9,12 @@ mod semantic;
 mod status;
 mod webhooks;
 
+#[rustfmt::skip]
 #[path = "../checks/senders/src/recipes/lambda.rs"]
 mod lambda;
 
-/// The examples of `docs/senders.md`.
+/// The examples of `docs/senders.md`, with lines that are short enough for that page.
+#[rustfmt::skip]
 mod recipes {
     pub(super) mod iceberg;
     pub(super) mod status;

@@ -1,5 +1,7 @@
 //! HTML forms with tower-sessions, from a client with cookies and from Chromium.
 
+/// The example of `docs/forms.md`, with lines that are short enough for that page.
+#[rustfmt::skip]
 mod recipe;
 
 use std::{fs, process::Command, time::Duration};

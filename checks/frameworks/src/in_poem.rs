@@ -1,4 +1,4 @@
-//! poem's bridge for layers hands them requests of a type of its own; its bridge for services takes the layer.
+//! The adapter for poem that `docs/frameworks.md` prints.
 
 use std::{convert::Infallible, io, sync::Arc};
 
@@ -14,24 +14,36 @@ use tower_idempotency::{Body, IdempotencyLayer, Store};
 
 type PoemBody = BoxBody<bytes::Bytes, io::Error>;
 
-/// Guards an endpoint, such as a `Route`. It goes on when its client goes away.
-pub fn guard<S: Store>(layer: &IdempotencyLayer<S>, endpoint: impl Endpoint + 'static) -> impl Endpoint + 'static {
+/// Guards an endpoint, such as a `Route`. It continues when its client disconnects.
+pub fn guard<S: Store>(
+    layer: &IdempotencyLayer<S>,
+    endpoint: impl Endpoint + 'static,
+) -> impl Endpoint + 'static {
     let endpoint = Arc::new(endpoint);
     let service = service_fn(move |request: http::Request<Body<PoemBody>>| {
         let endpoint = Arc::clone(&endpoint);
         async move {
             let (mut head, body) = request.into_parts();
-            let (local, remote) = head.extensions.remove::<(LocalAddr, RemoteAddr)>().expect("put in below");
+            let (local, remote) = head
+                .extensions
+                .remove::<(LocalAddr, RemoteAddr)>()
+                .expect("`before` adds them");
             let head = RequestParts::from((head, local, remote, Scheme::HTTP));
-            // An error of poem is an answer: 404, 422. As an error of Tower it would count as a run that was cut short.
+            // poem's errors, such as 404, must become responses. An error of the
+            // service would interrupt the run.
             let response = endpoint
-                .get_response(Request::from_parts(head, BoxBody::new(body.map_err(io::Error::other)).into()))
+                .get_response(Request::from_parts(
+                    head,
+                    BoxBody::new(body.map_err(io::Error::other)).into(),
+                ))
                 .await;
             Ok::<http::Response<PoemBody>, Infallible>(response.into())
         }
     });
-    // poem takes only bodies whose errors have a type of their own.
-    let service = layer.layer(service).map_response(|response| response.map(|body| body.map_err(io::Error::other)));
+    // poem does not accept a body whose error is boxed.
+    let service = layer
+        .layer(service)
+        .map_response(|response| response.map(|body| body.map_err(io::Error::other)));
     service.compat().before(|mut request| async move {
         let addresses = (request.local_addr().clone(), request.remote_addr().clone());
         request.extensions_mut().insert(addresses);

@@ -1,4 +1,4 @@
-//! salvo's bridge takes the layer once the body that it gives on is made salvo's again.
+//! The adapters for salvo that `docs/frameworks.md` prints.
 
 use std::io;
 
@@ -13,20 +13,24 @@ use tower::{Layer, ServiceBuilder, ServiceExt, service_fn};
 use tower_http::map_request_body::MapRequestBodyLayer;
 use tower_idempotency::{Body, IdempotencyLayer, Store};
 
-/// Guards the handlers behind a hoop. salvo ends them when their client goes away, so that the key is abandoned then, and the
-/// retry is told that it is attempt 2.
+/// Guards the handlers behind a hoop. salvo drops them when their client disconnects,
+/// so the retry then runs as attempt 2.
 pub fn hoop<S: Store>(layer: &IdempotencyLayer<S>) -> impl Handler {
-    let to_salvo =
-        |body: Body<ReqBody>| ReqBody::Boxed { inner: Box::pin(body.map_err(Into::into)), fuse_config: None };
-    // salvo takes only bodies whose errors have a type of their own.
+    let to_salvo = |body: Body<ReqBody>| ReqBody::Boxed {
+        inner: Box::pin(body.map_err(Into::into)),
+        fuse_config: None,
+    };
+    // salvo does not accept a body whose error is boxed.
     ServiceBuilder::new()
-        .map_response(|response: http::Response<Body<_>>| response.map(|body| body.map_err(io::Error::other)))
+        .map_response(|response: http::Response<Body<_>>| {
+            response.map(|body| body.map_err(io::Error::other))
+        })
         .layer(layer.clone())
         .layer(MapRequestBodyLayer::new(to_salvo))
         .compat::<ReqBody>()
 }
 
-/// Guards a function over HTTP as a handler of its own. It goes on when its client goes away.
+/// Turns a function into a guarded handler. It continues when its client disconnects.
 pub fn goal<S, F>(
     layer: &IdempotencyLayer<S>,
     handler: impl Fn(http::Request<Bytes>) -> F + Clone + Send + Sync + 'static,
@@ -44,6 +48,8 @@ where
             Ok::<_, io::Error>(response.map(Full::<Bytes>::from))
         }
     });
-    let service = layer.layer(service).map_response(|response| response.map(|body| body.map_err(io::Error::other)));
+    let service = layer
+        .layer(service)
+        .map_response(|response| response.map(|body| body.map_err(io::Error::other)));
     TowerServiceCompat::<ReqBody, _, _, _>::compat(service)
 }

@@ -14,8 +14,15 @@ use axum::{
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome, Store};
 
-/// `old` is your layer as it is. `new` is not transactional yet, and has `recommended` and the scope.
-fn during_migration(routes: Router, old: IdempotencyLayer<impl Store>, new: IdempotencyLayer<impl Store>) -> Router {
+// Its lines are short enough for the page that prints it.
+#[rustfmt::skip]
+/// `old` is your layer as it is. `new` is not transactional yet, and has
+/// `recommended` and the scope.
+fn during_migration(
+    routes: Router,
+    old: IdempotencyLayer<impl Store>,
+    new: IdempotencyLayer<impl Store>,
+) -> Router {
     // The steps belong to the old layer, so it decides about a failure.
     let new = new.outcome(|response| match response.status.as_u16() {
         408 | 500.. => Outcome::Interrupted,
@@ -26,7 +33,8 @@ fn during_migration(routes: Router, old: IdempotencyLayer<impl Store>, new: Idem
 
 #[tokio::test]
 async fn a_first_scope_forgets_neither_a_response_nor_a_finished_step() {
-    let function = include_str!("new_scope.rs").split("\n\n").find(|item| item.starts_with("/// `old`")).unwrap();
+    let function = include_str!("new_scope.rs").split("#[rustfmt::skip]\n").nth(1).unwrap();
+    let function = function.split("\n\n").next().unwrap();
     assert!(crate::docs::readme::read("docs/upgrading.md").contains(function));
 
     let (store, charges) = (Arc::new(MemoryStore::new()), Arc::new(AtomicU32::new(0)));

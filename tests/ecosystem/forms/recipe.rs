@@ -11,9 +11,16 @@ use uuid::Uuid;
 
 const VISITOR: &str = "__Host-visitor";
 
-pub fn guard(forms: Router, store: impl Store, sessions: SessionManagerLayer<impl SessionStore + Clone>) -> Router {
+pub fn guard(
+    forms: Router,
+    store: impl Store,
+    sessions: SessionManagerLayer<impl SessionStore + Clone>,
+) -> Router {
     let idempotency = IdempotencyLayer::new(store).form("key").scope_cookie(VISITOR);
-    forms.route_layer(sessions).route_layer(idempotency).route_layer(from_fn(mark_visitor))
+    forms
+        .route_layer(sessions)
+        .route_layer(idempotency)
+        .route_layer(from_fn(mark_visitor))
 }
 
 /// Put this into each form that you show.
@@ -24,12 +31,17 @@ pub fn hidden_field() -> String {
 /// Gives a browser its cookie together with its first form.
 async fn mark_visitor(request: Request, next: Next) -> Response {
     let cookies = request.headers().get_all(header::COOKIE);
-    let is_known = cookies.iter().any(|line| String::from_utf8_lossy(line.as_bytes()).contains(VISITOR));
+    let is_known = cookies
+        .iter()
+        .any(|line| String::from_utf8_lossy(line.as_bytes()).contains(VISITOR));
     let is_new = request.method() == Method::GET && !is_known;
     let mut response = next.run(request).await;
     if is_new {
-        let cookie = format!("{VISITOR}={}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age=31536000", Uuid::new_v4());
-        response.headers_mut().append(header::SET_COOKIE, cookie.parse().expect("it is printable"));
+        let attributes = "Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age=31536000";
+        let cookie = format!("{VISITOR}={}; {attributes}", Uuid::new_v4());
+        response
+            .headers_mut()
+            .append(header::SET_COOKIE, cookie.parse().expect("it is printable"));
     }
     response
 }

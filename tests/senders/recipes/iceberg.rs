@@ -7,9 +7,13 @@ pub fn iceberg<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
         .methods([Method::POST, Method::DELETE])
         .key_syntax(KeySyntax::new().uuid_only())
         .on_abandoned(OnAbandoned::Refuse)
-        .outcome(
-            |response| if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(response) },
-        )
+        .outcome(|response| {
+            if response.status.is_server_error() {
+                Outcome::Interrupted
+            } else {
+                Outcome::of(response)
+            }
+        })
         .rejection_response(|rejection, response| {
             if response.status() == StatusCode::CONFLICT {
                 *response.status_mut() = match rejection.retry_after() {
@@ -17,9 +21,14 @@ pub fn iceberg<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
                     None => StatusCode::INTERNAL_SERVER_ERROR,
                 };
             }
-            let error =
-                json!({"code": response.status().as_u16(), "type": rejection.name(), "message": rejection.detail()});
+            let error = json!({
+                "code": response.status().as_u16(),
+                "type": rejection.name(),
+                "message": rejection.detail(),
+            });
             *response.body_mut() = json!({"error": error}).to_string().into();
-            response.headers_mut().insert("content-type", HeaderValue::from_static("application/json"));
+            response
+                .headers_mut()
+                .insert("content-type", HeaderValue::from_static("application/json"));
         })
 }

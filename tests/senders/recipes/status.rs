@@ -9,20 +9,37 @@ use axum::{
     routing::get,
 };
 use http::{HeaderMap, Method, StatusCode};
-use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, Profile, Scope, Store, store::RecordId};
+use tower_idempotency::{
+    IdempotencyKey, IdempotencyLayer, KeyStatus, Profile, Scope, Store, store::RecordId,
+};
 
-pub fn with_status(routes: Router, layer: IdempotencyLayer<impl Store>, limit: Duration) -> Router {
-    let layer = layer.require_key().scope(|request| request.extensions.get::<Scope>().cloned());
+pub fn with_status(
+    routes: Router,
+    layer: IdempotencyLayer<impl Store>,
+    limit: Duration,
+) -> Router {
+    let layer =
+        layer.require_key().scope(|request| request.extensions.get::<Scope>().cloned());
     let accept = from_fn(move |request: Request, next: Next| async move {
-        let limit = if request.method() == Method::POST { limit } else { Duration::MAX };
+        let limit =
+            if request.method() == Method::POST { limit } else { Duration::MAX };
         let response = tokio::time::timeout(limit, next.run(request)).await;
         response.map_err(|_| (StatusCode::ACCEPTED, [("location", "/status")]))
     });
-    routes.route_layer(layer.clone()).route_layer(accept).route("/status", get(status).with_state(layer))
+    routes
+        .route_layer(layer.clone())
+        .route_layer(accept)
+        .route("/status", get(status).with_state(layer))
 }
 
-async fn status<S: Store>(layer: State<IdempotencyLayer<S>>, scope: Extension<Scope>, headers: HeaderMap) -> Response {
-    let Ok(key) = IdempotencyKey::parse(headers.get_all("idempotency-key"), Profile::Default) else {
+async fn status<S: Store>(
+    layer: State<IdempotencyLayer<S>>,
+    scope: Extension<Scope>,
+    headers: HeaderMap,
+) -> Response {
+    let Ok(key) =
+        IdempotencyKey::parse(headers.get_all("idempotency-key"), Profile::Default)
+    else {
         return StatusCode::BAD_REQUEST.into_response();
     };
     let response = match layer.status(&RecordId::new(scope.0, key)).await {

@@ -3,7 +3,11 @@ use std::time::Duration;
 use axum::{Router, middleware::map_response, response::Response};
 use tower_idempotency::{Fingerprinter, IdempotencyLayer, Store};
 
-pub fn for_lambda(routes: Router, layer: IdempotencyLayer<impl Store>, timeout: Duration) -> Router {
+pub fn for_lambda(
+    routes: Router,
+    layer: IdempotencyLayer<impl Store>,
+    timeout: Duration,
+) -> Router {
     let layer = layer.lease(timeout).fingerprint(Fingerprinter::new().semantic());
     routes.route_layer(layer.clone()).layer(map_response(move |response: Response| {
         let layer = layer.clone();
