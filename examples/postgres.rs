@@ -23,12 +23,14 @@ use sqlx::{PgPool, query, query_scalar, raw_sql};
 use tokio::net::TcpListener;
 use tower_idempotency::{Attempt, IdempotencyLayer, Outcome, PostgresStore, PostgresTransaction};
 
+type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
+
 const TABLES: &str = "
     create table if not exists tokens (token text primary key, user_id bigint not null, expires timestamptz not null);
     create table if not exists payments (id text primary key, user_id bigint not null, cents bigint not null)";
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<()> {
     let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres:///shop")?;
     let pool = PgPool::connect_with(PostgresStore::options(&url)?).await?;
     raw_sql(TABLES).execute(&pool).await?;
@@ -37,7 +39,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     serve(&address, Router::new().route("/v1/charges", post(pay)), pool).await
 }
 
-async fn serve(address: &str, routes: Router<PgPool>, pool: PgPool) -> Result<(), Box<dyn Error>> {
+async fn serve(address: &str, routes: Router<PgPool>, pool: PgPool) -> Result<()> {
     tracing_subscriber::fmt().init(); // Prints the layer's warnings.
     let store = PostgresStore::new(pool.clone());
     store.check().await?; // Names a missing table or right.
