@@ -45,9 +45,11 @@ fn every_guarantee_has_a_test_that_exists() {
 }
 
 #[test]
-fn the_readme_is_short() {
-    let lines = read("README.md").lines().count();
-    assert!(lines <= 180, "{lines} lines");
+fn the_first_screen_of_the_readme_has_code_and_the_commands() {
+    let first_screen = read("README.md").lines().take(40).collect::<Vec<_>>().join("\n");
+    for part in ["```rust", "cargo add ", "--no-default-features", "cargo run ", "cargo test", "./scripts/test"] {
+        assert!(first_screen.contains(part), "the first 40 lines lack {part}");
+    }
 }
 
 /// The names and texts of the pages in `docs`.
@@ -87,28 +89,71 @@ fn every_link_of_a_page_leads_somewhere() {
     }
 }
 
+/// The pages in `docs`, and the README.
+fn manual() -> impl Iterator<Item = (String, String)> {
+    pages().into_iter().chain([("README".to_owned(), read("README.md"))])
+}
+
+fn rust_examples(page: &str) -> impl Iterator<Item = &str> {
+    page.split("```rust").skip(1).filter_map(|rest| rest.split_once('\n')?.1.split("```").next())
+}
+
 #[test]
 fn the_pages_can_be_read_in_the_repository() {
-    for (name, text) in pages().into_iter().chain([("README".to_owned(), read("README.md"))]) {
+    for (name, text) in manual() {
         for published in ["docs.rs/tower-idempotency", "docs.rs/crate/tower-idempotency"] {
             assert!(!text.contains(published), "{name} links to {published}");
         }
-        for example in text.split("```rust").skip(1).filter_map(|rest| rest.split("```").next()) {
-            assert!(!example.contains("\n# "), "{name} has lines that only rustdoc hides: {example}");
+        for line in rust_examples(&text).flat_map(str::lines) {
+            assert!(!line.starts_with("# "), "{name} has a line that only rustdoc hides: {line}");
         }
     }
 }
 
 #[test]
-fn the_examples_for_senders_are_the_recipes_that_are_tested() {
-    let page = read("docs/senders.md");
-    let files = ["checks/senders/src/recipes", "tests/senders/recipes"]
-        .map(|folder| fs::read_dir(root().join(folder)).unwrap());
-    let recipes: Vec<_> = files.into_iter().flatten().map(|file| read(file.unwrap().path())).collect();
-    let examples: Vec<_> = page.split("```rust").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    assert_eq!(examples.len(), recipes.len());
-    for example in examples {
-        assert!(recipes.iter().any(|recipe| recipe.ends_with(example)), "no recipe ends with {example}");
+fn the_examples_fit_the_width_of_rustdoc() {
+    for (name, text) in manual() {
+        for line in rust_examples(&text).flat_map(str::lines) {
+            assert!(line.chars().count() <= 88, "{name} has a line of more than 88 columns: {line}");
+        }
+    }
+}
+
+#[test]
+fn no_page_names_a_file_that_the_package_lacks() {
+    let manifest = read("Cargo.toml");
+    let packaged = manifest.split("\ninclude = [").nth(1).and_then(|rest| rest.split(']').next()).unwrap();
+    let is_in_path = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
+    // The page on costs gives the commands of its benchmarks.
+    for (name, text) in manual().filter(|(name, _)| name != "costs") {
+        for word in text.split(|letter| !is_in_path(letter)) {
+            let path = word.trim_start_matches("../").trim_start_matches("./").trim_end_matches('.');
+            let Some((folder, _)) = path.split_once('/') else { continue };
+            // The README tells contributors how to run the tests.
+            if !folder.is_empty() && root().join(folder).is_dir() && (&*name, path) != ("README", "scripts/test") {
+                assert!(packaged.contains(&format!("\"/{folder}\"")), "{name} names {path}, which is not packaged");
+                assert!(root().join(path).exists(), "{name} names {path}, which does not exist");
+            }
+        }
+    }
+}
+
+/// The examples of these pages are not doctests, because they need other libraries or a test that calls them.
+#[test]
+fn the_examples_for_senders_and_frameworks_are_the_code_that_is_tested() {
+    let pages = [
+        ("docs/senders.md", ["checks/senders/src/recipes", "tests/senders/recipes"].as_slice()),
+        ("docs/frameworks.md", &["checks/frameworks/src"]),
+    ];
+    for (page, folders) in pages {
+        let files = folders.iter().flat_map(|folder| fs::read_dir(root().join(folder)).unwrap());
+        let files = files.map(|file| file.unwrap().path()).filter(|path| !path.ends_with("lib.rs"));
+        let without_module_docs = |text: String| match text.split_once("\n\n") {
+            Some((docs, code)) if docs.starts_with("//!") => code.to_owned(),
+            _ => text,
+        };
+        let tested: BTreeSet<_> = files.map(read).map(without_module_docs).collect();
+        assert_eq!(rust_examples(&read(page)).map(str::to_owned).collect::<BTreeSet<_>>(), tested, "{page}");
     }
 }
 
@@ -145,7 +190,7 @@ fn the_documentation_lists_the_features_of_the_manifest_in_its_order_and_what_ea
 
 #[test]
 fn every_file_that_is_linked_exists() {
-    for file in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"] {
+    for file in ["README.md", "SECURITY.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"] {
         for link in read(file).split("](").skip(1) {
             let target = link.split(')').next().unwrap();
             if !target.contains("://") && !target.starts_with('#') {

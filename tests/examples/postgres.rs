@@ -27,7 +27,8 @@ fn examples(page: &str) -> Vec<&str> {
 #[test]
 fn the_programs_are_what_the_pages_print() {
     let program = read("tests/docs/readme_server.rs");
-    assert_eq!(examples(&read("README.md")), [program.split_once("\n\n").unwrap().1]);
+    // The first example only shows the idea.
+    assert_eq!(examples(&read("README.md"))[1..], [program.split_once("\n\n").unwrap().1]);
     let (page, program) = (read("docs/production.md"), read("examples/postgres.rs"));
     assert!(examples(&page)[0].contains(".recommended()"));
     for example in examples(&page) {
