@@ -6,8 +6,8 @@
 //!
 //! * [`KeyLayer`] adds a new key to each unsafe request that has none. Put it outside of the retries, so that all
 //!   attempts have the same key.
-//! * [`RetryPolicy`], for [`tower::retry::RetryLayer`], retries requests that have a key or an idempotent method. It
-//!   does so after network errors and after statuses that mean "later", and waits as long as the server asks for.
+//! * [`RetryPolicy`], for `tower::retry::RetryLayer`, retries requests that have a key or an idempotent method. It does
+//!   so after network errors and after statuses that mean "later", and waits as long as the server asks for.
 //! * [`BufferLayer`] reads the whole response inside of the retries. So if the connection breaks during a response,
 //!   this is an error like any other, and the request is retried.
 //!

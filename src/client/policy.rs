@@ -18,7 +18,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 /// A request without a key has no lease to outlast, so it fails early.
 const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 
-/// Retries requests that are safe to retry, for [`tower::retry::RetryLayer`].
+/// Retries requests that are safe to retry, for `tower::retry::RetryLayer`.
 ///
 /// A request is safe to retry if it has a non-empty key or an idempotent method (RFC 9110, section 9.2.2). It is
 /// retried after an error of the service, such as a failed or broken connection or a timeout. It is also retried after

@@ -21,11 +21,11 @@ impl<S> IdempotencyLayer<S> {
     /// * A retry that arrives while the first request is running [waits](Self::wait) for its response. It waits for up
     ///   to 5 s longer than the [lease](Self::lease), so it also gets a response after a crash. At most [1,000
     ///   requests](Self::max_waiters) wait at the same time.
-    /// * Once a request has begun a [step](crate::Attempt::step), a [receipt](crate::Attempt::commit_once) or its
-    ///   [transaction](Self::transactional), a 5xx or 408 is not stored. The run counts as
-    ///   [interrupted](crate::Outcome::Interrupted), so the retry finishes the work. To remember this across a crash,
-    ///   the layer writes to the store once more before the first step. If a handler uses none of the three, its 500 is
-    ///   stored, because it may have charged the customer.
+    /// * Once any attempt of a request has begun a [step](crate::Attempt::step), a
+    ///   [receipt](crate::Attempt::commit_once) or its [transaction](Self::transactional), a 5xx or 408 is not stored.
+    ///   The run counts as [interrupted](crate::Outcome::Interrupted), so the retry finishes the work. To remember this
+    ///   across a crash, the layer makes one more write to the store for the first step. If a handler uses none of the
+    ///   three, its 500 is stored, because it may have charged the customer.
     /// * Until a run has begun one of the three, the statuses 400, 401, 403, 413, 415 and 422 are not stored. In the
     ///   first attempt they free the key, so the client can send a corrected request. After a step, they are stored
     ///   like any other response.
@@ -36,8 +36,8 @@ impl<S> IdempotencyLayer<S> {
     /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
     ///   work](crate::guide::recovery) that nobody retries, whose records are kept for at least seven days. Both tasks
     ///   end when the layer, its clones and its services are dropped.
-    /// * The layer [logs a warning](crate::guide::observability) about anything that can still lose a response or cause
-    ///   a second run, such as a store in memory or a request without a key.
+    /// * The layer [logs a warning](crate::guide::observability) if it notices a remaining risk of a lost response or a
+    ///   second run, such as a store in memory or a request without a key.
     ///
     /// Your own settings take precedence, whether you make them before or after this call. So do the rules of
     /// presets such as [`webhook`](Self::webhook), and an [`Outcome`](crate::Outcome)

@@ -81,8 +81,8 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// The function gets a copy of the request's head (method, URI, headers and extensions). It runs before the body is
     /// read, and before every run and every replay, so a caller who has lost a token or a permission gets no stored
-    /// response. If it returns a response, the client gets that, and no record is read or written. The store is not
-    /// touched either if the function panics, or if the client disconnects while it runs.
+    /// response. If it returns a response as its error, the client gets that response, and no record is read or
+    /// written. The store is not touched either if the function panics, or if the client disconnects while it runs.
     ///
     /// A request that the layer does not guard, such as a GET, passes without this function. So keep the check in the
     /// handler too.

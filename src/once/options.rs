@@ -142,7 +142,7 @@ impl Once {
     ///
     /// # Panics
     ///
-    /// Panics if the number is 0 or above [`MAX_PERMITS`](tokio::sync::Semaphore::MAX_PERMITS).
+    /// Panics if the number is 0 or above Tokio's `Semaphore::MAX_PERMITS`.
     #[must_use]
     #[track_caller]
     pub fn max_runs(mut self, runs: usize) -> Self {

@@ -48,8 +48,8 @@ const DEFAULT_PREFIX: &str = "idempotency:";
 
 /// The connection of a [`RedisStore`]: any connection of redis-rs that can be shared by cloning it.
 ///
-/// It has to reconnect by itself, like [`ManagedRedis`] does. [`ConnectionManager`] and [`ClusterConnection`] replace a
-/// connection that broke, but not one that went silent.
+/// It has to reconnect by itself, like [`ManagedRedis`] does. The `ConnectionManager` and the `ClusterConnection` of
+/// redis-rs replace a connection that broke, but not one that went silent.
 ///
 /// ```
 /// use tower_idempotency::{IdempotencyLayer, RedisConnection, RedisStore};

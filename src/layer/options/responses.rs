@@ -135,7 +135,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// `names` is one of two things. `HeaderNames` and `IS_LIST` exist only to accept both, and you never write them.
     ///
-    /// * A single [`HeaderName`] is added to the headers that are left out.
+    /// * A single `HeaderName` is added to the headers that are left out.
     /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces them. So **`Set-Cookie` is replayed unless
     ///   your list contains it**.
     ///

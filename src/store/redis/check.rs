@@ -70,7 +70,7 @@ pub enum RedisWarning {
     InfoRefused,
     /// The server is out of memory, so writes were not checked. New requests are refused with 503.
     OutOfMemory,
-    /// The store has a bare [`MultiplexedConnection`]. Once that breaks, every request is refused with 503 until the
+    /// The store has a bare `MultiplexedConnection`. Once that breaks, every request is refused with 503 until the
     /// process restarts. Use [`RedisStore::connect`] or one of its variants.
     NeverReconnects,
     /// The server does not report its eviction policy, as on some hosted services. Make sure that it is `noeviction`.

@@ -86,9 +86,8 @@ impl RedisStore<ManagedRedis> {
     ///
     /// `C` is one of two types. `ServerOrCluster` exists only to accept both, and you never write it.
     ///
-    /// * For one server, return a new [`MultiplexedConnection`](redis::aio::MultiplexedConnection). The store replaces
-    ///   its response timeout.
-    /// * For a cluster, return a new [`ClusterConnection`].
+    /// * For one server, return a new `redis::aio::MultiplexedConnection`. The store replaces its response timeout.
+    /// * For a cluster, return a new `redis::cluster_async::ClusterConnection`.
     ///
     /// For Sentinel, use [`connect_sentinel`](Self::connect_sentinel) instead, because a plain connection does not
     /// notice a failover in time.
