@@ -7,37 +7,35 @@
 //! A multi-row `insert ignore` decides the claims. The rows that then have a claim's own token are new only if the
 //! server reports the same number of inserted rows. A savepoint marks a handler's transaction.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, time::Duration};
 
 use sqlx::{MySql, MySqlPool, mysql::MySqlConnectOptions};
 
 use crate::store::{
     StoreError,
-    batch::Batcher,
     sql::{
-        InvalidIdentifier, SqlTransaction, TABLE,
-        connections::{Connections, DEFAULT_LIMIT},
+        InvalidIdentifier, SqlTransaction,
+        connections::Connections,
         identifier,
-        receipts::try_reading,
-        server::{Isolation, open_pool},
+        receipts::{ReceiptTable, check_migrated, try_reading},
+        server::{Isolation, ServerStore, open_pool},
     },
     url::Address,
 };
 
 mod adapter;
-mod completions;
-mod forgetting;
+mod calls;
+mod claims;
 mod protocol;
 mod receipts;
+mod records;
 mod repair;
 mod schema;
 mod session;
 mod statements;
-mod tokens;
 mod transaction;
 
-use session::Table;
-use statements::START;
+use session::{MySqlDialect, Table};
 
 /// The transaction of a guarded run under [`MySqlStore`].
 ///
@@ -46,9 +44,13 @@ use statements::START;
 /// use axum::http::StatusCode;
 /// use tower_idempotency::{MySqlTransaction, TransactionError};
 ///
-/// async fn create_charge(transaction: MySqlTransaction, body: String) -> Result<(StatusCode, String), TransactionError> {
+/// async fn create_charge(
+///     transaction: MySqlTransaction,
+///     body: String,
+/// ) -> Result<(StatusCode, String), TransactionError> {
 ///     let mut tx = transaction.begin().await?;
-///     sqlx::query("insert into charges (what) values (?)").bind(&body).execute(&mut *tx).await?;
+///     let insert = sqlx::query("insert into charges (what) values (?)");
+///     insert.bind(&body).execute(&mut *tx).await?;
 ///     Ok((StatusCode::CREATED, body))
 /// }
 /// # let _: axum::Router = axum::Router::new().route("/", axum::routing::post(create_charge));
@@ -59,20 +61,18 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// Stores records in a table of MariaDB 10.6, MySQL 8.0 or newer, so the promises of this crate hold across processes
 /// and crashes.
 ///
-/// MySQL accepts passwords only over TLS or with RSA. Enable one of sqlx's `tls-…` features or `mysql-rsa` in your own
-/// manifest.
+/// MySQL accepts passwords only over TLS or with RSA. For TLS, enable the feature `tls-rustls` of this crate or one of
+/// sqlx's `tls-…` features. For RSA, enable sqlx's feature `mysql-rsa`.
 ///
 /// Create one store for your application and clone it. Clones share the pool and the batches.
 ///
 /// ```no_run
 /// use axum::{Router, http::StatusCode, routing::post};
-/// use sqlx::{ConnectOptions, mysql::{MySqlConnectOptions, MySqlPoolOptions}};
+/// use sqlx::MySqlPool;
 /// use tower_idempotency::{IdempotencyLayer, MySqlStore};
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// // Saves each transaction of a handler a round trip. See "Logs".
-/// let options = "mysql://localhost/shop".parse::<MySqlConnectOptions>()?.disable_statement_logging();
-/// let pool = MySqlPoolOptions::new().max_connections(10).connect_with(options).await?;
+/// let pool = MySqlPool::connect("mysql://localhost/shop").await?;
 /// let store = MySqlStore::new(pool);
 /// store.migrate().await?;
 ///
@@ -86,9 +86,14 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// # Logs
 ///
 /// The text of the statements contains scopes, keys and responses as hexadecimal digits, so the store turns off sqlx's
-/// statement log on its own connections. If it is on for your pool, the store sends these values separately there, in a
-/// prepared statement. That takes one more round trip for the transaction of a handler. The server's general log contains
-/// the values in any case, and its slow query log and process list do unless you set [`hide_values`](Self::hide_values).
+/// statement log on its own connections. The commit of a handler's transaction uses a connection of your pool, and the
+/// store keeps it out of `tracing`. It cannot do that for a logger of the `log` crate. So if such a logger listens to
+/// sqlx, the store sends the values separately in a prepared statement, which costs one more round trip. It does the
+/// same when it has to borrow a connection from your pool. To avoid both, call `disable_statement_logging` on the
+/// options of your pool.
+///
+/// The server's general log always contains the values. Its slow query log and process list contain them too, unless
+/// you set [`hide_values`](Self::hide_values).
 ///
 /// # Batches
 ///
@@ -96,9 +101,9 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// batch, with one round trip and one transaction.
 ///
 /// The stores on one pool share up to five [connections of their own](Self::own_connections), with the options of that
-/// pool. So handlers that hold all connections of the pool keep their keys. If the server allows no more connections, the
-/// stores use the pool. Their connections are replaced when one of them fails or the pool gets new connect options, and
-/// close with the pool or the last store.
+/// pool. Leases are renewed on those, so handlers keep their keys even if they hold all connections of the pool. If the
+/// server allows no more connections, the stores use the pool. Their own connections are all replaced when one of them
+/// fails or the pool gets new connect options, and they close with the pool or the last store.
 ///
 /// If another transaction holds the row of a write, that write waits outside of the batches, on at most one more
 /// connection for each kind. At most 4,096 writes of a kind wait. Further writes wait for room, and a request that
@@ -120,8 +125,8 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// # Sessions
 ///
 /// The store works with any time zone, `sql_mode`, character set, isolation level, `autocommit` and `completion_type`.
-/// With statement logging off, it sends only text, so poolers do not have to support prepared statements. Each message
-/// contains the comment `/* tower-idempotency */`.
+/// If statement logging is off and you do not set `hide_values`, it sends only text, so poolers do not have to support
+/// prepared statements. Each message contains the comment `/* tower-idempotency */`.
 ///
 /// Two settings matter to handlers in transactional mode. Keep `completion_type` at its default, because sqlx ends
 /// transactions with a plain `rollback`, which would begin another one. And do not set `timestamp`, because leases and
@@ -138,8 +143,8 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// # After a crash of the server
 ///
 /// With the default `innodb_flush_log_at_trx_commit = 1`, every acknowledged write survives. With 2, a power failure
-/// erases the last second, and with 0, a crash of the server does too. A retry then runs again and does not see that it
-/// is a rerun.
+/// erases the last second, and with 0, a crash of the server does too. A retry of an erased request then runs as if it
+/// were the first attempt.
 ///
 /// Leases depend on the server's wall clock. If the clock jumps, leases end early or late by the same amount.
 ///
@@ -149,34 +154,32 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// as `create table`. Otherwise the writes before it are committed even though the client gets 503, and its retry runs
 /// as the next attempt.
 ///
-/// After a deadlock, the server has rolled the transaction back. Later writes of the handler never commit, because its
-/// session is read-only and without `autocommit` until the run ends, and the run is interrupted.
+/// After a deadlock, the server rolls the transaction back, and the run is interrupted. Later writes of the handler
+/// never commit, because its session is read-only and has `autocommit` off until the run ends.
 ///
 /// # Settings
 ///
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use sqlx::{ConnectOptions, mysql::{MySqlConnectOptions, MySqlPoolOptions}};
+/// use sqlx::MySqlPool;
 /// use tower_idempotency::{Isolation, MySqlStore};
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// let options = "mysql://localhost/shop".parse::<MySqlConnectOptions>()?.disable_statement_logging();
-/// let pool = MySqlPoolOptions::new().max_connections(20).connect_with(options).await?;
+/// let pool = MySqlPool::connect("mysql://localhost/shop").await?;
 /// let store = MySqlStore::new(pool)
 ///     .schema("payments")?
 ///     .table("request_keys")?
 ///     .statement_time(Duration::from_secs(2))
 ///     .isolation(Isolation::ReadCommitted);
-/// // The table was created by your own migration, with the statement that `store.ddl()` returns.
+/// // Your own migration has created the table, with the SQL from `store.ddl()`.
 /// store.check().await?;
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone)]
 pub struct MySqlStore {
-    table: Table,
-    writes: Arc<Batcher<Table>>,
+    body: ServerStore<MySqlDialect>,
 }
 
 impl MySqlStore {
@@ -184,18 +187,7 @@ impl MySqlStore {
     /// with [`migrate`](Self::migrate). This opens no connection.
     #[must_use]
     pub fn new(pool: MySqlPool) -> Self {
-        let table = Table {
-            schema: None,
-            table: TABLE.to_owned(),
-            statement_time: Duration::from_secs(5),
-            hides_values: false,
-            resolved: Arc::default(),
-            purge_cursor: Arc::default(),
-            connections: Connections::shared(&pool, DEFAULT_LIMIT),
-            begin: START.to_owned(),
-            transaction_pool: Connections::shared(&pool, 0),
-        };
-        Self { writes: Arc::new(Batcher::new(table.clone())), table }
+        Self { body: ServerStore::new(&pool, MySqlDialect::default()) }
     }
 
     /// Connects to a URL such as `mysql://shop@db/shop?ssl-mode=verify_identity`, for applications without a pool of this
@@ -210,20 +202,22 @@ impl MySqlStore {
 
     /// Reads a URL as [`connect`](Self::connect) does, for a pool of your own.
     ///
-    /// It accepts the URLs of hosting providers, JDBC and Prisma. One that asks for TLS in any spelling, such as `ssl=true`,
-    /// requires TLS, whereas sqlx would ignore that parameter. What sqlx cannot do is logged as a warning.
+    /// It accepts the URLs of hosting providers, JDBC and Prisma. If the URL asks for TLS in any spelling, such as
+    /// `ssl=true`, the options require TLS, whereas sqlx would ignore that parameter. If it asks for something that
+    /// sqlx cannot do, a warning is logged.
     ///
     /// # Errors
     ///
-    /// Fails if the URL is invalid. The error quotes nothing of it.
+    /// Fails if the URL is invalid. The error does not quote the URL, because it may contain a password.
     pub fn options(url: &str) -> Result<MySqlConnectOptions, StoreError> {
         Address::options(url)
     }
 
     /// Keeps keys and responses out of the text of statements, which the server shows in its slow log and its list of
-    /// sessions. Default: the text contains them.
+    /// sessions. By default, the text contains them.
     ///
-    /// Each call then takes one more round trip, with a prepared statement. The general log still shows its value.
+    /// With this option, the store sends them ahead in a prepared statement, so each call takes one more round trip.
+    /// The server's general log still shows them.
     #[must_use]
     pub fn hide_values(self) -> Self {
         self.change(|own| own.hides_values = true)
@@ -253,9 +247,9 @@ impl MySqlStore {
 
     /// Sets how many connections the store may open beside those of the pool, from 0 to 1,000. Default: 5.
     ///
-    /// Stores with the same pool and number share these connections. One of them is only for renewals, so with 1, all
-    /// other calls use the pool. With 0, renewals do too, and **handlers that hold all connections of the pool for a whole
-    /// lease lose their keys**.
+    /// Stores with the same pool and number share these connections. One of them is reserved for renewing leases, so if
+    /// you set 1, all other calls use the pool. If you set 0, renewals use the pool too, and **handlers that hold all
+    /// connections of the pool for a whole lease lose their keys**.
     ///
     /// # Panics
     ///
@@ -263,15 +257,15 @@ impl MySqlStore {
     #[must_use]
     #[track_caller]
     pub fn own_connections(self, limit: u32) -> Self {
-        let connections = Connections::shared(&self.table.connections.application, limit);
-        self.change(|own| own.connections = connections)
+        Self { body: self.body.own_connections(limit) }
     }
 
     /// Sets the time limit for the statements of a batch or of one part of a purge. If they take longer, their
     /// connection is closed. Default: 5 s. Long responses get one more second per MiB.
     ///
-    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease. A
-    /// renewal waits for an eighth of its lease at most, but at least 500 ms, and is then sent on a new connection.
+    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease.
+    /// Renewals do not wait that long. After an eighth of the lease, or 500 ms if that is longer, they are sent again
+    /// on a new connection.
     ///
     /// # Panics
     ///
@@ -279,34 +273,32 @@ impl MySqlStore {
     #[must_use]
     #[track_caller]
     pub fn statement_time(self, longest: Duration) -> Self {
-        assert!(!longest.is_zero(), "the statement time must be above zero");
-        self.change(|own| own.statement_time = longest)
+        Self { body: self.body.statement_time(longest) }
     }
 
     /// Sets the isolation level for the transactions of handlers. Default: that of the session, which is repeatable
     /// read unless you changed it.
     #[must_use]
-    pub fn isolation(mut self, level: Isolation) -> Self {
-        self.table.begin = format!("set transaction isolation level {}; {START}", level.name());
-        self
+    pub fn isolation(self, level: Isolation) -> Self {
+        Self { body: self.body.adjust(|own| own.isolation = Some(level)) }
     }
 
     /// Creates the table if it does not exist. Any number of instances can do this at the same time.
-    /// It also adds the keys and indexes that a swapped or restored table has lost, while writes go on.
+    /// If the table was swapped or restored without its keys or indexes, this adds them without blocking writes.
     ///
     /// # Errors
     ///
     /// Fails if the server does or is too old, if the user may not create a table, or if a table with this name belongs
     /// to another application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        self.table.migrate().await?;
-        self.table.repair(false).await
+        self.body.table.migrate().await?;
+        self.body.table.repair(false).await
     }
 
     /// Returns the statement that [`migrate`](Self::migrate) runs, for your own migrations. You can run it repeatedly.
     #[must_use]
     pub fn ddl(&self) -> String {
-        self.table.ddl()
+        self.body.table.ddl()
     }
 
     /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
@@ -316,28 +308,44 @@ impl MySqlStore {
     ///
     /// Fails if the server does or is too old, or if the table is missing, belongs to another application or has a newer format.
     /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
-    /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
+    /// its table, and the error names the missing one. If there is a table of receipts, the store also needs `select`
+    /// on that table.
     pub async fn check(&self) -> Result<(), StoreError> {
-        self.table.check().await?;
-        self.table.check_receipts_right().await?;
+        self.body.table.check().await?;
+        self.body.table.check_receipts_right().await?;
         try_reading(self).await
     }
 
-    pub(crate) fn with_transaction_pool(mut self, pool: &MySqlPool) -> Self {
-        self.table.transaction_pool = Connections::shared(pool, 0);
-        self
+    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once).
+    /// That table is named like the table of records, with the suffix `_receipts`. Any number of instances can do this
+    /// at the same time.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same reasons as [`migrate`](Self::migrate).
+    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
+        self.body.table.migrate().await?;
+        self.body.table.repair(true).await?;
+        check_migrated(self.body.table.find_receipts().await?, &self.body.table.receipts_name())
     }
 
-    fn change(mut self, change: impl FnOnce(&mut Table)) -> Self {
-        change(&mut self.table);
-        self.table.resolved = Arc::default();
-        self.writes = Arc::new(Batcher::new(self.table.clone()));
-        self
+    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    #[must_use]
+    pub fn receipts_ddl(&self) -> String {
+        self.body.table.receipts_ddl()
+    }
+
+    pub(crate) fn with_transaction_pool(self, pool: &MySqlPool) -> Self {
+        Self { body: self.body.adjust(|own| own.transaction_pool = Connections::shared(pool, 0)) }
+    }
+
+    fn change(self, change: impl FnOnce(&mut Table)) -> Self {
+        Self { body: self.body.change(change) }
     }
 }
 
 impl fmt::Debug for MySqlStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MySqlStore").field("table", &self.table.name()).finish_non_exhaustive()
+        f.debug_struct("MySqlStore").field("table", &self.body.table.name()).finish_non_exhaustive()
     }
 }

@@ -12,23 +12,22 @@ use sqlx::{PgPool, Postgres, postgres::PgConnectOptions};
 
 use crate::store::{
     StoreError,
-    batch::Batcher,
     sql::{
-        InvalidIdentifier, SqlTransaction, TABLE,
-        connections::{Connections, DEFAULT_LIMIT},
+        InvalidIdentifier, SqlTransaction,
+        connections::Connections,
         identifier,
-        receipts::try_reading,
-        server::{Isolation, open_pool},
+        receipts::{ReceiptTable, check_migrated, try_reading},
+        server::{Isolation, ServerStore, open_pool},
     },
     url::Address,
 };
 
 mod adapter;
-mod forgetting;
 mod function;
 mod pooler;
 mod protocol;
 mod receipts;
+mod records;
 mod repair;
 mod schema;
 mod session;
@@ -36,7 +35,7 @@ mod statements;
 mod transaction;
 
 use protocol::Protocol;
-use session::Table;
+use session::{PgDialect, Table};
 
 /// The transaction of a guarded run under [`PostgresStore`].
 ///
@@ -45,9 +44,13 @@ use session::Table;
 /// use axum::http::StatusCode;
 /// use tower_idempotency::{PostgresTransaction, TransactionError};
 ///
-/// async fn create_charge(transaction: PostgresTransaction, body: String) -> Result<(StatusCode, String), TransactionError> {
+/// async fn create_charge(
+///     transaction: PostgresTransaction,
+///     body: String,
+/// ) -> Result<(StatusCode, String), TransactionError> {
 ///     let mut tx = transaction.begin().await?;
-///     sqlx::query("insert into charges (what) values ($1)").bind(&body).execute(&mut *tx).await?;
+///     let insert = sqlx::query("insert into charges (what) values ($1)");
+///     insert.bind(&body).execute(&mut *tx).await?;
 ///     Ok((StatusCode::CREATED, body))
 /// }
 /// # let _: axum::Router = axum::Router::new().route("/", axum::routing::post(create_charge));
@@ -62,11 +65,11 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 ///
 /// ```no_run
 /// use axum::{Router, http::StatusCode, routing::post};
-/// use sqlx::postgres::PgPoolOptions;
+/// use sqlx::PgPool;
 /// use tower_idempotency::{IdempotencyLayer, PostgresStore};
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// let pool = PgPoolOptions::new().max_connections(10).connect("postgres://localhost/shop").await?;
+/// let pool = PgPool::connect("postgres://localhost/shop").await?;
 /// let store = PostgresStore::new(pool);
 /// store.migrate().await?;
 ///
@@ -95,12 +98,12 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 /// # Connections
 ///
 /// The stores on one pool share up to five [connections of their own](Self::own_connections), with the options of that
-/// pool. So handlers that hold all connections of the pool keep their keys. If the server allows no more connections, the
-/// stores use the pool. Their connections are replaced when one of them fails or the pool gets new connect options, and
-/// close with the pool or the last store.
+/// pool. Leases are renewed on those, so handlers keep their keys even if they hold all connections of the pool. If the
+/// server allows no more connections, the stores use the pool. Their own connections are all replaced when one of them
+/// fails or the pool gets new connect options, and they close with the pool or the last store.
 ///
 /// The store sends prepared statements, as sqlx does for your own queries. Behind PgBouncer in transaction mode, set
-/// `max_prepared_statements` there (from 1.21 on). With an older one, use session mode, or see
+/// `max_prepared_statements` there (from 1.21 on). With an older PgBouncer, use session mode, or see
 /// [`without_prepared_statements`](Self::without_prepared_statements). The store works with any session settings.
 ///
 /// # After a crash of the server
@@ -116,11 +119,11 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use sqlx::postgres::PgPoolOptions;
+/// use sqlx::PgPool;
 /// use tower_idempotency::{Isolation, PostgresStore};
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// let pool = PgPoolOptions::new().max_connections(20).connect("postgres://localhost/shop").await?;
+/// let pool = PgPool::connect("postgres://localhost/shop").await?;
 /// let store = PostgresStore::new(pool)
 ///     .schema("payments")?
 ///     .table("request_keys")?
@@ -128,16 +131,14 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 ///     .purge_time(Duration::from_millis(200))
 ///     .statement_time(Duration::from_secs(2))
 ///     .isolation(Isolation::ReadCommitted);
-/// // The table was created by your own migration, with the statements that `store.ddl()` returns.
+/// // Your own migration has created the table, with the SQL from `store.ddl()`.
 /// store.check().await?;
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone)]
 pub struct PostgresStore {
-    table: Table,
-    purge_time: Duration,
-    writes: Arc<Batcher<Table>>,
+    body: ServerStore<PgDialect>,
 }
 
 impl PostgresStore {
@@ -145,22 +146,7 @@ impl PostgresStore {
     /// [`migrate`](Self::migrate). This opens no connection.
     #[must_use]
     pub fn new(pool: PgPool) -> Self {
-        let table = Table {
-            schema: None,
-            table: TABLE.to_owned(),
-            protocol: Protocol::Prepared,
-            statement_time: Duration::from_secs(5),
-            hides_values: false,
-            resolved: Arc::default(),
-            timed_out: Arc::default(),
-            purge_cursor: Arc::default(),
-            connections: Connections::shared(&pool, DEFAULT_LIMIT),
-            begin: "start transaction".to_owned(),
-            takes_roles: Arc::default(),
-            restore_writes: Arc::default(),
-            transaction_pool: Connections::shared(&pool, 0),
-        };
-        Self { writes: Arc::new(Batcher::new(table.clone())), table, purge_time: Duration::from_secs(1) }
+        Self { body: ServerStore::new(&pool, PgDialect::new()) }
     }
 
     /// Connects to a URL such as `postgres://shop@db/shop?sslmode=verify-full`, for applications without a pool of this
@@ -171,7 +157,7 @@ impl PostgresStore {
     /// Fails if the URL is invalid, or if the server cannot be reached or refuses the connection.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
         let store = Self::new(open_pool(Self::options(url)?).await?);
-        if store.table.loses_statements().await? {
+        if store.body.table.loses_statements().await? {
             tracing::warn!(
                 target: "tower_idempotency",
                 "the pooler does not keep prepared statements, so the store sends text, which the server may log"
@@ -183,20 +169,22 @@ impl PostgresStore {
 
     /// Reads a URL as [`connect`](Self::connect) does, for a pool of your own.
     ///
-    /// It accepts the URLs of hosting providers, JDBC and Prisma. One that asks for TLS in any spelling, such as `ssl=true`,
-    /// requires TLS, whereas sqlx would ignore that parameter. What sqlx cannot do is logged as a warning.
+    /// It accepts the URLs of hosting providers, JDBC and Prisma. If the URL asks for TLS in any spelling, such as
+    /// `ssl=true`, the options require TLS, whereas sqlx would ignore that parameter. If it asks for something that
+    /// sqlx cannot do, a warning is logged.
     ///
     /// # Errors
     ///
-    /// Fails if the URL is invalid. The error quotes nothing of it.
+    /// Fails if the URL is invalid. The error does not quote the URL, because it may contain a password.
     pub fn options(url: &str) -> Result<PgConnectOptions, StoreError> {
         Address::options(url)
     }
 
     /// Keeps keys and responses out of the text of statements, which the server shows in its slow log and its list of
-    /// sessions. Default: the commit of a handler's transaction contains them.
+    /// sessions. By default, the text that commits a handler's transaction contains them.
     ///
-    /// That commit then takes one more round trip. Set `log_parameter_max_length = 0`, or the server logs parameters too.
+    /// With this option, that commit takes one more round trip. Also set `log_parameter_max_length = 0` on the server,
+    /// because it otherwise logs the parameters of statements too.
     #[must_use]
     pub fn hide_values(self) -> Self {
         self.change(|own| own.hides_values = true)
@@ -234,14 +222,14 @@ impl PostgresStore {
     /// server may log them.
     #[must_use]
     pub fn without_prepared_statements(self) -> Self {
-        self.change(|own| own.protocol = Protocol::Text)
+        self.change(|own| own.dialect.protocol = Protocol::Text)
     }
 
     /// Sets how many connections the store may open beside those of the pool, from 0 to 1,000. Default: 5.
     ///
-    /// Stores with the same pool and number share these connections. One of them is only for renewals, so with 1, all
-    /// other calls use the pool. With 0, renewals do too, and **handlers that hold all connections of the pool for a whole
-    /// lease lose their keys**.
+    /// Stores with the same pool and number share these connections. One of them is reserved for renewing leases, so if
+    /// you set 1, all other calls use the pool. If you set 0, renewals use the pool too, and **handlers that hold all
+    /// connections of the pool for a whole lease lose their keys**.
     ///
     /// # Panics
     ///
@@ -249,15 +237,15 @@ impl PostgresStore {
     #[must_use]
     #[track_caller]
     pub fn own_connections(self, limit: u32) -> Self {
-        let connections = Connections::shared(&self.table.connections.application, limit);
-        self.change(|own| own.connections = connections)
+        Self { body: self.body.own_connections(limit) }
     }
 
     /// Sets the time limit for the statement of a batch. If it takes longer, its connection is closed. Default: 5 s.
     /// Long responses get one more second per MiB.
     ///
-    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease. A
-    /// renewal waits for an eighth of its lease at most, but at least 500 ms, and is then sent on a new connection.
+    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease.
+    /// Renewals do not wait that long. After an eighth of the lease, or 500 ms if that is longer, they are sent again
+    /// on a new connection.
     ///
     /// # Panics
     ///
@@ -265,8 +253,7 @@ impl PostgresStore {
     #[must_use]
     #[track_caller]
     pub fn statement_time(self, longest: Duration) -> Self {
-        assert!(!longest.is_zero(), "the statement time must be above zero");
-        self.change(|own| own.statement_time = longest)
+        Self { body: self.body.statement_time(longest) }
     }
 
     /// Sets the time limit for one batch of a purge, from 1 ms to 1 h. If a batch takes longer, the server stops it,
@@ -277,26 +264,25 @@ impl PostgresStore {
     /// Panics if the time is below 1 ms or above 1 h.
     #[must_use]
     #[track_caller]
-    pub fn purge_time(mut self, longest: Duration) -> Self {
+    pub fn purge_time(self, longest: Duration) -> Self {
         let bounds = Duration::from_millis(1)..=Duration::from_secs(60 * 60);
         assert!(bounds.contains(&longest), "the purge time must be from 1 ms to 1 h, not {longest:?}");
-        self.purge_time = longest;
-        self
+        Self { body: self.body.adjust(|own| own.dialect.purge_time = longest) }
     }
 
     /// Sets the isolation level for the transactions of handlers. Default: that of the database, which is read
     /// committed unless you changed it.
     ///
-    /// Above read committed, a handler that runs longer than a third of its lease cannot commit, because the renewal of
-    /// the lease changes the record after the snapshot of the transaction. The client gets 503, and a retry runs again.
+    /// At a level above read committed, a handler that runs longer than a third of its lease cannot commit, because the
+    /// renewal of the lease changes the record after the snapshot of the transaction. The client gets 503, and a retry
+    /// runs again.
     #[must_use]
-    pub fn isolation(mut self, level: Isolation) -> Self {
-        self.table.begin = format!("begin isolation level {}", level.name());
-        self
+    pub fn isolation(self, level: Isolation) -> Self {
+        Self { body: self.body.adjust(|own| own.isolation = Some(level)) }
     }
 
     /// Creates the table and its index if they do not exist. Any number of instances can do this at the same time.
-    /// It also adds the keys and indexes that a swapped or restored table has lost, while writes go on.
+    /// If the table was swapped or restored without its keys or indexes, this adds them without blocking writes.
     ///
     /// If the role owns the table and may do so, this also creates the function `{table}_complete_1`. It saves a round
     /// trip in transactional mode, and everything works without it.
@@ -306,8 +292,8 @@ impl PostgresStore {
     /// Fails if the database does, if the role may not create a table, or if a table with this name belongs to another
     /// application or has a newer format.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        self.table.migrate().await?;
-        self.table.repair(false).await
+        self.body.table.migrate().await?;
+        self.body.table.repair(false).await
     }
 
     /// Returns the statements that create the table and its index, for your own migrations. You can run them
@@ -315,7 +301,7 @@ impl PostgresStore {
     /// the schema exists.
     #[must_use]
     pub fn ddl(&self) -> String {
-        self.table.ddl()
+        self.body.table.ddl()
     }
 
     /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
@@ -325,38 +311,59 @@ impl PostgresStore {
     ///
     /// Fails if the server does, or if the table is missing, belongs to another application or has a newer format.
     /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
-    /// its table, and the error names the missing one. If there is a table of receipts, it needs `select` on that.
-    /// It also fails behind a pooler that would lose the prepared statements of the store.
+    /// its table, and the error names the missing one. If there is a table of receipts, the store also needs `select`
+    /// on that table. It also fails behind a pooler that would lose the prepared statements of the store.
     pub async fn check(&self) -> Result<(), StoreError> {
-        self.table.resolve().await?;
-        if self.table.protocol == Protocol::Prepared && self.table.loses_statements().await? {
+        self.body.table.resolve().await?;
+        if self.body.table.dialect.protocol == Protocol::Prepared && self.body.table.loses_statements().await? {
             return Err(StoreError::unavailable(pooler::CURE));
         }
-        self.table.check().await?;
-        self.table.check_foreign_keys().await?;
+        self.body.table.check().await?;
+        self.body.table.check_foreign_keys().await?;
         try_reading(self).await
     }
 
-    pub(crate) fn with_transaction_pool(mut self, pool: &PgPool) -> Self {
-        self.table.transaction_pool = Connections::shared(pool, 0);
-        self.table.takes_roles = Arc::default();
-        self.table.restore_writes = Arc::default();
-        self
+    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once).
+    /// That table is named like the table of records, with the suffix `_receipts`. Any number of instances can do this
+    /// at the same time.
+    ///
+    /// The first call also adds an index to the table of records. If that table is large, the index is built
+    /// concurrently, so writes are not blocked.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same reasons as [`migrate`](Self::migrate).
+    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
+        self.body.table.migrate().await?;
+        self.body.table.repair(true).await?;
+        check_migrated(self.body.table.find_receipts().await?, &self.body.table.receipts_name())
     }
 
-    fn change(mut self, change: impl FnOnce(&mut Table)) -> Self {
-        change(&mut self.table);
-        self.table.resolved = Arc::default();
-        self.writes = Arc::new(Batcher::new(self.table.clone()));
-        self
+    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    #[must_use]
+    pub fn receipts_ddl(&self) -> String {
+        self.body.table.receipts_ddl()
+    }
+
+    pub(crate) fn with_transaction_pool(self, pool: &PgPool) -> Self {
+        let body = self.body.adjust(|own| {
+            own.transaction_pool = Connections::shared(pool, 0);
+            own.dialect.takes_roles = Arc::default();
+            own.dialect.restore_writes = Arc::default();
+        });
+        Self { body }
+    }
+
+    fn change(self, change: impl FnOnce(&mut Table)) -> Self {
+        Self { body: self.body.change(change) }
     }
 }
 
 impl fmt::Debug for PostgresStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PostgresStore")
-            .field("table", &self.table.name())
-            .field("protocol", &self.table.protocol)
+            .field("table", &self.body.table.name())
+            .field("protocol", &self.body.table.dialect.protocol)
             .finish_non_exhaustive()
     }
 }

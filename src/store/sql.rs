@@ -47,8 +47,9 @@ pub(crate) fn identifier(name: &str) -> Result<String, InvalidIdentifier> {
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn run() {
 /// let pool = SqlitePool::connect_lazy("sqlite:shop.db").unwrap();
-/// let error: InvalidIdentifier = SqliteStore::new(pool).table("Idempotency Keys").unwrap_err();
-/// assert!(error.to_string().starts_with("\"Idempotency Keys\" is not a valid table or schema name"));
+/// let store = SqliteStore::new(pool);
+/// let error: InvalidIdentifier = store.table("My Keys").unwrap_err();
+/// assert!(error.to_string().starts_with("\"My Keys\" is not a valid table"));
 /// # }
 /// # run();
 /// # }
@@ -122,8 +123,9 @@ pub(crate) fn cause(error: &StoreError) -> Option<&Error> {
     iter::successors(error.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
 }
 
-/// Corrects the error of a claim. A rejected claim is refused for good, so only errors about its own scope and key count
-/// as that. Anything else may be repaired, such as a missing partition or a trigger that fails.
+/// Corrects the error of a claim. A client is told not to retry a rejected claim, so only an error about the claim's
+/// own scope or key counts as a rejection. An operator can repair anything else, such as a missing partition or a
+/// trigger that fails.
 pub(crate) fn failed_claim(error: StoreError, is_about_values: fn(&Error) -> bool) -> StoreError {
     match cause(&error).map(is_about_values) {
         Some(true) => error.into_rejected(),
@@ -199,7 +201,7 @@ pub(crate) fn missing(store: &str, table: &str, source: Option<Error>) -> Explai
 /// A database error with advice for the developer.
 #[derive(Debug)]
 pub(crate) struct Explained {
-    /// Text, because a failing `main` prints the `Debug` output of its error.
+    /// The advice is kept as text, because a failing `main` prints the `Debug` output of its error.
     pub(crate) advice: String,
     /// The error from the database, if there was one.
     pub(crate) source: Option<Error>,
@@ -247,7 +249,9 @@ impl StdError for Explained {
 ///     }
 /// }
 ///
-/// async fn create_charge(transaction: SqlTransaction<sqlx::Sqlite>) -> Result<&'static str, Failure> {
+/// async fn create_charge(
+///     transaction: SqlTransaction<sqlx::Sqlite>,
+/// ) -> Result<&'static str, Failure> {
 ///     let mut tx = transaction.begin().await?;
 ///     sqlx::query("insert into charges default values").execute(&mut *tx).await?;
 ///     Ok("charged")

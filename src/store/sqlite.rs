@@ -21,7 +21,10 @@ use sqlx::{
 use crate::store::{
     StoreError,
     batch::Batcher,
-    sql::{InvalidIdentifier, SqlTransaction, TABLE, identifier, receipts::try_reading},
+    sql::{
+        InvalidIdentifier, SqlTransaction, TABLE, identifier,
+        receipts::{ReceiptTable, check_migrated, try_reading},
+    },
 };
 
 mod adapter;
@@ -45,9 +48,13 @@ use file::{Settings, Table};
 /// use axum::http::StatusCode;
 /// use tower_idempotency::{SqliteTransaction, TransactionError};
 ///
-/// async fn create_charge(transaction: SqliteTransaction, body: String) -> Result<(StatusCode, String), TransactionError> {
+/// async fn create_charge(
+///     transaction: SqliteTransaction,
+///     body: String,
+/// ) -> Result<(StatusCode, String), TransactionError> {
 ///     let mut tx = transaction.begin().await?;
-///     sqlx::query("insert into charges (what) values ($1)").bind(&body).execute(&mut *tx).await?;
+///     let insert = sqlx::query("insert into charges (what) values ($1)");
+///     insert.bind(&body).execute(&mut *tx).await?;
 ///     Ok((StatusCode::CREATED, body))
 /// }
 /// # let _: axum::Router = axum::Router::new().route("/", axum::routing::post(create_charge));
@@ -79,7 +86,7 @@ pub type SqliteTransaction = SqlTransaction<Sqlite>;
 /// The database is in WAL mode. There, a commit survives a power failure only if `pragma synchronous` is `full`,
 /// because `normal` does not wait for the disk. So the store writes on its own connection, where `synchronous` is
 /// always `full`, whatever the settings of the pool. This includes handlers' transactions. On macOS it also turns on
-/// `fullfsync`. The rest depends on the disk.
+/// `fullfsync`. Beyond that, durability depends on whether the disk really writes what it acknowledges.
 ///
 /// Do not put the file on a network file system, because WAL needs memory that all processes share.
 ///
@@ -113,14 +120,14 @@ pub type SqliteTransaction = SqlTransaction<Sqlite>;
 ///
 /// The handler must not send `commit` or `rollback`. A `commit` is refused and undoes the transaction. SQLite rolls a
 /// transaction back by itself after some errors, such as a full disk or a failed read or write. If a handler ignores
-/// such an error, it cannot write anything more, and its response is not stored: its retry runs as the next
-/// attempt. To ensure this, the store sets a commit hook on the connection that writes.
+/// such an error, it cannot write anything more, and its response is not stored. The record is abandoned, so a retry
+/// runs as the next attempt. To ensure this, the store sets a commit hook on the connection that writes.
 ///
 /// # Time
 ///
 /// The store uses the clock of the machine, in milliseconds. SQLite reads it once per statement. If the clock is set
-/// back, leases and retentions last longer by that much. If it is set forward, they end earlier, and a running request
-/// may be taken over. So let the clock be adjusted gradually while the application runs.
+/// back, leases and retentions last longer by that much. If it is set forward, they end earlier, and a record that is
+/// in flight may be taken over. So let the clock be adjusted gradually while the application runs.
 ///
 /// # Operators
 ///
@@ -146,7 +153,9 @@ pub type SqliteTransaction = SqlTransaction<Sqlite>;
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let file = std::env::temp_dir().join(format!("shop-{}.db", uuid::Uuid::new_v4()));
 /// let pool = SqlitePool::connect_with(SqliteStore::options(&file)).await?;
-/// let store = SqliteStore::new(pool.clone()).table("request_keys")?.lock_time(Duration::from_secs(2));
+/// let store = SqliteStore::new(pool.clone())
+///     .table("request_keys")?
+///     .lock_time(Duration::from_secs(2));
 /// store.migrate().await?;
 /// store.check().await?;
 /// # pool.close().await;
@@ -161,6 +170,18 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
+    /// Stores records in the table `idempotency_keys` of the pool's database, so handlers can write in the same
+    /// transaction. Create the table with [`migrate`](Self::migrate). This opens no connection.
+    ///
+    /// The store uses the options of the pool, but no connection from it. [`migrate`](Self::migrate) and
+    /// [`check`](Self::check) refuse a database in memory, because each connection would have its own.
+    #[must_use]
+    pub fn new(pool: SqlitePool) -> Self {
+        let (options, lock_time) = ((*pool.connect_options()).clone(), Duration::from_secs(5));
+        let settings = Settings { options, pool: pool.options().clone(), lock_time };
+        Self::with(settings, TABLE.to_owned())
+    }
+
     /// Opens the file and the table `idempotency_keys`, and creates them if they do not exist. This is all you need if
     /// your handlers write to another database.
     ///
@@ -190,25 +211,14 @@ impl SqliteStore {
     /// let pool = SqlitePool::connect_with(SqliteStore::options("shop.db")).await?;
     /// let store = SqliteStore::new(pool.clone());
     /// store.migrate().await?;
-    /// sqlx::query("create table if not exists charges (what text not null)").execute(&pool).await?;
+    /// let create = sqlx::query("create table if not exists charges (what text not null)");
+    /// create.execute(&pool).await?;
     /// # Ok(())
     /// # }
     /// ```
     #[must_use]
     pub fn options(path: impl AsRef<Path>) -> SqliteConnectOptions {
         file::options(path.as_ref())
-    }
-
-    /// Stores records in the table `idempotency_keys` of the pool's database, so handlers can write in the same
-    /// transaction. Create the table with [`migrate`](Self::migrate). This opens no connection.
-    ///
-    /// The store uses the options of the pool, but no connection from it. [`migrate`](Self::migrate) and
-    /// [`check`](Self::check) refuse a database in memory, because each connection would have its own.
-    #[must_use]
-    pub fn new(pool: SqlitePool) -> Self {
-        let (options, lock_time) = ((*pool.connect_options()).clone(), Duration::from_secs(5));
-        let settings = Settings { options, pool: pool.options().clone(), lock_time };
-        Self::with(settings, TABLE.to_owned())
     }
 
     /// Sets the name of the table. Default: `idempotency_keys`. Neither the table nor its view, `<name>_format`, may
@@ -243,7 +253,7 @@ impl SqliteStore {
     ///
     /// # Errors
     ///
-    /// Same as [`open`](Self::open).
+    /// Fails for the same reasons as [`open`](Self::open).
     pub async fn migrate(&self) -> Result<(), StoreError> {
         self.table.migrate(false).await
     }
@@ -261,11 +271,30 @@ impl SqliteStore {
     ///
     /// # Errors
     ///
-    /// Same as [`open`](Self::open). It also fails if the table is missing, if the database is not in WAL mode, if
-    /// the pool's `after_connect` lowers `synchronous`, or if there is a table of receipts that cannot be read.
+    /// Fails for the same reasons as [`open`](Self::open). It also fails if the table is missing, if the database is
+    /// not in WAL mode, if the pool's `after_connect` lowers `synchronous`, or if there is a table of receipts that
+    /// cannot be read.
     pub async fn check(&self) -> Result<(), StoreError> {
         self.table.check().await?;
         try_reading(self).await
+    }
+
+    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once).
+    /// That table is named like the table of records, with the suffix `_receipts`. Any number of instances can do this
+    /// at the same time.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same reasons as [`open`](Self::open).
+    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
+        self.table.migrate(true).await?;
+        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
+    }
+
+    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    #[must_use]
+    pub fn receipts_ddl(&self) -> String {
+        self.table.receipts_ddl()
     }
 
     fn with(settings: Settings, table: String) -> Self {

@@ -4,12 +4,156 @@
 //! the same in every server mode and character set. So nothing has to be prepared, and proxies do not have to keep
 //! prepared statements.
 
-use std::fmt::Write;
+use std::{fmt::Write, sync::Arc};
 
 use futures_util::StreamExt;
 use sqlx::{AssertSqlSafe, Either, Error, MySqlConnection, mysql::MySqlRow};
 
+use super::statements::{RESTORE, TAG, fragment};
 use crate::fingerprint::hex;
+
+/// A value in a statement.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Value<'a> {
+    Bytes(&'a [u8]),
+    Number(i64),
+    /// A value for each record, which is chosen by its token. Each pair is a token and its value.
+    ByToken(&'a [[Value<'a>; 2]]),
+}
+
+/// Statements that travel together.
+#[derive(Clone, Default)]
+pub(super) struct Message {
+    /// The quoted name of the table.
+    table: Arc<str>,
+    text: String,
+    statements: usize,
+    /// The bytes of all values, if they must stay out of the text. They are then sent ahead, in a variable.
+    hidden: Option<Vec<u8>>,
+    has_settings: bool,
+}
+
+impl Message {
+    pub(super) fn new(table: &Arc<str>, hides_values: bool) -> Self {
+        let (table, text) = (Arc::clone(table), String::with_capacity(1024));
+        Self { table, text, statements: 0, hidden: hides_values.then(Vec::new), has_settings: false }
+    }
+
+    /// Returns a message whose text is complete, and contains no keys or responses.
+    pub(super) fn plain(text: impl Into<String>) -> Self {
+        Self { text: text.into(), statements: 1, ..Self::default() }
+    }
+
+    /// Adds a statement. The values replace the placeholders of its template, in order.
+    pub(super) fn then<'a>(mut self, template: &str, values: impl IntoIterator<Item = Value<'a>>) -> Self {
+        self.statements += 1;
+        let separator = if self.statements > 1 { "; " } else { "" };
+        self.text(separator).text(TAG).fill(template, values)
+    }
+
+    /// Continues the last statement with a template.
+    pub(super) fn fill<'a>(mut self, template: &str, values: impl IntoIterator<Item = Value<'a>>) -> Self {
+        self.expand(template, &mut values.into_iter());
+        self
+    }
+
+    /// Only templates are searched, never what was written, because the name of a database may contain any character.
+    fn expand<'a>(&mut self, mut template: &str, values: &mut impl Iterator<Item = Value<'a>>) {
+        while let Some(at) = template.bytes().position(|byte| byte == b'?' || byte == b'{') {
+            self.text.push_str(&template[..at]);
+            let end = if template[at..].starts_with('?') { at } else { template.find('}').expect("braces are closed") };
+            match &template[at..=end] {
+                "?" => self.write(values.next().expect("each placeholder has a value")),
+                "{table}" => self.text.push_str(&self.table),
+                word => self.expand(fragment(word), values),
+            }
+            template = &template[end + 1..];
+        }
+        self.text.push_str(template);
+    }
+
+    fn write(&mut self, value: Value<'_>) {
+        let _ = match (value, &mut self.hidden) {
+            // In Oracle mode, an empty part of the variable would be null.
+            (Value::Bytes(bytes), Some(hidden)) if !bytes.is_empty() => {
+                let start = hidden.len() + 1;
+                hidden.extend(bytes);
+                write!(self.text, "substring(@tower_idempotency, {start}, {})", bytes.len())
+            }
+            (Value::Bytes(bytes), _) => write!(self.text, "x'{}'", hex(bytes)),
+            (Value::Number(number), _) => write!(self.text, "{number}"),
+            (Value::ByToken(cases), _) => {
+                self.text.push_str("case token");
+                cases.iter().for_each(|case| self.expand(" when ? then ?", &mut case.iter().copied()));
+                self.text.write_str(" end")
+            }
+        };
+    }
+
+    /// Appends text as it is.
+    pub(super) fn text(mut self, text: &str) -> Self {
+        self.text.push_str(text);
+        self
+    }
+
+    /// Writes each item, with a separator between them.
+    pub(super) fn join<T>(
+        self,
+        items: impl IntoIterator<Item = T>,
+        separator: &str,
+        write: impl Fn(Self, T) -> Self,
+    ) -> Self {
+        items
+            .into_iter()
+            .enumerate()
+            .fold(self, |all, (at, item)| write(all.text(if at > 0 { separator } else { "" }), item))
+    }
+
+    /// Puts text in front of everything else.
+    pub(super) fn after(mut self, text: &str) -> Self {
+        self.text.insert_str(0, text);
+        self
+    }
+
+    /// Starts the message with `SETTINGS`, whose limits are filled in.
+    pub(super) fn after_settings(self, settings: &str) -> Self {
+        Self { has_settings: true, ..self.after("; ").after(settings) }
+    }
+
+    /// Ends the message with `RESTORE`.
+    pub(super) fn restoring_settings(self) -> Self {
+        Self { has_settings: true, ..self.text("; ").text(RESTORE) }
+    }
+
+    /// Returns whether the session still has the store's settings if this message fails.
+    pub(super) fn has_settings(&self) -> bool {
+        self.has_settings
+    }
+
+    pub(super) fn hides_values(&self) -> bool {
+        self.hidden.is_some()
+    }
+
+    pub(super) fn is_one_statement(&self) -> bool {
+        self.statements == 1
+    }
+
+    /// Returns the size of the message. Hidden values count as if they were in the text, so the same limits apply.
+    pub(super) fn bytes(&self) -> usize {
+        self.text.len() + 2 * self.hidden.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Sends the statements, and returns one reply for each.
+    pub(super) async fn send(self, connection: &mut MySqlConnection) -> Result<Vec<Reply>, Error> {
+        let Some(bytes) = self.hidden.filter(|bytes| !bytes.is_empty()) else {
+            return execute(connection, self.text).await;
+        };
+        sqlx::query("set @tower_idempotency = cast(? as binary)").bind(bytes).execute(&mut *connection).await?;
+        let mut replies = execute(connection, self.text + "; set @tower_idempotency = null").await?;
+        replies.pop();
+        Ok(replies)
+    }
+}
 
 /// The reply to one statement.
 #[derive(Debug, Default)]
@@ -18,8 +162,7 @@ pub(super) struct Reply {
     pub(super) rows: Vec<MySqlRow>,
 }
 
-/// Sends statements, and returns one reply for each.
-pub(super) async fn execute(connection: &mut MySqlConnection, statements: String) -> Result<Vec<Reply>, Error> {
+async fn execute(connection: &mut MySqlConnection, statements: String) -> Result<Vec<Reply>, Error> {
     let mut stream = sqlx::raw_sql(AssertSqlSafe(statements)).fetch_many(connection);
     let mut replies = vec![Reply::default()];
     while let Some(item) = stream.next().await {
@@ -39,96 +182,4 @@ pub(super) async fn execute(connection: &mut MySqlConnection, statements: String
     }
     replies.pop();
     Ok(replies)
-}
-
-/// Sends statements that contain keys or responses. If sqlx logs their text, the bytes go ahead in a variable.
-pub(super) async fn execute_hiding_values(
-    connection: &mut MySqlConnection,
-    statements: String,
-    is_logged: bool,
-) -> Result<Vec<Reply>, Error> {
-    let Some((text, bytes)) = is_logged.then(|| extract_bytes(&statements)).filter(|(_, bytes)| !bytes.is_empty())
-    else {
-        return execute(connection, statements).await;
-    };
-    sqlx::query("set @tower_idempotency = cast(? as binary)").bind(bytes).execute(&mut *connection).await?;
-    let mut replies = execute(connection, format!("{text}; set @tower_idempotency = null")).await?;
-    replies.pop();
-    Ok(replies)
-}
-
-/// Replaces each literal of [`Value::Bytes`] by a part of the variable, and returns the value of the variable too.
-fn extract_bytes(statements: &str) -> (String, Vec<u8>) {
-    let mut parts = statements.split("x'");
-    let (mut text, mut all) = (parts.next().unwrap_or_default().to_owned(), Vec::new());
-    for part in parts {
-        let literal = part.split_once('\'').and_then(|(digits, rest)| {
-            let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-            Some(((0..digits.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>()?, rest))
-        });
-        // In Oracle mode, an empty part would be null.
-        if let Some((bytes, rest)) = literal.filter(|(bytes, _)| !bytes.is_empty()) {
-            let _ = write!(text, "substring(@tower_idempotency, {}, {}){rest}", all.len() + 1, bytes.len());
-            all.extend(bytes);
-        } else {
-            text.extend(["x'", part]);
-        }
-    }
-    (text, all)
-}
-
-/// Replaces the placeholders of a statement by values, in order.
-pub(super) fn fill<'a>(statement: &str, values: impl IntoIterator<Item = Value<'a>>) -> String {
-    let mut text = String::with_capacity(statement.len() + 256);
-    let mut parts = statement.split('?');
-    text.push_str(parts.next().unwrap_or_default());
-    let mut values = values.into_iter();
-    for part in parts {
-        if let Some(value) = values.next() {
-            value.write(&mut text);
-        }
-        text.push_str(part);
-    }
-    text
-}
-
-/// A value in a statement.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Value<'a> {
-    Bytes(&'a [u8]),
-    Number(i64),
-    /// What [`fill`] has made of other values.
-    Expression(&'a str),
-}
-
-impl Value<'_> {
-    pub(super) fn write(self, text: &mut String) {
-        match self {
-            Self::Bytes(bytes) => {
-                let _ = write!(text, "x'{}'", hex(bytes));
-            }
-            Self::Expression(expression) => text.push_str(expression),
-            Self::Number(number) => {
-                let _ = write!(text, "{number}");
-            }
-        }
-    }
-}
-
-/// Appends a condition for some records to a statement.
-///
-/// A list is the fastest form. But MariaDB would scan the whole table to delete a list of one, and finds nothing in a list
-/// whose values are parts of a variable, as they are if the statement is logged.
-pub(super) fn where_ids<'a>(
-    statement: &str,
-    ids: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])>,
-    is_logged: bool,
-) -> String {
-    let (start, each, between) = if ids.len() == 1 || is_logged {
-        ("", "scope = ? and idempotency_key = ?", " or ")
-    } else {
-        ("(scope, idempotency_key) in ", "(?, ?)", ", ")
-    };
-    let ids: Vec<_> = ids.map(|(scope, key)| fill(each, [Value::Bytes(scope), Value::Bytes(key)])).collect();
-    format!("{statement}{start}({})", ids.join(between))
 }

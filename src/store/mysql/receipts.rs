@@ -2,16 +2,15 @@
 //!
 //! A locking read is the fence. It sees the latest token at any isolation level, and a takeover waits for its commit.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use sqlx::mysql::MySqlRow;
 
 use super::{
-    MySqlStore,
-    protocol::{Value, fill},
+    protocol::{Message, Value},
     repair::TABLE_DENIED,
-    session::{NO_SUCH_TABLE, Table, number_of},
-    statements::{BEGIN_READ_COMMITTED, COMMIT, LIMITS_WITHOUT_SNAPSHOT, RESTORE, SETTINGS, TAG},
+    session::{NO_SUCH_TABLE, Table, number_of, with_limits},
+    statements::{BEGIN_READ_COMMITTED, COMMIT, LIMITS_WITHOUT_SNAPSHOT, SETTINGS, TAG},
 };
 use crate::{
     fingerprint::hex,
@@ -20,7 +19,7 @@ use crate::{
         ReceiptStatement, RecordId, StoreError, Token,
         sql::{
             connections::Purpose,
-            receipts::{Found, ReceiptTable, Wanted, check_migrated, unreadable},
+            receipts::{ReceiptTable, Wanted, unreadable},
             rows::identity,
             server::read,
         },
@@ -46,37 +45,10 @@ enum Access {
     Denied,
 }
 
-impl MySqlStore {
-    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
-    /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
-    ///
-    /// # Errors
-    ///
-    /// Fails as `migrate` does.
-    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
-        self.table.migrate().await?;
-        self.table.repair(true).await?;
-        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
-    }
-
-    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
-    #[must_use]
-    pub fn receipts_ddl(&self) -> String {
-        self.table.receipts_ddl()
-    }
-}
-
 impl Table {
-    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        let find = async {
-            let table = self.clone();
-            read(&self.connections.home, async move { table.find_receipts().await }).await
-        };
-        self.resolve().await?.receipts.has_table(find).await
-    }
-
-    /// Without a record, `exp` overflows, which is an error in every mode and without foreign keys. The fields of the
-    /// parameter are hexadecimal, so the character set of the session does not matter.
+    /// Returns the statement that inserts a receipt. If the run does not own the record, `exp` overflows, which is an
+    /// error in every mode and without foreign keys. The fields of the parameter are hexadecimal, so the character set
+    /// of the session does not matter.
     ///
     /// MySQL silently cuts the parameter at 64 KiB without the cast, which MariaDB skips. The token is the last field, so
     /// a parameter that is cut all the same finds no record.
@@ -113,15 +85,11 @@ impl Table {
         ReceiptStatement::new(sql, parameter.join(","))
     }
 
-    pub(super) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
-        self.resolve().await?.receipts.read(self, &self.connections.home, id, token, name_hash).await
-    }
-
     pub(super) fn receipts_name(&self) -> String {
         format!("{}_receipts`", self.name().trim_end_matches('`'))
     }
 
-    fn receipts_ddl(&self) -> String {
+    pub(super) fn receipts_ddl(&self) -> String {
         format!("{};\n{};\n", self.create_receipts(&format!("{}_record", self.table)), self.mark(true))
     }
 
@@ -150,18 +118,18 @@ impl Table {
     }
 
     /// Returns whether the store would see a receipt if there was one. Asks until it does, because rights can be granted.
-    pub(super) async fn sees_receipts(&self) -> Result<bool, StoreError> {
+    pub(super) async fn sees_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
         if self.resolve().await?.sees_receipts.load(Relaxed) {
             return Ok(true);
         }
-        let table = self.clone();
-        Ok(read(&self.connections.home, async move { table.access().await }).await? != Access::Denied)
+        let table = Arc::clone(self);
+        Ok(read(self.home(), async move { table.access().await }).await? != Access::Denied)
     }
 
     async fn access(&self) -> Result<Access, StoreError> {
         let mut session = self.acquire().await?;
         let select = format!("{TAG}select name_hash, receipt from {} limit 0", self.receipts_name());
-        let access = match self.transact(&mut session, &[select]).await {
+        let access = match self.transact(&mut session, Message::plain(select)).await {
             Ok(_) => Access::Readable,
             Err(error) => match number_of(&error) {
                 Some(NO_SUCH_TABLE | NO_SUCH_COLUMN) => Access::Missing,
@@ -173,6 +141,10 @@ impl Table {
         self.resolve().await?.sees_receipts.store(access != Access::Denied, Relaxed);
         Ok(access)
     }
+}
+
+impl ReceiptTable for Arc<Table> {
+    type Row = MySqlRow;
 
     /// A user without any right on the table cannot find out whether it exists. It counts as missing then, so rights on
     /// the records are enough for applications without receipts, and each release asks the foreign key.
@@ -190,40 +162,37 @@ impl Table {
              and table_name = '{}_receipts'",
             self.table
         );
-        let replies = self.transact(&mut self.acquire().await?, &[find]).await?;
+        let replies = self.transact(&mut self.acquire().await?, Message::plain(find)).await?;
         if replies.iter().all(|reply| reply.rows.is_empty()) {
             Ok(false)
         } else {
             Err(unreadable(&self.receipts_name()))
         }
     }
-}
-
-impl ReceiptTable for Table {
-    type Row = MySqlRow;
 
     /// Reads at read committed, because the level of the session might show a receipt before its commit, or wait for it.
     async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<MySqlRow>, StoreError> {
         let mut session = self.acquire_untested(Purpose::General).await?;
-        let (records, receipts) = (self.name(), self.receipts_name());
+        let receipts = self.receipts_name();
         // A join with a list of calls would read all receipts of a record for each of them.
-        let selects = (1..).zip(wanted).map(|(number, Wanted { id, names: [first, last], .. })| {
-            let (scope, key) = identity(id);
-            let [first, last, scope, key] =
-                [first, last, scope.as_bytes(), key.as_bytes()].map(|bytes| fill("?", [Value::Bytes(bytes)]));
-            let name = if first == last { format!("and r.name_hash = {first}") } else { String::new() };
-            format!(
-                "select {number}, t.token, r.receipt from {records} t left join {receipts} r on r.scope = t.scope \
-                 and r.idempotency_key = t.idempotency_key and r.created_at = t.created_at {name} \
-                 where t.scope = {scope} and t.idempotency_key = {key} \
-                 and t.status = 'STARTED' and t.expires_at > utc_timestamp(6)"
-            )
-        });
-        let select = format!("{TAG}{} {NO_LIMIT}", selects.collect::<Vec<_>>().join(" union all "));
-        let settings = self.with_limits(SETTINGS, self.statement_time);
-        let text = format!("{settings}; {BEGIN_READ_COMMITTED}; {select}; {COMMIT}; {RESTORE}");
-        let replies = self.send(&mut session, self.statement_time, text).await?;
-        session.is_busy = false;
+        let select = |message: Message, (number, Wanted { id, names: [first, last], .. }): (i64, &Wanted)| {
+            let ((scope, key), name) = (identity(id), if first == last { "and r.name_hash = ?" } else { "" });
+            message
+                .fill("select ?, t.token, r.receipt from {table} t left join ", [Value::Number(number)])
+                .text(&receipts)
+                .text(" r on r.scope = t.scope and r.idempotency_key = t.idempotency_key and r.created_at = t.created_at ")
+                .fill(name, [Value::Bytes(first)])
+                .fill(" where t.scope = ? and t.idempotency_key = ?", [scope.as_bytes(), key.as_bytes()].map(Value::Bytes))
+                .text(" and t.status = 'STARTED' and t.expires_at > utc_timestamp(6)")
+        };
+        let message = self
+            .message(&session)
+            .text(&format!("{BEGIN_READ_COMMITTED}; {TAG}"))
+            .join((1..).zip(wanted), " union all ", select)
+            .text(&format!(" {NO_LIMIT}; {COMMIT}"))
+            .after_settings(&with_limits(SETTINGS, self.statement_time))
+            .restoring_settings();
+        let replies = self.send(&mut session, self.statement_time, message).await?;
         Ok(replies.into_iter().flat_map(|reply| reply.rows).collect())
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    protocol::{Value, fill},
+    protocol::Message,
     session::{NO_SUCH_TABLE, Table, number_of},
-    statements::{RESTORE, SETTINGS, TAG},
+    statements::{SETTINGS, TAG},
 };
 use crate::store::{
     StoreError,
@@ -35,7 +35,7 @@ pub(super) const TABLE_DENIED: u16 = 1142;
 /// The errors for a name of a constraint that is taken.
 const NAME_TAKEN: [u16; 5] = [1005, 1022, 1061, 1823, 1826];
 
-/// More than all changes together, so a change without effect is not repeated forever.
+/// This is more than a migration ever needs. It keeps a change without effect from being repeated forever.
 const MAX_CHANGES: u32 = 32;
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -77,7 +77,8 @@ impl Table {
         let (mut first_try, mut changes, mut tries, mut suffix) = (Instant::now(), 0, 0, 0);
         while let Some(change) = self.next_change(with_receipts, suffix).await? {
             tries += 1;
-            // A busy table is never free, and a build should not be lost at its end.
+            // MariaDB waits now and then, because a busy table may never be free. It also waits for the lock at the end
+            // of an index build, which would otherwise be lost.
             let waits = !is_mariadb || tries % 20 == 0 || change.1.ends_with("lock = none");
             let last_try = Instant::now();
             let outcome = if changes < MAX_CHANGES {
@@ -110,14 +111,13 @@ impl Table {
     /// Without `foreign_key_checks`, a foreign key is added without copying the table, and receipts without a record stay.
     async fn alter(&self, statement: &str, waits: bool) -> Result<(), StoreError> {
         let (mut session, seconds) = (self.acquire().await?, i64::from(waits));
-        let settings = fill(SETTINGS, [Value::Number(seconds), Value::Number(0)]);
+        // The lock has a time limit, and the statement has none.
+        let settings = SETTINGS.replacen('?', &seconds.to_string(), 1).replace('?', "0");
         let text = format!(
-            "{settings}; set session foreign_key_checks = 0, session innodb_lock_wait_timeout = {seconds}; \
-             {TAG}{statement}; {RESTORE}"
+            "set session foreign_key_checks = 0, session innodb_lock_wait_timeout = {seconds}; {TAG}{statement}"
         );
-        self.send(&mut session, BUILD_TIMEOUT, text).await?;
-        session.is_busy = false;
-        Ok(())
+        let message = Message::plain(text).after_settings(&settings).restoring_settings();
+        self.send(&mut session, BUILD_TIMEOUT, message).await.map(drop)
     }
 
     /// Returns the most urgent change. `suffix` ends the name of a new foreign key, because a table that was renamed keeps
@@ -175,7 +175,8 @@ impl Table {
 
     /// `information_schema` hides constraints from a user who may only read the table.
     async fn definition(&self, table: &str) -> Result<Definition, StoreError> {
-        match self.transact(&mut self.acquire().await?, &[format!("{TAG}show create table {table}")]).await {
+        match self.transact(&mut self.acquire().await?, Message::plain(format!("{TAG}show create table {table}"))).await
+        {
             Ok(replies) => {
                 let row = replies.iter().find_map(|reply| reply.rows.first());
                 let text = row.map_or(Ok(None), |row| row.bytes(1))?.unwrap_or_default();

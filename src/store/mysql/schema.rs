@@ -2,14 +2,14 @@
 
 use std::{
     error::Error,
-    iter,
+    slice,
     sync::{Arc, PoisonError},
 };
 
 use super::{
-    protocol::where_ids,
+    protocol::Message,
     session::{Resolved, Session, Table},
-    statements::{BEGIN, BEGIN_READ_COMMITTED, COMMIT, LIMITS, LIMITS_WITHOUT_SNAPSHOT, ROLLBACK, Statements, TAG},
+    statements::{self as sql, BEGIN, BEGIN_READ_COMMITTED, COMMIT, LIMITS, LIMITS_WITHOUT_SNAPSHOT, ROLLBACK, TAG},
 };
 use crate::{
     fingerprint::hex,
@@ -18,7 +18,7 @@ use crate::{
         sql::{
             FORMAT, missing,
             receipts::Receipts,
-            rows::{Columns, identity},
+            rows::Columns,
             server::{MAINTENANCE_TIMEOUT, MARK, check_format, failed_trial, trial_writes},
         },
     },
@@ -67,7 +67,7 @@ impl Table {
         if self.find(&mut session).await.is_ok() {
             return Ok(());
         }
-        self.send(&mut session, MAINTENANCE_TIMEOUT, format!("{TAG}{}", self.ddl())).await?;
+        self.send(&mut session, MAINTENANCE_TIMEOUT, Message::plain(format!("{TAG}{}", self.ddl()))).await?;
         self.find(&mut session).await.map(drop)
     }
 
@@ -78,24 +78,27 @@ impl Table {
 
     /// Checks the table, and that each kind of write works. The server's error names a missing right.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
-        let (statements, writes) = (&self.look_up().await?.statements, trial_writes());
+        self.look_up().await?;
         self.resolve().await?.receipts.doubt();
         self.check_structure().await?;
-        let mut trials: Vec<_> = writes.iter().map(|(verb, call)| (*verb, self.statement(call))).collect();
-        trials[0].1.insert_str(0, &format!("{BEGIN_READ_COMMITTED}; {}", statements.insert));
-        let (scope, key) = identity(&writes[0].1.id);
-        let (id, mut session) = (iter::once((scope.as_bytes(), key.as_bytes())), self.acquire().await?);
-        trials.push(("purge", where_ids(&statements.delete, id, session.is_logged())));
-        for (verb, statement) in trials {
-            let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, statement).await;
+        let mut session = self.acquire().await?;
+        let ([claim, renew, complete], begin) = (trial_writes(), format!("{BEGIN_READ_COMMITTED}; "));
+        let trials = [
+            (claim.0, self.message(&session).claims(sql::INSERT_IGNORE, slice::from_ref(&claim.1)).after(&begin)),
+            (renew.0, self.message(&session).call(&renew.1)),
+            (complete.0, self.message(&session).call(&complete.1)),
+            ("purge", self.message(&session).about(sql::DELETE, &claim.1.id)),
+        ];
+        for (verb, message) in trials {
+            let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, message).await;
             let replies =
                 replies.map_err(|error| failed_trial(&self.name(), verb, error.source().unwrap_or(&error)))?;
+            session.keep_open();
             if replies.last().is_none_or(|reply| reply.affected == 0) {
                 return Err(failed_trial(&self.name(), verb, "the statement changed no row"));
             }
         }
-        self.send(&mut session, MAINTENANCE_TIMEOUT, ROLLBACK.to_owned()).await?;
-        session.is_busy = false;
+        self.send(&mut session, MAINTENANCE_TIMEOUT, Message::plain(ROLLBACK)).await?;
         Ok(())
     }
 
@@ -115,8 +118,7 @@ impl Table {
              (select group_concat(column_name order by column_name separator ' ') from information_schema.columns {place}); \
              show variables like 'innodb_snapshot_isolation'; {COMMIT}"
         );
-        let replies = self.send(session, MAINTENANCE_TIMEOUT, ask).await?;
-        session.is_busy = false;
+        let replies = self.send(session, MAINTENANCE_TIMEOUT, Message::plain(ask)).await?;
         let row = replies.get(1).and_then(|reply| reply.rows.first());
         let row = row.ok_or_else(|| StoreError::unavailable("the server did not report its version"))?;
         let text =
@@ -136,13 +138,13 @@ impl Table {
         }
         let has_snapshots = replies.get(2).is_some_and(|reply| !reply.rows.is_empty());
         let limits = version.contains(MARIADB).then_some(if has_snapshots { LIMITS_WITHOUT_SNAPSHOT } else { LIMITS });
-        let statements = Arc::new(Statements::new(&self.name_in(&schema)));
-        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        let name = self.name_in(&schema).into();
+        let mut resolved = self.dialect.resolved.lock().unwrap_or_else(PoisonError::into_inner);
         resolved.take_if(|resolved| resolved.connected_to != connected_to);
         // Another call may have been faster.
         Ok(Arc::clone(resolved.get_or_insert(Arc::new(Resolved {
             schema,
-            statements,
+            name,
             connected_to,
             limits,
             max_packet,

@@ -1,9 +1,10 @@
 //! The SQL statements, each with the invariant that it keeps.
 //!
-//! `?` is a placeholder. Durations are in microseconds. Times are in UTC, whatever the time zone of the session. A time
-//! from the year 9000 on means forever.
+//! In these templates, `?` stands for a value, `{table}` for the table, and any other word in braces for a [`fragment`].
+//! Durations are in microseconds. Times are in UTC, whatever the time zone of the session. A time from the year 9000 on
+//! means forever.
 
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use crate::store::sql::rows::is_late;
 
@@ -18,6 +19,10 @@ const LISTED: &str = "scope, idempotency_key, attempt, status, response_status, 
     timestampdiff(microsecond, created_at, utc_timestamp(6)), \
     case when lease_until < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), lease_until) end, \
     case when expires_at < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), expires_at) end";
+
+/// Follows `insert`.
+const INTO: &str = "into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
+    lease_until, expires_at, purge_at, created_at, updated_at) values ";
 
 /// Shows in the server's process list and logs which application a statement belongs to.
 pub(super) const TAG: &str = "/* tower-idempotency */ ";
@@ -47,8 +52,9 @@ pub(super) const LIMITS_WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_
 /// Begins a transaction that locks no gaps, and reads only what is committed.
 pub(super) const BEGIN_READ_COMMITTED: &str = "set transaction isolation level read committed; start transaction";
 
-/// Otherwise precedes all statements, and `RESTORE` follows them. Sets how long the server waits for the next statement,
-/// for a row, and in total, and saves the settings of the session. The value is the time limit in seconds, given twice.
+/// Precedes the statements of every other message, and `RESTORE` follows them. Sets how long the server waits for the
+/// next statement, for a row, and in total, and saves the settings of the session. The value is the time limit in
+/// seconds, given twice.
 ///
 /// A locked row must not delay the other calls of its batch. The last two limits end statements that the store has
 /// given up on. Otherwise, while a backup locks all tables, for example, each call would leave a thread on the server,
@@ -60,168 +66,134 @@ pub(super) const SETTINGS: &str = "/* tower-idempotency */ set @tower_idempotenc
     session wait_timeout = 10, session innodb_lock_wait_timeout = 1, session lock_wait_timeout = ? \
     /*M!100600 , @tower_idempotency_statement = @@session.max_statement_time, session max_statement_time = ? */";
 
-/// The start of `SETTINGS`.
-pub(super) const SAVED: &str = "/* tower-idempotency */ set @";
-
 /// Restores the settings that the session had before `SETTINGS`.
 pub(super) const RESTORE: &str = "set session wait_timeout = @tower_idempotency_pause, \
     session foreign_key_checks = @tower_idempotency_keys, \
     session innodb_lock_wait_timeout = @tower_idempotency_row, session lock_wait_timeout = @tower_idempotency_lock \
     /*M!100600 , session max_statement_time = @tower_idempotency_statement */";
 
-/// Completes the records of a condition, which follows this text. Without the hint, the server might read and lock all rows of
-/// a small table.
-const COMPLETE: &str = "update {table} force index (primary) set status = 'COMPLETED', response_status = ?, \
-    response_body = ?, expires_at = {at}, updated_at = utc_timestamp(6), \
+/// Claims each record that is absent. Of concurrent claims, the primary key accepts only one. `ignore` applies to
+/// the others. Lengths are checked before, so nothing is truncated.
+///
+/// The rows follow this text.
+pub(super) const INSERT_IGNORE: &str = "insert ignore {into}";
+
+/// The same without `ignore`, so the server says why it refuses a row.
+pub(super) const INSERT: &str = "insert {into}";
+
+/// One such row: scope, key, token, hash, and three durations.
+pub(super) const ROW: &str = "(?, ?, 'STARTED', 1, ?, ?, {at}, {at}, {at}, utc_timestamp(6), utc_timestamp(6))";
+
+/// Reads records. Their identities follow this text.
+pub(super) const SELECT: &str = "select {record} from {table} where ";
+
+/// Finds a record to lock it. Its identity follows this text.
+pub(super) const LOCK: &str = "select 1 from {table} where ";
+
+/// Reads the records after a position by the primary key, so a page costs the same wherever it begins. First come
+/// the remaining records of the scope, and then those of later scopes, because neither server searches an index for
+/// a pair.
+///
+/// Values: scope, key, scope, limit.
+pub(super) const LIST: &str = "select {listed} from {table} force index (primary) \
+    where scope = ? and idempotency_key > ? or scope > ? order by scope, idempotency_key limit ?";
+
+/// Values: scope, key, limit. This is a separate statement, because with a last scope as another condition of
+/// `LIST`, MariaDB would read the whole index.
+pub(super) const LIST_IN_SCOPE: &str = "select {listed} from {table} force index (primary) \
+    where scope = ? and idempotency_key > ? order by scope, idempotency_key limit ?";
+
+/// Takes over an abandoned record with the token that the claim names. Of concurrent takeovers, only one still finds
+/// the old token.
+///
+/// Values: token, hash, term, lifetime, unsettled time, scope, key, replaced token.
+pub(super) const TAKE_OVER: &str = "update {table} set attempt = attempt + 1, token = ?, request_hash = ?, \
+    lease_until = {at}, expires_at = {at}, purge_at = {at}, updated_at = utc_timestamp(6) \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and lease_until <= utc_timestamp(6) \
+    and expires_at > utc_timestamp(6)";
+
+/// Gives a record a new token. Values: those of `TAKE_OVER`.
+pub(super) const REPLACE_TOKEN: &str = "update {table} set token = ?, request_hash = ?, lease_until = {at}, \
+    expires_at = {at}, purge_at = least(purge_at, {at}), updated_at = utc_timestamp(6) \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
+
+/// The expiry of the record moves by the same time as the lease. Steps never replace newer ones.
+///
+/// Values: term, lifetime, unsettled time, twice the start of the new steps, the new steps or nothing, scope, key,
+/// token.
+pub(super) const RENEW: &str = "update {table} set lease_until = {at}, expires_at = {at}, \
+    purge_at = least(purge_at, {at}), \
+    response_body = case when {is_late} then response_body else coalesce(nullif(?, x''), response_body) end, \
+    updated_at = utc_timestamp(6) \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
+
+/// Completes records. Without the hint, the server might read and lock all rows of a small table.
+///
+/// Values: status, response, four times the retention. The condition follows this text.
+///
+/// `purge_at` is never later than `expires_at`, and here at most an hour earlier. If it is already in that range,
+/// it stays as it is, and so does its index.
+pub(super) const COMPLETE: &str = "update {table} force index (primary) set status = 'COMPLETED', \
+    response_status = ?, response_body = ?, expires_at = {at}, updated_at = utc_timestamp(6), \
     purge_at = case when purge_at between {at} - interval 1 hour and {at} then purge_at else {at} end \
     where status = 'STARTED' and expires_at > utc_timestamp(6) and ";
 
-/// The condition for one record under a token.
+/// The condition for one record of `COMPLETE`. Values: scope, key, token.
 pub(super) const OWNED: &str = "scope = ? and idempotency_key = ? and token = ?";
 
-/// All statements for one table.
-#[derive(Debug, Clone)]
-pub(super) struct Statements {
-    /// Claims each record that is absent. Of concurrent claims, the primary key accepts only one. `ignore` applies to
-    /// the others. Lengths are checked before, so nothing is truncated.
-    ///
-    /// The rows follow this text.
-    pub(super) insert: Arc<str>,
-    /// One such row: scope, key, token, hash, and three durations.
-    pub(super) row: Arc<str>,
-    /// Reads records. Their identities follow this text.
-    pub(super) select: Arc<str>,
-    /// Finds a record to lock it. Its identity follows this text.
-    pub(super) lock: Arc<str>,
-    /// Reads the records after a position by the primary key, so a page costs the same wherever it begins. First come
-    /// the remaining records of the scope, and then those of later scopes, because neither server searches an index for
-    /// a pair.
-    ///
-    /// Values: scope, key, scope, limit.
-    pub(super) list: Arc<str>,
-    /// Values: scope, key, limit. This is a separate statement, because with a last scope as another condition of
-    /// `list`, MariaDB would read the whole index.
-    pub(super) list_in_scope: Arc<str>,
-    /// Takes over an abandoned record with the token that the claim names. Of concurrent takeovers, only one still finds
-    /// the old token.
-    ///
-    /// Values: token, hash, term, lifetime, unsettled time, scope, key, replaced token.
-    pub(super) take_over: Arc<str>,
-    /// Values: those of `take_over`.
-    pub(super) replace_token: Arc<str>,
-    /// The expiry of the record moves by the same time as the lease. Steps never replace newer ones.
-    ///
-    /// Values: term, lifetime, unsettled time, twice the start of the new steps, the new steps or nothing, scope, key,
-    /// token.
-    pub(super) renew: Arc<str>,
-    /// Values: status, response, four times the retention, scope, key, token.
-    ///
-    /// `purge_at` is never later than `expires_at`, and here at most an hour earlier. If it is already in that range,
-    /// it stays as it is, and so does its index.
-    pub(super) complete: Arc<str>,
-    /// The same for several records, without the last three values. Their condition follows this text.
-    pub(super) complete_all: Arc<str>,
-    /// Waits for a transaction that is about to commit a completion, so a release that is applied proves that there is
-    /// none.
-    ///
-    /// Values: scope, key, token.
-    pub(super) release: Arc<str>,
-    /// Removes a completed record and inserts it again, so the foreign key removes its receipts, which the user may not
-    /// delete. The record has to be locked before.
-    ///
-    /// Values: response, scope, key, token.
-    pub(super) erase: Arc<str>,
-    /// Values: scope, key, token.
-    pub(super) forget: Arc<str>,
-    /// Changes the key of a record that is about to be released. The foreign key refuses that if the record has a receipt.
-    ///
-    /// Values: new key, scope, key, token.
-    pub(super) rename: Arc<str>,
-    /// Removes a renamed record, even if it has expired since. Values: scope, key, token.
-    pub(super) remove: Arc<str>,
-    /// Finds expired records by the index on `purge_at`, and skips those that others are removing. Each batch begins
-    /// where the last one ended. While another session has an old snapshot open, the index keeps the entries of removed
-    /// records, and each batch would otherwise read all of them again.
-    ///
-    /// Values: microseconds since 1970, limit.
-    pub(super) due: Arc<str>,
-    /// Tests the expiry again, so it spares a new claim even if the server did not lock what `due` found. The identities
-    /// follow this text.
-    pub(super) delete: Arc<str>,
-}
+/// Waits for a transaction that is about to commit a completion, so a release that is applied proves that there is
+/// none.
+///
+/// Values: scope, key, token.
+pub(super) const RELEASE: &str = "delete from {table} \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
 
-impl Statements {
-    pub(super) fn new(table: &str) -> Self {
-        let at = |micros: &str| format!("utc_timestamp(6) + interval {micros} microsecond");
-        let fill = |text: &str| -> Arc<str> {
-            let text = text.replace("{table}", table).replace("{record}", RECORD).replace("{listed}", LISTED);
-            text.replace("{at}", &at("?")).into()
-        };
-        let named = |text: &str| fill(&format!("{TAG}{text}"));
-        Self {
-            insert: named(
-                "insert ignore into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
-                 lease_until, expires_at, purge_at, created_at, updated_at) values ",
-            ),
-            row: fill("(?, ?, 'STARTED', 1, ?, ?, {at}, {at}, {at}, utc_timestamp(6), utc_timestamp(6))"),
-            select: named("select {record} from {table} where "),
-            lock: named("select 1 from {table} where "),
-            list: named(
-                "select {listed} from {table} force index (primary) where scope = ? and idempotency_key > ? or scope > ? \
-                 order by scope, idempotency_key limit ?",
-            ),
-            list_in_scope: named(
-                "select {listed} from {table} force index (primary) where scope = ? and idempotency_key > ? \
-                 order by scope, idempotency_key limit ?",
-            ),
-            take_over: named(
-                "update {table} set \
-                 attempt = attempt + 1, token = ?, request_hash = ?, \
-                 lease_until = {at}, expires_at = {at}, purge_at = {at}, updated_at = utc_timestamp(6) \
-                 where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'STARTED' and lease_until <= utc_timestamp(6) and expires_at > utc_timestamp(6)",
-            ),
-            replace_token: named(
-                "update {table} set token = ?, request_hash = ?, lease_until = {at}, expires_at = {at}, \
-                 purge_at = least(purge_at, {at}), updated_at = utc_timestamp(6) \
-                 where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'STARTED' and expires_at > utc_timestamp(6)",
-            ),
-            renew: named(&
-                "update {table} set lease_until = {at}, expires_at = {at}, purge_at = least(purge_at, {at}), \
-                 response_body = case when {is_late} then response_body else coalesce(nullif(?, x''), response_body) end, \
-                 updated_at = utc_timestamp(6) where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'STARTED' and expires_at > utc_timestamp(6)".replace("{is_late}", &is_late("?", "response_body", |mark| format!("0x{mark}"))),
-            ),
-            complete: named(&format!("{COMPLETE}{OWNED}")),
-            complete_all: named(COMPLETE),
-            release: named(
-                "delete from {table} where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'STARTED' and expires_at > utc_timestamp(6)",
-            ),
-            erase: named(
-                "replace into {table} (scope, idempotency_key, status, attempt, token, request_hash, response_status, \
-                 response_body, created_at, updated_at, lease_until, expires_at, purge_at) \
-                 select scope, idempotency_key, status, attempt, token, request_hash, response_status, \
-                 ?, created_at, utc_timestamp(6), lease_until, expires_at, purge_at \
-                 from {table} where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'COMPLETED' and expires_at > utc_timestamp(6)",
-            ),
-            forget: named(
-                "delete from {table} where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'COMPLETED' and expires_at > utc_timestamp(6)",
-            ),
-            rename: named(
-                "update {table} set idempotency_key = ? where scope = ? and idempotency_key = ? and token = ? \
-                 and status = 'STARTED' and expires_at > utc_timestamp(6)",
-            ),
-            remove: named(&format!("delete from {{table}} where {OWNED}")),
-            due: named(
-                "select scope, idempotency_key, timestampdiff(microsecond, '1970-01-01', purge_at) from {table} \
-                 where purge_at between timestamp'1970-01-01 00:00:00' + interval ? microsecond and utc_timestamp(6) \
-                 and expires_at <= utc_timestamp(6) order by purge_at limit ? for update skip locked",
-            ),
-            delete: named("delete from {table} where expires_at <= utc_timestamp(6) and "),
-        }
+/// Removes a completed record and inserts it again, so the foreign key removes its receipts, which the user may not
+/// delete. The record has to be locked before.
+///
+/// Values: response, scope, key, token.
+pub(super) const ERASE: &str = "replace into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
+    response_status, response_body, created_at, updated_at, lease_until, expires_at, purge_at) \
+    select scope, idempotency_key, status, attempt, token, request_hash, response_status, ?, created_at, \
+    utc_timestamp(6), lease_until, expires_at, purge_at from {table} \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'COMPLETED' and expires_at > utc_timestamp(6)";
+
+/// Removes a completed record. Values: scope, key, token.
+pub(super) const FORGET: &str = "delete from {table} \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'COMPLETED' and expires_at > utc_timestamp(6)";
+
+/// Changes the key of a record that is about to be released. The foreign key refuses that if the record has a receipt.
+///
+/// Values: new key, scope, key, token.
+pub(super) const RENAME: &str = "update {table} set idempotency_key = ? \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
+
+/// Removes a renamed record, even if it has expired since. Values: scope, key, token.
+pub(super) const REMOVE: &str = "delete from {table} where scope = ? and idempotency_key = ? and token = ?";
+
+/// Finds expired records by the index on `purge_at`, and skips those that others are removing. Each batch begins
+/// where the last one ended. While another session has an old snapshot open, the index keeps the entries of removed
+/// records, and each batch would otherwise read all of them again.
+///
+/// Values: microseconds since 1970, limit.
+pub(super) const DUE: &str = "select scope, idempotency_key, timestampdiff(microsecond, '1970-01-01', purge_at) \
+    from {table} \
+    where purge_at between timestamp'1970-01-01 00:00:00' + interval ? microsecond and utc_timestamp(6) \
+    and expires_at <= utc_timestamp(6) order by purge_at limit ? for update skip locked";
+
+/// Tests the expiry again, so it spares a new claim even if the server did not lock what `DUE` found. The identities
+/// follow this text.
+pub(super) const DELETE: &str = "delete from {table} where expires_at <= utc_timestamp(6) and ";
+
+/// Returns the template that a word in braces stands for.
+pub(super) fn fragment(word: &str) -> &'static str {
+    static IS_LATE: LazyLock<String> = LazyLock::new(|| is_late("?", "response_body", |mark| format!("0x{mark}")));
+    match word {
+        "{at}" => "utc_timestamp(6) + interval ? microsecond",
+        "{into}" => INTO,
+        "{is_late}" => &IS_LATE,
+        "{listed}" => LISTED,
+        "{record}" => RECORD,
+        _ => unreachable!("no template has the word {word}"),
     }
 }

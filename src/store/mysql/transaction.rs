@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use super::{
     MySqlStore,
-    protocol::execute_hiding_values,
-    session::Table,
-    statements::{COMMIT, RESTORE, ROLLBACK, SETTINGS},
+    protocol::Message,
+    session::{Table, with_limits},
+    statements::{COMMIT, RESTORE, ROLLBACK, SETTINGS, START},
 };
 use crate::{
     response::StoredResponse,
@@ -47,7 +47,7 @@ const ALLOW_WRITES: &str = "set session transaction read write; set session auto
 /// The size of the longest statement without its response, in bytes.
 const STATEMENT_OVERHEAD: usize = 8192;
 
-/// Ends the completion. The layer may give up on a commit that takes too long, and mark the run as interrupted. Nothing of
+/// Ends the completion. The layer may give up on a commit that takes too long, and end its lease. Nothing of
 /// the run may be committed after that.
 const UNLESS_ABANDONED: &str = " and lease_until > updated_at";
 
@@ -62,7 +62,7 @@ const NO_SUCH_SAVEPOINT: u16 = 1305;
 
 impl TransactionalStore for MySqlStore {
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        prepare(Arc::new(self.table.clone()), id, token, extensions)
+        prepare(Arc::clone(&self.body.table) as _, id, token, extensions)
     }
 }
 
@@ -73,7 +73,8 @@ impl Transact<MySql> for Table {
     }
 
     async fn begin(&self) -> Result<Transaction<'static, MySql>, Error> {
-        let statements = format!("{}; {SAVEPOINT}; {REFUSE_LATER_WRITES}", self.begin);
+        let level = self.isolation.map(|level| format!("set transaction isolation level {}; ", level.name()));
+        let statements = format!("{}{START}; {SAVEPOINT}; {REFUSE_LATER_WRITES}", level.unwrap_or_default());
         let begin = || self.transaction_pool.application.begin_with(AssertSqlSafe(statements.clone()));
         for tries in 1..MAX_TRIES {
             match begin().await {
@@ -106,17 +107,19 @@ impl Transact<MySql> for Table {
     /// Completes and commits in one message.
     async fn write(&self, connection: &mut MySqlConnection, completion: &Call) -> Result<Completion, StoreError> {
         let resolved = self.resolve().await?;
-        let completion = format!("{}{UNLESS_ABANDONED}", self.statement(completion));
-        let time_limit = self.time_limit(completion.len());
-        let text = if let Some(limits) = resolved.limits {
-            let limits = self.with_limits(limits, time_limit);
-            format!("{RELEASE}; {limits}{completion}; {UNLESS_LOST}; {limits}{COMMIT}; {ALLOW_WRITES}")
-        } else {
-            let settings = self.with_limits(SETTINGS, time_limit);
-            format!("{settings}; {RELEASE}; {completion}; {UNLESS_LOST}; {COMMIT}; {ALLOW_WRITES}; {RESTORE}")
-        };
         let is_logged = self.hides_values || self.transaction_pool.is_application_logged() && !can_mute();
-        let Err(error) = muted(execute_hiding_values(connection, text, is_logged)).await else {
+        let completion = Message::new(&resolved.name, is_logged).call(completion).text(UNLESS_ABANDONED);
+        let time_limit = self.time_limit(completion.bytes());
+        let message = if let Some(limits) = resolved.limits {
+            let limits = with_limits(limits, time_limit);
+            let commit = format!("; {UNLESS_LOST}; {limits}{COMMIT}; {ALLOW_WRITES}");
+            completion.after(&format!("{RELEASE}; {limits}")).text(&commit)
+        } else {
+            let (settings, commit) =
+                (with_limits(SETTINGS, time_limit), format!("; {UNLESS_LOST}; {COMMIT}; {ALLOW_WRITES}"));
+            completion.after("; ").after(RELEASE).text(&commit).after_settings(&settings).restoring_settings()
+        };
+        let Err(error) = muted(message.send(connection)).await else {
             return Ok(Completion::Committed);
         };
         match mysql_number(&error) {

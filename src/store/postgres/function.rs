@@ -10,7 +10,10 @@ use sqlx::{AssertSqlSafe, Connection, Error, PgConnection};
 
 use super::{
     protocol::{Value, literal},
-    statements::{HAS_ROLE, OPEN, TAG, UNLESS_ABANDONED},
+    statements::{
+        TAG,
+        handlers::{HAS_ROLE, OPEN, UNLESS_ABANDONED},
+    },
 };
 
 /// The SQLSTATE if the run has lost its record.

@@ -1,6 +1,7 @@
 //! Recognizes a pooler that shares sessions and does not track prepared statements.
 //!
-//! Running a statement after a switch would show that too, but its name might belong to a statement of another client.
+//! The store could also run a prepared statement after the pooler has switched sessions, and see whether it fails. That
+//! is unsafe, because its name might belong to a statement of another client.
 
 use std::time::Duration;
 

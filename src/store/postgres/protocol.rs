@@ -66,7 +66,7 @@ pub(super) async fn execute(
             }
             let mut transaction = connection.begin().await?;
             let rows = query.fetch_all(&mut *transaction).await?;
-            // With the same comments, because this is what waits for a standby.
+            // The commit carries the same comments, because it is what waits for a standby and may have to be ended.
             sqlx::raw_sql(AssertSqlSafe(format!("{} commit and chain", statement.tags)))
                 .execute(&mut *transaction)
                 .await?;
@@ -97,26 +97,13 @@ const HEX_OUTPUT: &str = "set local bytea_output = hex";
 /// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
 /// Backslashes are only in `E''` strings, which do not depend on `standard_conforming_strings`.
 fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
-    let mut text = String::with_capacity(statement.text.len());
-    let mut pieces = statement.text.trim_start_matches(&*statement.tags).split('$');
-    text.push_str(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        // All parameters have a cast. The name of a schema may contain the sign as well.
-        let Some((number, rest)) = piece.split_once("::").and_then(|(number, rest)| Some((number.parse().ok()?, rest)))
-        else {
-            text.push('$');
-            text.push_str(piece);
-            continue;
-        };
-        let value = usize::checked_sub(number, 1).and_then(|at| values.get(at));
-        text.push_str(&literal(
-            value.expect("a statement names only parameters that it is given"),
-            statement.is_for_batches,
-        ));
-        text.push_str("::");
-        text.push_str(rest);
+    let (mut text, mut copied) = (String::with_capacity(statement.text.len()), statement.tags.len());
+    for &at in &statement.parameters {
+        let value = &values[usize::from(statement.text.as_bytes()[at + 1] - b'1')];
+        text.extend([&statement.text[copied..at], &literal(value, statement.is_for_batches)]);
+        copied = at + 2;
     }
-    text
+    text + &statement.text[copied..]
 }
 
 /// Returns a literal that still needs a cast.

@@ -4,30 +4,26 @@
 //! takeover changes the key, so it waits for that lock, and a transaction whose snapshot still shows the old token fails.
 //! A renewal changes no key, so it neither waits nor disturbs a transaction at any isolation level.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use serde_json::json;
 use sqlx::postgres::PgRow;
 
 use super::{
-    PostgresStore,
-    adapter::{batch_settings, claim_parameters, identities},
     protocol::{Protocol, Value},
-    session::{SPLIT_LOCK_TIMEOUT_MS, Table},
+    records::{batch_settings, identities},
+    session::Table,
     statements::{DURABLE, TAG, receipts_of},
 };
 use crate::{
     fingerprint::hex,
     response::StoredResponse,
     store::{
-        Claim, Fenced, ReceiptStatement, RecordId, StoreError, Token,
-        batch::{Call, Write},
-        error::Retry,
+        ReceiptStatement, RecordId, StoreError, Token,
         sql::{
             connections::Purpose,
-            receipts::{Found, ReceiptTable, Wanted, check_migrated, unreadable},
+            receipts::{ReceiptTable, Wanted, unreadable},
             rows::{Columns, identity},
-            server::{read, when_unlocked},
         },
     },
 };
@@ -36,43 +32,14 @@ const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replic
 
 const NO_FOREIGN_KEYS: &str = "receipts need foreign keys, which session_replication_role = replica turns off";
 
-impl PostgresStore {
-    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
-    /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
-    ///
-    /// The first call also adds an index to the table of records. A large table gets it concurrently, so writes go on.
-    ///
-    /// # Errors
-    ///
-    /// Fails as `migrate` does.
-    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
-        self.table.migrate().await?;
-        self.table.repair(true).await?;
-        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
-    }
-
-    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
-    #[must_use]
-    pub fn receipts_ddl(&self) -> String {
-        self.table.receipts_ddl()
-    }
-}
-
 impl Table {
-    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        let find = async {
-            let table = self.clone();
-            read(&self.connections.home, async move { table.find_receipts().await }).await
-        };
-        self.resolve().await?.receipts.has_table(find).await
-    }
-
-    /// Without a record, the cast fails, which is how plain SQL raises an error. The expiry is compared with the start of
-    /// the transaction, because its snapshot may show no later renewal. If the commit never arrives, the server ends the
-    /// session, so a takeover can go on.
+    /// Returns the statement that inserts a receipt. If the run does not own the record, the cast fails, which is how
+    /// plain SQL raises an error. The expiry is compared with the start of the transaction, because its snapshot may
+    /// show no later renewal. If the commit never arrives, the server ends the session, so a takeover can go on.
     ///
     /// A session that acts as a replica checks no foreign keys, so it is refused. The parameter is ASCII, so the encoding
-    /// of the client does not matter. Tests of applications often put another `now` on the search path.
+    /// of the client does not matter. `now` is qualified, because tests of applications often put another one on the
+    /// search path.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -100,30 +67,11 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
         ReceiptStatement::new(sql, parameter.to_string())
     }
 
-    pub(super) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
-        self.resolve().await?.receipts.read(self, &self.connections.home, id, token, name_hash).await
-    }
-
-    pub(super) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        when_unlocked(&self.connections.home, || self.clone().try_to_replace_token(id.clone(), claim.clone())).await
-    }
-
-    async fn try_to_replace_token(self, id: RecordId, claim: Claim) -> Result<Fenced, StoreError> {
-        let call = Call::new(&id, Write::Claim(claim.clone()));
-        let values = claim_parameters(&call, &claim, SPLIT_LOCK_TIMEOUT_MS);
-        let mut session = self.acquire_untested(Purpose::General).await?;
-        match self.fetch(&mut session, &self.statements().replace_token, &values).await?.first() {
-            None => Ok(Fenced::Lost),
-            Some(row) if row.number(0)? == Some(1) => Ok(Fenced::Applied),
-            Some(_) => Err(StoreError::unavailable("the record is locked").with(Retry::RowLocked)),
-        }
-    }
-
-    fn receipts_name(&self) -> String {
+    pub(super) fn receipts_name(&self) -> String {
         receipts_of(&self.name())
     }
 
-    fn receipts_ddl(&self) -> String {
+    pub(super) fn receipts_ddl(&self) -> String {
         let (records, table, create) = (self.name(), &self.table, self.create_receipts());
         format!(
             "create unique index if not exists \"{table}_token\" on {records} (scope, idempotency_key, token);\n{create}"
@@ -159,10 +107,15 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
     async fn describe_receipts(&self) -> Result<Option<PgRow>, StoreError> {
         let mut session = self.acquire().await?;
         let names = [self.receipts_name(), self.name()].map(|name| Value::Texts(vec![name.into()]));
-        // As text, so a migration works behind any pooler, and `check` gets to name the cure.
-        let table = Self { protocol: Protocol::Text, ..self.clone() };
+        // This is sent as text, so a migration works behind any pooler, and `check` can say how to set the pooler up.
+        let mut table = self.clone();
+        table.dialect.protocol = Protocol::Text;
         Ok(table.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop())
     }
+}
+
+impl ReceiptTable for Arc<Table> {
+    type Row = PgRow;
 
     async fn find_receipts(&self) -> Result<bool, StoreError> {
         let Some(row) = self.describe_receipts().await? else { return self.check_untied().await.map(|()| false) };
@@ -172,10 +125,6 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
         self.resolve().await?.is_serializable.store(row.number(1)? == Some(1), Ordering::Relaxed);
         Ok(true)
     }
-}
-
-impl ReceiptTable for Table {
-    type Row = PgRow;
 
     async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<PgRow>, StoreError> {
         let [scopes, keys] = identities(wanted.iter().map(|wanted| &wanted.id));

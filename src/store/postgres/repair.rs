@@ -36,7 +36,7 @@ const BRIEFLY: &str = "set local lock_timeout = '50ms'";
 /// Up to this size, an index is built under a lock. A concurrent build waits for all older transactions of the database.
 const SMALL_BYTES: u32 = 1 << 20;
 
-/// More than all changes together, so a change without effect is not repeated forever.
+/// This is more than a migration ever needs. It keeps a change without effect from being repeated forever.
 const MAX_CHANGES: u32 = 16;
 
 /// The next change of a migration.
@@ -109,7 +109,8 @@ impl Table {
         Ok(())
     }
 
-    /// Waits until no other instance changes the table, and no build of an interrupted one is still running.
+    /// Waits until no other instance changes the table, and the server builds no index for a migration that has
+    /// stopped.
     ///
     /// The lock belongs to an idle transaction, so it also holds behind a pooler. It is polled, because a concurrent build
     /// waits for a statement that waits. A store that has only one connection goes on without it.
@@ -126,7 +127,7 @@ impl Table {
         loop {
             let mut session = self.acquire().await?;
             let rows = self.send(&mut session, &take).await;
-            session.is_busy = true;
+            session.keep_open();
             let is_taken = !rows?.is_empty();
             if is_taken && matches!(timeout(Duration::from_secs(5), self.next_change(false)).await, Ok(Ok(_))) {
                 return Ok(Some(session));
@@ -235,8 +236,8 @@ impl Table {
         self.index(&records, "purge_at", "purge_at", None).await
     }
 
-    /// Returns the next step towards an index, which is unique if its absence is a flaw. An interrupted build leaves an
-    /// invalid index, which is dropped first.
+    /// Returns the next step towards an index, which is unique if its absence is a flaw. A build that stopped half way
+    /// leaves an invalid index, which is dropped first.
     async fn index(
         &self,
         table: &str,

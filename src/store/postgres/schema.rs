@@ -1,14 +1,17 @@
 //! Creates the table, and checks an existing one.
 
-use std::{slice, sync::atomic::Ordering::Relaxed};
+use std::{
+    slice,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 use tokio::time::timeout;
 
 use super::{
-    adapter::{batch_settings, parameters},
     function,
     protocol::{Value, execute},
+    records::{batch_settings, parameters},
     session::{Resolved, Table, is_forbidden},
     statements::{Statements, TAG},
 };
@@ -86,11 +89,11 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     pub(super) async fn migrate(&self) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
         let created = self.create(session.start()?).await?;
-        session.is_busy = false;
+        session.succeed();
         // Another call may have been faster.
-        match self.resolved.get() {
+        match self.dialect.resolved.get() {
             Some(resolved) => resolved.has_function.store(created.has_function.into_inner(), Relaxed),
-            None => drop(self.resolved.set(created)),
+            None => drop(self.dialect.resolved.set(Arc::new(created))),
         }
         Ok(())
     }
@@ -129,21 +132,21 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     }
 
     /// Checks that the table exists and has this format.
-    pub(super) async fn look_up(&self) -> Result<Resolved, StoreError> {
+    pub(super) async fn look_up(&self) -> Result<Arc<Resolved>, StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
         let found = timeout(MAINTENANCE_TIMEOUT, self.find(session.start()?)).await.map_err(|_| session.time_out())?;
-        session.is_busy = false;
-        found?.ok_or_else(|| self.missing(None))
+        session.succeed();
+        found?.map(Arc::new).ok_or_else(|| self.missing(None))
     }
 
     /// Checks the table, and that each kind of write works.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
-        let _ = self.resolved.set(self.look_up().await?);
+        let _ = self.dialect.resolved.set(self.look_up().await?);
         self.resolve().await?.receipts.doubt();
         self.check_structure().await?;
         let mut session = self.acquire().await?;
         timeout(MAINTENANCE_TIMEOUT, self.try_writes(session.start()?)).await.map_err(|_| session.time_out())??;
-        session.is_busy = false;
+        session.succeed();
         Ok(())
     }
 
@@ -161,13 +164,13 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         {
             let mut values = parameters(slice::from_ref(&call));
             values.push(batch_settings(0));
-            let rows = execute(&mut transaction, self.protocol, statement, &values).await;
+            let rows = execute(&mut transaction, self.dialect.protocol, statement, &values).await;
             if rows.map_err(|error| refused(verb, error))?.is_empty() {
                 return Err(failed_trial(&name, verb, "a policy or a trigger hides the row"));
             }
         }
         let no_rows = [Value::Integers(vec![Some(0)]), Value::Integers(vec![Some(0)])];
-        execute(&mut transaction, self.protocol, &statements.purge, &no_rows)
+        execute(&mut transaction, self.dialect.protocol, &statements.purge, &no_rows)
             .await
             .map_err(|error| refused("purge", error))?;
         transaction.rollback().await.map_err(failed)

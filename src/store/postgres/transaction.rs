@@ -11,12 +11,11 @@ use http::Extensions;
 use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Postgres, Row, Transaction};
 
 use super::{
-    PostgresStore,
-    adapter::parameters,
-    function,
+    PostgresStore, function,
     protocol::{Value, execute},
+    records::parameters,
     session::{Resolved, Table, is_forbidden},
-    statements::{
+    statements::handlers::{
         ALLOW_WRITES, DESCRIBE_SESSION, IF_READ_ONLY, KEEP_ROLE, MARK_RUN, REFUSE_LATER_WRITES, RESET_WRITES, TERMINATE,
     },
 };
@@ -77,7 +76,8 @@ impl Table {
         has_switched: bool,
     ) -> Result<Committed, StoreError> {
         let statements = self.statements();
-        let protocol = self.protocol.hiding_values(self.hides_values || self.transaction_pool.is_application_logged());
+        let protocol =
+            self.dialect.protocol.hiding_values(self.hides_values || self.transaction_pool.is_application_logged());
         let completed = execute(connection, protocol, &statements.complete_in_transaction, values).await;
         match &completed {
             Err(error) if is_forbidden(error) => self.remember_that_roles_are_taken(),
@@ -89,7 +89,7 @@ impl Table {
         let mut rows = completed.map_err(|error| self.failed(error))?;
         let is_applied = !rows.is_empty();
         if !is_applied {
-            let open = execute(connection, self.protocol, &statements.is_open, &[]).await;
+            let open = execute(connection, self.dialect.protocol, &statements.is_open, &[]).await;
             rows = open.map_err(|error| self.failed(error))?;
         }
         let Some(row) = rows.first() else { return Ok(Committed::Ended) };
@@ -103,30 +103,30 @@ impl Table {
 
     async fn describe_session(&self) -> Result<(), Error> {
         let row = sqlx::raw_sql(DESCRIBE_SESSION).fetch_one(&self.transaction_pool.application).await?;
-        self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?);
+        self.dialect.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?);
         let (is_own, is_set) = (row.try_get::<Option<bool>, _>(1)?, row.try_get::<Option<bool>, _>(2)?);
         let restore = if is_set == Some(true) { ALLOW_WRITES } else { RESET_WRITES };
-        self.restore_writes.get_or_init(|| (is_own == Some(true)).then_some(restore));
+        self.dialect.restore_writes.get_or_init(|| (is_own == Some(true)).then_some(restore));
         Ok(())
     }
 
     fn restore_writes(&self) -> Option<&'static str> {
-        self.restore_writes.get().copied().flatten()
+        self.dialect.restore_writes.get().copied().flatten()
     }
 
     fn takes_roles(&self) -> Option<bool> {
-        *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.dialect.takes_roles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The right to take a role may have been granted since the first transaction.
     fn remember_that_roles_are_taken(&self) {
-        *self.takes_roles.lock().unwrap_or_else(PoisonError::into_inner) = Some(true);
+        *self.dialect.takes_roles.lock().unwrap_or_else(PoisonError::into_inner) = Some(true);
     }
 }
 
 impl TransactionalStore for PostgresStore {
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        prepare(Arc::new(self.table.clone()), id, token, extensions)
+        prepare(Arc::clone(&self.body.table) as _, id, token, extensions)
     }
 }
 
@@ -137,12 +137,13 @@ impl Transact<Postgres> for Table {
     }
 
     async fn begin(&self) -> Result<Transaction<'static, Postgres>, Error> {
-        if self.restore_writes.get().is_none() {
+        if self.dialect.restore_writes.get().is_none() {
             self.describe_session().await?;
         }
+        let begin = self.isolation.map(|level| format!("begin isolation level {}", level.name()));
         let statements = [
             (self.takes_roles() != Some(false)).then_some(KEEP_ROLE),
-            Some(&*self.begin),
+            Some(begin.as_deref().unwrap_or("start transaction")),
             self.restore_writes().map(|_| REFUSE_LATER_WRITES),
             Some(MARK_RUN),
         ];
@@ -163,7 +164,7 @@ impl Transact<Postgres> for Table {
         let mut values = parameters(slice::from_ref(completion));
         let mut role = None;
         if self.takes_roles() != Some(false) {
-            let entered = execute(connection, self.protocol, &resolved.statements.switch_role, &[]).await;
+            let entered = execute(connection, self.dialect.protocol, &resolved.statements.switch_role, &[]).await;
             let entered = entered.map_err(|error| self.failed(error))?;
             let Some(row) = entered.first() else {
                 return Err(StoreError::unavailable("the database returned no row"));
@@ -180,7 +181,7 @@ impl Transact<Postgres> for Table {
             && completion.bytes() <= MAX_TEXT_BYTES
             && (!self.transaction_pool.is_application_logged() || can_mute())
         {
-            return self.complete_and_commit(connection, resolved, &values).await;
+            return self.complete_and_commit(connection, &resolved, &values).await;
         }
         self.complete(connection, &values, has_switched).await.map(Completion::Uncommitted)
     }

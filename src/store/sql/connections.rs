@@ -13,7 +13,6 @@
 use std::{
     any::Any,
     collections::BTreeMap,
-    fmt,
     pin::pin,
     ptr,
     sync::{Arc, Mutex, PoisonError, Weak},
@@ -47,11 +46,15 @@ const MAX_LIMIT: u32 = 1000;
 /// How long a call waits for the source of connections that it prefers, before it also tries the other one.
 const FALLBACK_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a call of stores that have moved waits before it borrows a connection. That one may belong to a runtime that
-/// is blocked or has ended, and a ping does not always show it.
+/// How long a call of stores that have moved waits before it borrows a connection. A borrowed connection may belong to
+/// a runtime that is blocked or has ended, and a ping does not always show it.
 const MOVED_BORROW_DELAY: Duration = Duration::from_secs(1);
 
-/// All [`Connections`], by the address of their pool and their limit. A live entry keeps its pool at that address.
+/// All [`Connections`], by the address of their pool and their limit.
+///
+/// Stores that were created separately have only their pool in common. A pool of sqlx has no ID, cannot be compared, and
+/// cannot carry data of ours, so the address of its options is the only thing that identifies it. A live entry holds a
+/// clone of its pool, so no other pool can get that address.
 static SHARED: Mutex<BTreeMap<(usize, u32), Weak<dyn Any + Send + Sync>>> = Mutex::new(BTreeMap::new());
 
 /// The connections that the stores on one pool share.
@@ -59,9 +62,10 @@ pub(crate) struct Connections<DB: Database> {
     pub(crate) application: Pool<DB>,
     limit: u32,
     pub(crate) home: Home,
-    /// Those until the stores move, which a blocked runtime may hold, and those after that.
+    /// The first permits are used until the stores move to their thread. They then use the second ones, because a
+    /// blocked runtime may still hold the first.
     permits: [Permits; 2],
-    /// Created on first use, because a pool needs a runtime.
+    /// It is created on first use, because a pool needs a runtime.
     generation: Mutex<Option<Arc<Generation<DB>>>>,
 }
 
@@ -135,7 +139,7 @@ impl<DB: Database> Connections<DB> {
             if !cannot_open {
                 sleep(self.borrow_delay()).await;
             }
-            // Boxed, because it is rare.
+            // Borrowing is rare, and without a box it would enlarge the future of every call.
             Box::pin(self.borrow()).await
         };
         first(own, borrowed).await
@@ -237,12 +241,6 @@ impl<DB: Database> Drop for Connections<DB> {
         if let Some(generation) = self.generation.get_mut().unwrap_or_else(PoisonError::into_inner) {
             generation.retire();
         }
-    }
-}
-
-impl<DB: Database> fmt::Debug for Connections<DB> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.application.fmt(f)
     }
 }
 

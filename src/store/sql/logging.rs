@@ -2,7 +2,7 @@
 //!
 //! Several statements can only be sent as text, which then contains keys and responses. sqlx logs that text, by default
 //! as a warning if it is slow, and has no switch for an open connection. So the message is sent under a subscriber that
-//! discards everything. The crate `log` has nothing like that.
+//! discards everything. That is impossible with the `log` crate, whose logger is global.
 
 use std::{future::poll_fn, pin::Pin, sync::LazyLock};
 
@@ -24,7 +24,7 @@ pub(crate) async fn muted<F: Future>(future: F) -> F::Output {
     poll_fn(|cx| mute(|| muted.0.as_mut().expect("it is there until the drop").as_mut().poll(cx))).await
 }
 
-/// sqlx also logs a statement that is dropped half way.
+/// Mutes the drop of a future too, because sqlx also logs a statement that is dropped half way.
 struct Muted<F>(Option<Pin<Box<F>>>);
 
 impl<F> Drop for Muted<F> {
@@ -34,7 +34,7 @@ impl<F> Drop for Muted<F> {
 }
 
 pub(crate) fn mute<T>(work: impl FnOnce() -> T) -> T {
-    // Not `Dispatch::none`, under which the first use of an event would disable it for the application too.
+    // Under `Dispatch::none`, the first use of an event would disable that event for the application too.
     static DISCARD: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Discard));
     // Once any subscriber was set, `tracing` stops passing events to `log` in the whole process.
     if dispatcher::get_default(Dispatch::is::<NoSubscriber>) {

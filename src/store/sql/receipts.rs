@@ -48,6 +48,9 @@ pub(crate) struct Wanted {
 pub(crate) trait ReceiptTable: Clone + Send + Sync + 'static {
     type Row: Columns + Send;
 
+    /// Returns whether the table of receipts exists. Fails if it exists and the store cannot rely on it.
+    fn find_receipts(&self) -> impl Future<Output = Result<bool, StoreError>> + Send;
+
     /// Reads those of the records that are in flight or abandoned. Each row has the number of its call, starting at 1,
     /// the token and one committed receipt. A call that finds no receipt has a row with null.
     fn read_receipts(&self, wanted: &[Wanted]) -> impl Future<Output = Result<Vec<Self::Row>, StoreError>> + Send;
@@ -58,13 +61,14 @@ pub(crate) trait ReceiptTable: Clone + Send + Sync + 'static {
 pub(crate) struct Receipts {
     has_table: AtomicBool,
     had_table: AtomicBool,
-    /// One until the store moves to its [thread](crate::store::home), and one after that.
+    /// The first queue is used until the store moves to its [thread](crate::store::home), and the second one after
+    /// that.
     queues: [Queue; 2],
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Weak, so the callers get an error if the runtime drops the task of their batch.
+    /// The reference is weak, so the callers get an error if the runtime drops the task of their batch.
     next: Mutex<Weak<Batch>>,
     turn: Arc<AsyncMutex<()>>,
 }
@@ -92,7 +96,8 @@ impl Receipts {
         self.has_table.store(false, Ordering::Relaxed);
     }
 
-    /// Reads one or all receipts of a record with the next batch. A batch that is under way may be older than a commit.
+    /// Reads one or all receipts of a record with the next batch. It cannot join a batch that is under way, because
+    /// that may have read before the commit.
     pub(crate) async fn read(
         &self,
         table: &impl ReceiptTable,
@@ -176,7 +181,7 @@ pub(crate) fn check_migrated(has_table: bool, name: &str) -> Result<(), StoreErr
     if has_table { Ok(()) } else { Err(StoreError::unavailable(super::refused(name, None, "it cannot keep receipts"))) }
 }
 
-/// Reads receipts if their table exists. Each rerun does that, also one that has none.
+/// Checks that receipts can be read if their table exists, because every rerun reads them, even if it has none.
 pub(crate) async fn try_reading(store: &impl Store) -> Result<(), StoreError> {
     if store.keeps_receipts().await? {
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("check").expect("this is a valid key"));

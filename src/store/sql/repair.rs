@@ -1,12 +1,13 @@
 //! What the SQL stores share about tables that were swapped or restored, and about migrations beside a running service.
 //!
-//! A migration looks at the tables, makes one change, and looks again. So it locks nothing if all is well, and continues one
-//! that was interrupted. It never removes a row, not even a receipt without a record, because that record may come back.
+//! A migration looks at the tables, makes one change, and looks again. So it locks nothing if all is well, and it
+//! continues a migration that stopped half way. It never removes a row, not even a receipt without a record, because
+//! that record may come back.
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 use crate::store::StoreError;
 
-/// What a copy or a restore can lose, and a store cannot do without.
+/// Something that the store needs, and that a table can lose when it is copied or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flaw {
     NoKey,

@@ -1,4 +1,7 @@
-//! What the stores on database servers share: isolation levels, retries, and checks of the table.
+//! What the stores on database servers share.
+//!
+//! [`ServerStore`] is the body of both stores, and each supplies its SQL through [`Dialect`] and [`Records`]. This file has
+//! the isolation levels, the rules for retries, and the checks of the table.
 
 use std::{fmt, time::Duration};
 
@@ -20,6 +23,12 @@ use crate::{
         home::Home,
     },
 };
+
+mod store;
+mod table;
+
+pub(crate) use store::{Records, ServerStore};
+pub(crate) use table::{Dialect, Table};
 
 /// An isolation level that PostgreSQL, MySQL and MariaDB all support.
 ///
@@ -69,10 +78,10 @@ pub(crate) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns how long a batch may take before it is sent again on a new connection.
 ///
-/// A renewal starts after a third of its lease, so with an eighth more, a silent connection costs less than half a lease.
-/// The second try has the whole statement time, because the server may only be slow. So have writes that could undo a
-/// later one if their first try arrived late: those with steps, and those that end a lease.
-pub(crate) fn resend_after(calls: &[Call]) -> Duration {
+/// A renewal starts after a third of its lease. If it waits for another eighth, a silent connection costs less than
+/// half a lease. The second try gets the whole statement time, because the server may only be slow. Renewals that save
+/// steps or end a lease also get the whole time, because a first try that arrived late could undo a later write.
+fn resend_after(calls: &[Call]) -> Duration {
     let (mut shortest, at_least) = (Duration::MAX, Duration::from_millis(500));
     for call in calls {
         match &call.write {

@@ -7,34 +7,23 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
-use async_trait::async_trait;
-use http::Extensions;
 use sqlx::{Connection, Database};
-use tokio::{
-    sync::{Mutex, OwnedMutexGuard},
-    time::timeout,
-};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::TransactionError;
 use crate::{
-    response::StoredResponse,
-    store::{
-        Committed, RecordId, StoreError, StoreTransaction, Token, TransactionMonitor,
-        batch::{Call, Write},
-    },
-    task::sync::{to_end, to_end_with},
+    store::{RecordId, Token, TransactionMonitor},
+    task::sync::to_end,
 };
 
 mod database;
+mod run;
 
 use database::Open;
 pub(crate) use database::{Completion, Transact, ended_early};
-
-/// How long to wait for a rollback. After that the connection counts as lost, and the rollback goes on in the background.
-const ROLLBACK: Duration = Duration::from_secs(2);
+pub(crate) use run::prepare;
 
 /// The transaction of a guarded run. It commits together with the response for the key, or not at all.
 ///
@@ -56,9 +45,13 @@ const ROLLBACK: Duration = Duration::from_secs(2);
 /// use tower_idempotency::{SqlTransaction, TransactionError};
 ///
 /// /// Writes in the transaction of the run, no matter which function began it.
-/// async fn book(transaction: &SqlTransaction<Sqlite>, amount: i64) -> Result<(), TransactionError> {
+/// async fn book(
+///     transaction: &SqlTransaction<Sqlite>,
+///     amount: i64,
+/// ) -> Result<(), TransactionError> {
 ///     let mut tx = transaction.begin().await?;
-///     sqlx::query("insert into charges (amount) values ($1)").bind(amount).execute(&mut *tx).await?;
+///     let insert = sqlx::query("insert into charges (amount) values ($1)");
+///     insert.bind(amount).execute(&mut *tx).await?;
 ///     Ok(())
 /// }
 /// # }
@@ -131,7 +124,8 @@ impl<DB: Database> SqlTransaction<DB> {
     ///
     /// Fails if no connection is available, if the run has ended, or if the server or the driver is known to have ended
     /// its transaction.
-    /// It also fails within a receipt or a nested run, and from then on, because a retry could skip those after a rollback.
+    /// It also fails inside a receipt or a nested run, and after such a call it keeps failing. A rollback would undo
+    /// their writes, but a retry would skip them.
     ///
     /// # Cancel safety
     ///
@@ -153,7 +147,7 @@ impl<DB: Database> SqlTransaction<DB> {
             let begun = to_end(Open::begin(Arc::clone(&self.run.database))).await;
             self.run.monitor.set_failed(begun.is_err());
             *slot = Some(begun?);
-            self.run.monitor.set_write_lock(DB::NAME == "SQLite");
+            self.run.monitor.set_write_lock(self.run.database.blocks_writes());
         }
         self.run.monitor.record_use();
         Ok(TransactionGuard { slot: Some(slot), run: Arc::clone(&self.run) })
@@ -177,7 +171,8 @@ impl<DB: Database> fmt::Debug for SqlTransaction<DB> {
 /// /// Writes a part that may fail on its own.
 /// async fn add_bonus(tx: &mut TransactionGuard<Sqlite>) -> Result<(), TransactionError> {
 ///     let mut savepoint = tx.begin().await?;
-///     match sqlx::query("insert into bonuses (points) values (10)").execute(&mut *savepoint).await {
+///     let insert = sqlx::query("insert into bonuses (points) values (10)");
+///     match insert.execute(&mut *savepoint).await {
 ///         Ok(_) => savepoint.commit().await?,
 ///         Err(_) => savepoint.rollback().await?,
 ///     }
@@ -204,9 +199,12 @@ impl<DB: Database> TransactionGuard<DB> {
     /// # #[cfg(feature = "sqlite")] {
     /// use tower_idempotency::{SqliteTransaction, TransactionError};
     ///
-    /// async fn reserve(transaction: SqliteTransaction) -> Result<&'static str, TransactionError> {
+    /// async fn reserve(
+    ///     transaction: SqliteTransaction,
+    /// ) -> Result<&'static str, TransactionError> {
     ///     let mut tx = transaction.begin().await?;
-    ///     let taken = sqlx::query("update seats set taken = true where not taken").execute(&mut *tx).await?;
+    ///     let take = sqlx::query("update seats set taken = true where not taken");
+    ///     let taken = take.execute(&mut *tx).await?;
     ///     if taken.rows_affected() < 2 {
     ///         tx.rollback().await?;
     ///         return Ok("not enough seats for both of you, and none is taken");
@@ -235,7 +233,9 @@ impl<DB: Database> TransactionGuard<DB> {
     /// # #[cfg(feature = "sqlite")] {
     /// use tower_idempotency::{SqliteTransaction, TransactionError};
     ///
-    /// async fn create_charge(transaction: SqliteTransaction) -> Result<&'static str, TransactionError> {
+    /// async fn create_charge(
+    ///     transaction: SqliteTransaction,
+    /// ) -> Result<&'static str, TransactionError> {
     ///     let mut tx = transaction.begin().await?;
     ///     sqlx::query("insert into charges default values").execute(&mut *tx).await?;
     ///     // No `tx.commit()`, because a successful response commits.
@@ -291,87 +291,5 @@ impl<DB: Database> Drop for TransactionGuard<DB> {
 impl<DB: Database> fmt::Debug for TransactionGuard<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TransactionGuard")
-    }
-}
-
-/// Prepares the transaction of a run. Adds the handler's access to the extensions, and returns the layer's side.
-pub(crate) fn prepare<DB: Database>(
-    database: Arc<dyn Transact<DB>>,
-    id: &RecordId,
-    token: Token,
-    extensions: &mut Extensions,
-) -> Box<dyn StoreTransaction> {
-    let shared = Arc::new(Shared {
-        database,
-        id: id.clone(),
-        token,
-        ended: AtomicBool::new(false),
-        lost: AtomicBool::new(false),
-        monitor: TransactionMonitor::of(extensions),
-        slot: Arc::default(),
-    });
-    extensions.insert(SqlTransaction { run: Arc::clone(&shared) });
-    Box::new(Run { shared })
-}
-
-/// The layer's side of a [`SqlTransaction`].
-struct Run<DB: Database> {
-    shared: Arc<Shared<DB>>,
-}
-
-#[async_trait]
-impl<DB: Database> StoreTransaction for Run<DB> {
-    async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
-        // Checked first, so that a refused response leaves the transaction usable.
-        self.shared.database.check_response(response)?;
-        self.shared.ended.store(true, Ordering::SeqCst);
-        let Ok(mut slot) = self.shared.slot.try_lock() else {
-            return Err(StoreError::unavailable("the handler has returned, but something still holds its transaction"));
-        };
-        let transaction = slot.take();
-        drop(slot);
-        let shared = &self.shared;
-        if shared.is_lost() {
-            return Ok(Committed::Ended);
-        }
-        let Some(transaction) = transaction else { return Ok(Committed::Untouched) };
-        let completion = Call::new(
-            &shared.id,
-            Write::Complete(shared.monitor.new_token().unwrap_or(shared.token), response.clone(), retention),
-        );
-        // The layer drops a call that takes too long, and the connection must be restored before it is used again.
-        let committed =
-            to_end_with(async move |caller| transaction.commit(&completion, || !caller.is_gone()).await).await;
-        if matches!(committed, Ok(Committed::Ended)) {
-            shared.set_lost();
-        }
-        committed
-    }
-
-    async fn rollback(&mut self) {
-        self.shared.ended.store(true, Ordering::SeqCst);
-        // If the transaction is in use, it is rolled back when its guard is dropped.
-        if let Some(transaction) = self.shared.take()
-            && timeout(ROLLBACK, to_end(Arc::clone(&self.shared).roll_back(transaction))).await.is_err()
-        {
-            self.shared.set_lost();
-        }
-    }
-
-    fn is_untouched(&self) -> bool {
-        !self.shared.is_lost() && self.shared.slot.try_lock().is_ok_and(|slot| slot.is_none())
-    }
-}
-
-impl<DB: Database> Drop for Run<DB> {
-    fn drop(&mut self) {
-        self.shared.ended.store(true, Ordering::SeqCst);
-        drop(self.shared.take());
-    }
-}
-
-impl<DB: Database> fmt::Debug for Run<DB> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Run").field("ended", &self.shared.ended).finish_non_exhaustive()
     }
 }

@@ -83,7 +83,8 @@ pub(super) struct Table {
     /// The file that the first check found.
     #[cfg(unix)]
     pub(super) inode: std::sync::OnceLock<Option<u64>>,
-    /// Those until the store moves to its thread, which a blocked runtime may hold, and those after that.
+    /// The first pools are used until the store moves to its thread. It then uses the second ones, because a blocked
+    /// runtime may still hold connections of the first.
     pools: [Pools; 2],
     /// Cloned by each caller that waits for the writer outside of the batches.
     pub(super) waiting: Arc<()>,

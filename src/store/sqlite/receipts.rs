@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use sqlx::sqlite::SqliteRow;
 
 use super::{
-    SqliteStore,
     file::Table,
     statements::{NOW, TAG},
 };
@@ -16,7 +15,7 @@ use crate::{
     store::{
         ReceiptStatement, RecordId, StoreError, Token,
         sql::{
-            receipts::{Found, ReceiptTable, Wanted, check_migrated},
+            receipts::{Found, ReceiptTable, Wanted},
             repair::Flaw,
             rows::{Columns, identity},
         },
@@ -27,31 +26,13 @@ use crate::{
 const FIND: &str = "select exists (select 1 from main.sqlite_schema where type = 'trigger' and name = $1 || '_removed' \
     and tbl_name = $1) from pragma_table_info($1 || '_receipts', 'main') where name = 'name_hash'";
 
-impl SqliteStore {
-    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once). Its
-    /// name is that of the records with `_receipts`. Any number of instances can do this at the same time.
-    ///
-    /// # Errors
-    ///
-    /// Fails as `migrate` does.
-    pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
-        self.table.migrate(true).await?;
-        check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
-    }
-
-    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
-    #[must_use]
-    pub fn receipts_ddl(&self) -> String {
-        self.table.receipts_ddl()
-    }
-}
-
 impl Table {
     pub(super) async fn keeps_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
         self.receipts.has_table(self.find_receipts()).await
     }
 
-    /// Without a record, the row has nulls, which the table refuses.
+    /// Returns the statement that inserts a receipt. If the run does not own the record, the row has nulls, which the
+    /// table refuses.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -96,8 +77,12 @@ end;
 "#
         )
     }
+}
 
-    async fn find_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
+impl ReceiptTable for Arc<Table> {
+    type Row = SqliteRow;
+
+    async fn find_receipts(&self) -> Result<bool, StoreError> {
         let Some(row) = self.read(&FIND.into(), &[&self.table], None).await?.pop() else { return Ok(false) };
         if row.number(0)? == Some(1) {
             Ok(true)
@@ -105,10 +90,6 @@ end;
             Err(StoreError::unavailable(Flaw::Untied.advice(&self.name())))
         }
     }
-}
-
-impl ReceiptTable for Arc<Table> {
-    type Row = SqliteRow;
 
     async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<SqliteRow>, StoreError> {
         let select = format!(

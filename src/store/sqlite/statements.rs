@@ -193,7 +193,7 @@ impl Statements {
     }
 }
 
-/// Combines the statements that a batch needs. Others would cost time.
+/// Combines the statements that a batch needs. It leaves out the others, because each statement costs time.
 fn batch(kinds: usize) -> String {
     let mut text = format!("{EXPIRE}{READ}");
     for (kind, statement) in Kind::ALL.into_iter().zip([CLAIM, RENEW, COMPLETE, RELEASE]) {

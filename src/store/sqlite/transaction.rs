@@ -26,6 +26,10 @@ impl TransactionalStore for SqliteStore {
 
 #[async_trait]
 impl Transact<Sqlite> for Table {
+    fn blocks_writes(&self) -> bool {
+        true
+    }
+
     /// The savepoint exists for as long as the transaction does. Until the layer ends the run, the commit hook prevents
     /// every commit on this connection. This covers a `commit` of the handler. It also covers a statement that would
     /// commit by itself because the handler ignored an error after which SQLite had rolled the transaction back.

@@ -50,13 +50,14 @@ pub(super) struct Generation<DB: Database> {
 
 impl<DB: Database> Generation<DB> {
     pub(super) fn new(application: &Pool<DB>, limit: u32, has_moved: bool) -> Self {
-        // For the tasks of the pool.
+        // The pool spawns its tasks on the runtime that is entered here.
         let thread = has_moved.then(StoreThread::get);
         let _entered = thread.as_ref().map(|thread| thread.0.enter());
         let options = application.connect_options();
         // Statements that are sent as text contain keys and responses.
         let quiet = (*options).clone().disable_statement_logging();
-        // sqlx has no getter for this.
+        // sqlx keeps the log settings of connect options private, with no getter and no `PartialEq`, so only `Debug` shows
+        // them. If disabling the log changes nothing, it was off.
         let is_application_logged = format!("{options:?}") != format!("{quiet:?}");
         // The pools of `#[sqlx::test]` share the 20 connections of a parent. Stores would take them from handlers, and a
         // parent can only be replaced, not removed. This one never connects.
@@ -149,13 +150,13 @@ pub(super) async fn tested<DB: Database>(mut connection: PoolConnection<DB>) -> 
 
 /// Closes the idle connections of a pool.
 pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
-    // Saying goodbye takes a runtime. Without one, the sockets close with their pool.
+    // Closing a connection gracefully needs a runtime. Without one, the sockets close with their pool.
     if Handle::try_current().is_ok() {
         take_idle(pool).iter_mut().for_each(PoolConnection::close_on_drop);
     }
 }
 
-/// Also drops the pool, because sqlx keeps a connection that was already on its way back.
+/// Closes the pool and drops it, because sqlx keeps a connection that was already on its way back.
 fn close<DB: Database>(pool: &Mutex<Option<Pool<DB>>>) {
     let Some(pool) = pool.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
     close_idle(&pool);

@@ -18,7 +18,7 @@ use crate::store::{StoreError, error::Retry, sql::server::is_broken};
 pub(crate) struct Session<DB: Database> {
     connection: Option<PoolConnection<DB>>,
     /// Whether the server may still have an open statement or transaction of this session.
-    pub(crate) is_busy: bool,
+    is_busy: bool,
     /// Whether the text of statements must contain no values, because the server may show it.
     hides_values: bool,
     generation: Arc<Generation<DB>>,
@@ -40,7 +40,7 @@ impl<DB: Database> Session<DB> {
         self
     }
 
-    /// Returns the connection for some statements. The session is busy until [`finish`](Self::finish).
+    /// Returns the connection for some statements. The session is busy until they have [finished](Self::finish).
     pub(crate) fn start(&mut self) -> Result<&mut DB::Connection, StoreError> {
         self.is_busy = true;
         let failed = || StoreError::unavailable("the connection has already failed").with(Retry::Resend);
@@ -62,6 +62,17 @@ impl<DB: Database> Session<DB> {
             self.discard();
         }
         Ok(outcome)
+    }
+
+    /// Ends statements whose errors the caller has dealt with, and which have left nothing open.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn succeed(&mut self) {
+        self.is_busy = false;
+    }
+
+    /// Keeps the session busy until its next statements have finished, because the last ones left a transaction open.
+    pub(crate) fn keep_open(&mut self) {
+        self.is_busy = true;
     }
 
     /// Gives up on the statements.

@@ -35,6 +35,11 @@ pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether an open transaction blocks all other writes of the store, including the renewal of its own lease.
+    fn blocks_writes(&self) -> bool {
+        false
+    }
+
     /// Takes a connection and begins. This is never dropped half way.
     async fn begin(&self) -> Result<Transaction<'static, DB>, sqlx::Error>;
 

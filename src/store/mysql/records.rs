@@ -1,0 +1,201 @@
+//! Sends the statements about records, and turns the server's replies into results.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use sqlx::mysql::MySqlRow;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    protocol::Value,
+    session::{MySqlDialect, ROW_REFERENCED, Session, Table, number_of, with_limits},
+    statements::{self as sql, BEGIN_READ_COMMITTED, COMMIT, SETTINGS},
+};
+use crate::{
+    fingerprint::hex,
+    response::StoredResponse,
+    store::{
+        Claim, Fenced, Record, RecordId, StoreError, Token,
+        batch::{Call, Write, WriteResult, Written},
+        error::Retry,
+        sql::{
+            connections::Purpose,
+            rows::{Columns, identity, is_completed_by, live_record, token},
+            server::{RETRY_DELAY, Records, when_unlocked},
+        },
+    },
+};
+
+/// MySQL's form of `ROW_REFERENCED` for a user who may not know the other table.
+const ROW_REFERENCED_SOMEWHERE: u16 = 1217;
+
+impl Records for MySqlDialect {
+    const PURGE_BATCH: usize = 500;
+
+    fn bytes(call: &Call) -> usize {
+        // Each byte is sent as two hexadecimal digits.
+        2 * call.bytes() + 512
+    }
+
+    /// Sends one transaction with a statement for each call. Claims share one statement, and so do most completions.
+    async fn send_batch(
+        table: &Table,
+        session: &mut Session,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        if let (true, [call]) = (is_fallback, calls) {
+            table.transact(session, table.message(session).lock(&call.id)).await?;
+        }
+        if let Some(Call { write: Write::Claim(_), .. }) = calls.first() {
+            return table.claim(session, calls).await;
+        }
+        let message = table.message(session).writes(calls);
+        let is_shared = message.is_one_statement() && calls.len() > 1;
+        let replies = table.transact(session, message).await?;
+        let mut outcomes = Vec::with_capacity(calls.len());
+        for (at, call) in calls.iter().enumerate() {
+            let is_applied = if is_shared {
+                // A lower count does not say which ones failed, so each is then looked up.
+                replies.first().is_some_and(|reply| reply.affected == calls.len() as u64)
+            } else {
+                replies.get(at).is_some_and(|reply| reply.affected > 0)
+            };
+            outcomes.push(match &call.write {
+                // This call may have completed the record before.
+                Write::Complete(token, ..) if !is_applied => {
+                    table.is_completed(session, &call.id, *token).await.map(Written::fenced)
+                }
+                _ => Ok(Written::fenced(is_applied)),
+            });
+        }
+        Ok(outcomes)
+    }
+
+    async fn lookup(table: &Table, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        table.read(&mut table.acquire().await?, id).await?.map_or(Ok(None), |row| live_record(&row, 2))
+    }
+
+    /// A deadlock with another purge ends only one of them, so this retries for as long as one statement may take.
+    async fn purge(table: &Table, rows: usize) -> Result<Option<usize>, StoreError> {
+        let start = Instant::now();
+        loop {
+            match table.remove(&mut table.acquire().await?, rows).await {
+                Err(error) if error.retry() == Retry::Conflict && start.elapsed() < table.statement_time => {
+                    sleep(RETRY_DELAY).await;
+                }
+                outcome => return outcome.map(Some),
+            }
+        }
+    }
+
+    async fn replace_token(table: &Table, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        let mut session = table.acquire_untested(Purpose::General).await?;
+        let message = table.message(&session).lock(id).takeover(sql::REPLACE_TOKEN, id, claim).about(sql::SELECT, id);
+        let replies = table.transact(&mut session, message).await?;
+        let is_applied = match replies.get(2).and_then(|reply| reply.rows.first()) {
+            Some(row) => token(row, 3)? == claim.token && (replies[1].affected > 0 || row.number(2)? == Some(0)),
+            None => false,
+        };
+        Ok(if is_applied { Fenced::Applied } else { Fenced::Lost })
+    }
+
+    async fn change_completed(
+        table: &Table,
+        id: &RecordId,
+        token: Token,
+        replacement: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        let mut session = table.acquire().await?;
+        let (scope, key) = identity(id);
+        let owned = [scope.as_bytes(), key.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
+        let message = table.message(&session).lock(id);
+        let message = match replacement {
+            Some(new) => message.then(sql::ERASE, [Value::Bytes(new.as_encoded())].into_iter().chain(owned)),
+            None => message.then(sql::FORGET, owned),
+        };
+        let replies = table.transact(&mut session, message).await?;
+        Ok(if replies.get(1).is_some_and(|reply| reply.affected > 0) { Fenced::Applied } else { Fenced::Lost })
+    }
+}
+
+impl Table {
+    /// Releases a record for a store that cannot tell whether there is a table of receipts. This waits for a transaction
+    /// with a receipt, so it is not batched.
+    pub(super) async fn release_unless_receipt(
+        self: &Arc<Self>,
+        id: &RecordId,
+        token: Token,
+    ) -> Result<Fenced, StoreError> {
+        when_unlocked(self.home(), || Arc::clone(self).try_to_release(id.clone(), token)).await
+    }
+
+    /// Removing a record removes its receipts, but changing its key fails if it has any. That needs no right on them.
+    async fn try_to_release(self: Arc<Self>, id: RecordId, token: Token) -> Result<Fenced, StoreError> {
+        let mut session = self.acquire().await?;
+        let ((scope, key), token) = (identity(&id), &token.as_uuid().as_bytes()[..]);
+        // No client can send a key with a NUL.
+        let renamed = format!("\0{}", hex(token));
+        let [scope, key, renamed, token] =
+            [scope.as_bytes(), key.as_bytes(), renamed.as_bytes(), token].map(Value::Bytes);
+        let message = self
+            .message(&session)
+            .lock(&id)
+            .then(sql::RENAME, [renamed, scope, key, token])
+            .then(sql::REMOVE, [scope, renamed, token]);
+        match self.transact(&mut session, message).await {
+            Ok(replies) if replies.get(2).is_some_and(|reply| reply.affected > 0) => Ok(Fenced::Applied),
+            Ok(_) => Ok(Fenced::Lost),
+            Err(error) if matches!(number_of(&error), Some(ROW_REFERENCED | ROW_REFERENCED_SOMEWHERE)) => {
+                Err(StoreError::unavailable(format!(
+                    "the key was not released, because it has a receipt in {}, which the store may not read",
+                    self.receipts_name()
+                )))
+            }
+            // A second release could not show whether the first was applied.
+            Err(error) if error.retry() == Retry::Resend => Err(error.with(Retry::Never)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether a completion that found no record in flight had already taken effect.
+    async fn is_completed(&self, session: &mut Session, id: &RecordId, own: Token) -> Result<bool, StoreError> {
+        self.read(session, id).await?.map_or(Ok(false), |row| is_completed_by(own, &row, 2))
+    }
+
+    /// Reads the row of a record.
+    async fn read(&self, session: &mut Session, id: &RecordId) -> Result<Option<MySqlRow>, StoreError> {
+        let replies = self.transact(session, self.message(session).about(sql::SELECT, id)).await?;
+        Ok(replies.into_iter().flat_map(|reply| reply.rows).next())
+    }
+
+    /// Removes expired records without locking gaps, so new records do not have to wait.
+    async fn remove(&self, session: &mut Session, rows: usize) -> Result<usize, StoreError> {
+        let time_limit = self.statement_time;
+        let (from, most) = (self.purge_cursor.load(Ordering::Relaxed), i64::try_from(rows).unwrap_or(i64::MAX));
+        let begin = self
+            .message(session)
+            .then(sql::DUE, [from, most].map(Value::Number))
+            .after("; ")
+            .after(BEGIN_READ_COMMITTED);
+        let replies = self.send(session, time_limit, begin.after_settings(&with_limits(SETTINGS, time_limit))).await?;
+        session.keep_open();
+        let due = replies.last().map_or(&[][..], |reply| &reply.rows);
+        let last = due.last().map_or(Ok(None), |row| row.number(2))?;
+        let named = due.iter().map(identity_of).collect::<Result<Vec<_>, _>>()?;
+        let mut delete = self.message(session);
+        if !named.is_empty() {
+            delete = delete.about_all(sql::DELETE, named.iter().map(|(scope, key)| (&scope[..], &key[..]))).text("; ");
+        }
+        let replies = self.send(session, time_limit, delete.text(COMMIT).restoring_settings()).await?;
+        let removed = replies.first().map_or(0, |reply| usize::try_from(reply.affected).unwrap_or(usize::MAX));
+        // After the last record the purge starts again from the beginning, because it skips rows that others have
+        // locked.
+        self.purge_cursor.store(last.filter(|_| removed == rows).unwrap_or_default(), Ordering::Relaxed);
+        Ok(removed)
+    }
+}
+
+/// Reads the stored scope and key of a row.
+pub(super) fn identity_of(row: &MySqlRow) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
+    Ok((row.bytes(0)?.unwrap_or_default(), row.bytes(1)?.unwrap_or_default()))
+}

@@ -1,0 +1,250 @@
+//! Sends the statements about records, and turns their rows into results.
+
+use std::{collections::HashMap, iter, slice, sync::atomic::Ordering};
+
+use sqlx::postgres::PgRow;
+use uuid::Uuid;
+
+use super::{
+    protocol::Value,
+    session::{LOCK_TIMEOUT_MS, PgDialect, SPLIT_LOCK_TIMEOUT_MS, Session, Table},
+    statements::BEGIN_PURGE,
+};
+use crate::{
+    response::StoredResponse,
+    store::{
+        Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
+        batch::{Call, Write, WriteResult, Written},
+        error::Retry,
+        sql::{
+            connections::Purpose,
+            rows::{self, Columns, identity, is_completed_by, live_record, micros},
+            server::{MAX_TRIES, Records},
+        },
+    },
+};
+
+/// When the purge first looks at a record that is kept until it is settled, in microseconds.
+///
+/// This is the usual retention of responses, so the completion does not have to change the index.
+const USUAL_RETENTION: Option<i64> = Some(24 * 60 * 60 * 1_000_000);
+
+impl Records for PgDialect {
+    /// The purge time limits a batch instead.
+    const PURGE_BATCH: usize = usize::MAX;
+
+    fn bytes(call: &Call) -> usize {
+        call.bytes()
+    }
+
+    /// Sends one statement for all calls, and another one for each claim that may take over an existing record.
+    async fn send_batch(
+        table: &Table,
+        session: &mut Session,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        let statements = table.statements();
+        let lock_timeout = if is_fallback { SPLIT_LOCK_TIMEOUT_MS } else { LOCK_TIMEOUT_MS };
+        let statement = match calls {
+            [] => return Ok(Vec::new()),
+            [call @ Call { write: Write::Claim(claim), .. }] => {
+                return Ok(vec![table.claim_one(session, call, claim, lock_timeout).await]);
+            }
+            [Call { write: Write::Complete(..), .. }] => &statements.complete_one,
+            [first, ..] => match first.write {
+                Write::Claim(_) => &statements.claim,
+                Write::Renew(..) => &statements.renew,
+                Write::Complete(..) => &statements.complete,
+                Write::Release(_) => &statements.release,
+            },
+        };
+        let mut values = parameters(calls);
+        values.push(if statement.is_for_batches {
+            batch_settings(lock_timeout)
+        } else {
+            Value::Integers(vec![Some(lock_timeout)])
+        });
+        let rows = table.fetch(session, statement, &values).await?;
+        let mut rows: HashMap<_, _> = rows.into_iter().filter_map(|row| Some((row.number(0).ok()??, row))).collect();
+        let mut outcomes = Vec::with_capacity(calls.len());
+        for (number, call) in (1..).zip(calls) {
+            outcomes.push(table.outcome(session, call, rows.remove(&number)).await);
+        }
+        Ok(outcomes)
+    }
+
+    async fn lookup(table: &Table, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        let mut session = table.acquire().await?;
+        let rows = table.fetch(&mut session, &table.statements().lookup, &identities(iter::once(id))).await?;
+        rows.first().map_or(Ok(None), |row| live_record(row, 0))
+    }
+
+    /// The server stops the statement after the purge time.
+    async fn purge(table: &Table, rows: usize) -> Result<Option<usize>, StoreError> {
+        let begin = format!("{BEGIN_PURGE}; set local statement_timeout = {}", table.dialect.purge_time.as_millis());
+        let time_limit = table.dialect.purge_time.saturating_add(table.statement_time);
+        let values = [
+            Value::Integers(vec![Some(i64::try_from(rows).unwrap_or(i64::MAX))]),
+            Value::Integers(vec![Some(table.purge_cursor.load(Ordering::Relaxed))]),
+        ];
+        match table.fetch_in_transaction(begin, time_limit, |all| &all.purge, &values).await? {
+            Ok(counted) => {
+                let row = counted.first().ok_or_else(|| StoreError::unavailable("the purge returned no row"))?;
+                let (removed, last) = (row.number(0)?.unwrap_or(0), row.number(1)?.unwrap_or(0));
+                let removed = usize::try_from(removed).unwrap_or_default();
+                // After the last record the purge starts again from the beginning, because it skips rows that others
+                // have locked.
+                table.purge_cursor.store(if removed == rows { last } else { 0 }, Ordering::Relaxed);
+                Ok(Some(removed))
+            }
+            Err(error) if error.as_database_error().is_some_and(|it| it.code().as_deref() == Some("57014")) => Ok(None),
+            Err(error) => Err(table.failed(error)),
+        }
+    }
+
+    async fn replace_token(table: &Table, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        let call = Call::new(id, Write::Claim(claim.clone()));
+        let values = claim_parameters(&call, claim, SPLIT_LOCK_TIMEOUT_MS);
+        let mut session = table.acquire_untested(Purpose::General).await?;
+        match table.fetch(&mut session, &table.statements().replace_token, &values).await?.first() {
+            None => Ok(Fenced::Lost),
+            Some(row) if row.number(0)? == Some(1) => Ok(Fenced::Applied),
+            Some(_) => Err(StoreError::unavailable("the record is locked").with(Retry::RowLocked)),
+        }
+    }
+
+    async fn change_completed(
+        table: &Table,
+        id: &RecordId,
+        token: Token,
+        replacement: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        let mut session = table.acquire().await?;
+        let mut values = Vec::from(identities(iter::once(id)));
+        values.extend([Value::Uuids(vec![*token.as_uuid()]), Value::Integers(vec![Some(SPLIT_LOCK_TIMEOUT_MS)])]);
+        values.extend(replacement.map(|replacement| Value::Blobs(vec![replacement.as_encoded()])));
+        let statement = if replacement.is_some() { &table.statements().erase } else { &table.statements().forget };
+        let rows = table.fetch(&mut session, statement, &values).await?;
+        Ok(if rows.is_empty() { Fenced::Lost } else { Fenced::Applied })
+    }
+}
+
+impl Table {
+    /// Returns the result of a call, from the row that its batch returned for it.
+    async fn outcome(&self, session: &mut Session, call: &Call, row: Option<PgRow>) -> WriteResult {
+        match (&call.write, row) {
+            (Write::Claim(claim), row) => match row.map_or(Ok(None), |row| claimed(&row))? {
+                Some(claimed) if !claim.may_take_over(&claimed) => self.confirm_claim(session, call, claimed).await,
+                _ => self.claim_one(session, call, claim, SPLIT_LOCK_TIMEOUT_MS).await,
+            },
+            (Write::Complete(token, ..), None) => {
+                // This call may have completed the record before.
+                let rows = self.fetch(session, &self.statements().lookup, &identities(iter::once(&call.id))).await?;
+                let is_applied = rows.first().map_or(Ok(false), |row| is_completed_by(*token, row, 0))?;
+                if is_applied {
+                    self.confirm(session, call).await?;
+                }
+                Ok(Written::fenced(is_applied))
+            }
+            (Write::Renew(..) | Write::Complete(..) | Write::Release(_), row) => Ok(Written::fenced(row.is_some())),
+        }
+    }
+
+    /// Claims one record with its own statements, which also replace an expired or abandoned record.
+    async fn claim_one(&self, session: &mut Session, call: &Call, claim: &Claim, lock_timeout: i64) -> WriteResult {
+        let values = claim_parameters(call, claim, lock_timeout);
+        for _ in 0..MAX_TRIES {
+            let mut rows = self.fetch(session, &self.statements().insert, &values[..values.len() - 1]).await?;
+            if rows.is_empty() {
+                rows = self.fetch(session, &self.statements().replace, &values).await?;
+            }
+            if let Some(claimed) = rows.first().map_or(Ok(None), claimed)? {
+                return self.confirm_claim(session, call, claimed).await;
+            }
+            let [scope, key] = identities(iter::once(&call.id));
+            let expired = [scope, key, Value::Integers(vec![Some(lock_timeout)])];
+            self.fetch(session, &self.statements().remove_expired, &expired).await?;
+        }
+        Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
+    }
+
+    /// Confirms a claim that finds its own record, because that counts as acquired.
+    async fn confirm_claim(&self, session: &mut Session, call: &Call, claimed: Claimed) -> WriteResult {
+        if matches!(&claimed, Claimed::Existing(record) if record.token == call.write.token()) {
+            self.confirm(session, call).await?;
+        }
+        Ok(Written::Claimed(claimed))
+    }
+
+    /// Waits until what an earlier try of this call wrote is as durable as any commit.
+    async fn confirm(&self, session: &mut Session, call: &Call) -> Result<(), StoreError> {
+        let [scope, key] = identities(iter::once(&call.id));
+        let token = Value::Uuids(vec![*call.write.token().as_uuid()]);
+        let values = [scope, key, token, Value::Integers(vec![Some(LOCK_TIMEOUT_MS)])];
+        self.fetch(session, &self.statements().confirm, &values).await.map(drop)
+    }
+}
+
+/// Returns the parameters that identify the records of some calls.
+pub(super) fn identities<'a>(ids: impl Iterator<Item = &'a RecordId>) -> [Value<'a>; 2] {
+    let (scopes, keys) = ids.map(identity).map(|(scope, key)| (scope, key.into())).unzip();
+    [Value::Texts(scopes), Value::Texts(keys)]
+}
+
+/// Returns the parameters for calls of one kind: scope, key, token, then bytes, then numbers.
+pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
+    let (mut bytes, mut numbers) = (Vec::new(), [const { Vec::new() }; 3]);
+    let [first, second, third] = &mut numbers;
+    for call in calls {
+        match &call.write {
+            Write::Claim(claim) => {
+                bytes.push(&claim.fingerprint.as_bytes()[..]);
+                first.push(micros(claim.lease.term));
+                second.push(micros(claim.lease.life()));
+                third.push(micros(claim.lease.unsettled).or(USUAL_RETENTION));
+            }
+            Write::Renew(_, lease, steps) => {
+                bytes.push(steps.as_ref().map_or(&[][..], |steps| &steps.as_encoded()[..]));
+                first.push(micros(lease.term));
+                second.push(micros(lease.life()));
+                third.push(micros(lease.unsettled));
+            }
+            Write::Complete(_, response, retention) => {
+                bytes.push(&response.as_encoded()[..]);
+                first.push(Some(response.status().as_u16().into()));
+                second.push(micros(*retention));
+            }
+            Write::Release(_) => {}
+        }
+    }
+    let mut values = Vec::with_capacity(9);
+    values.extend(identities(calls.iter().map(|call| &call.id)));
+    values.push(Value::Uuids(calls.iter().map(|call| *call.write.token().as_uuid()).collect()));
+    values.extend((!bytes.is_empty()).then_some(Value::Blobs(bytes)));
+    values.extend(numbers.into_iter().filter(|column| !column.is_empty()).map(Value::Integers));
+    values
+}
+
+/// Returns the parameters for a single claim. The last one is the token that it replaces.
+pub(super) fn claim_parameters<'a>(call: &'a Call, claim: &Claim, lock_timeout: i64) -> Vec<Value<'a>> {
+    let mut values = parameters(slice::from_ref(call));
+    values.push(Value::Integers(vec![Some(lock_timeout)]));
+    // No token is nil, so nil replaces nothing.
+    values.push(Value::Uuids(vec![claim.replaces.map_or(Uuid::nil(), |token| *token.as_uuid())]));
+    values
+}
+
+/// Returns the last parameter of a batch: a `limit` that only matters to the planner, and the lock timeout in
+/// milliseconds.
+pub(super) fn batch_settings(lock_timeout: i64) -> Value<'static> {
+    Value::Integers(vec![Some(i64::MAX), Some(lock_timeout)])
+}
+
+/// Reads a row of a claim. Returns `None` if the record has expired, or appeared or disappeared during the claim.
+fn claimed(row: &PgRow) -> Result<Option<Claimed>, StoreError> {
+    match row.number(1)? {
+        Some(attempt) => Ok(Some(Claimed::Acquired { attempt: rows::attempt(Some(attempt))? })),
+        None => Ok(live_record(row, 2)?.map(Claimed::Existing)),
+    }
+}

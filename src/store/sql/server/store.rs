@@ -1,0 +1,202 @@
+//! The body of `PostgresStore` and `MySqlStore`: which calls are batched, where the others run, and how they are repeated.
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::Pool;
+use tokio::time::timeout;
+
+use super::{Dialect, Table, read, resend_after, when_unlocked};
+use crate::{
+    response::StoredResponse,
+    store::{
+        Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
+        batch::{Backend, Batcher, Batching, Call, WriteResult},
+        error::Retry,
+        home::Home,
+        sql::{
+            connections::{Connections, Purpose, Session},
+            failed_claim,
+            receipts::{Found, ReceiptTable},
+        },
+    },
+};
+
+/// The statements with which a dialect reads and writes records.
+pub(crate) trait Records: Dialect {
+    /// The maximum number of records that one transaction of a purge removes.
+    const PURGE_BATCH: usize;
+
+    /// Returns roughly how many bytes a call adds to a batch.
+    fn bytes(call: &Call) -> usize;
+
+    /// Sends calls of one kind. See [`Backend::send`].
+    fn send_batch(
+        table: &Table<Self>,
+        session: &mut Session<Self::Database>,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> impl Future<Output = Result<Vec<WriteResult>, StoreError>> + Send;
+
+    fn lookup(table: &Table<Self>, id: &RecordId) -> impl Future<Output = Result<Option<Record>, StoreError>> + Send;
+
+    /// Removes expired records in one transaction. Returns `None` if that took too long, and nothing was removed.
+    fn purge(table: &Table<Self>, rows: usize) -> impl Future<Output = Result<Option<usize>, StoreError>> + Send;
+
+    /// Gives a record to a claim. Fails with [`Retry::RowLocked`] instead of waiting for a lock.
+    fn replace_token(
+        table: &Table<Self>,
+        id: &RecordId,
+        claim: &Claim,
+    ) -> impl Future<Output = Result<Fenced, StoreError>> + Send;
+
+    /// Replaces the response of a completed record, or removes the record if there is no replacement. Fails with
+    /// [`Retry::RowLocked`] instead of waiting for a lock.
+    fn change_completed(
+        table: &Table<Self>,
+        id: &RecordId,
+        token: Token,
+        replacement: Option<&StoredResponse>,
+    ) -> impl Future<Output = Result<Fenced, StoreError>> + Send;
+}
+
+/// A store on a database server.
+#[derive(Clone)]
+pub(crate) struct ServerStore<D: Records> {
+    pub(crate) table: Arc<Table<D>>,
+    pub(crate) writes: Arc<Batcher<Table<D>>>,
+}
+
+impl<D: Records> ServerStore<D> {
+    pub(crate) fn new(pool: &Pool<D::Database>, dialect: D) -> Self {
+        let table = Arc::new(Table::new(pool, dialect));
+        Self { writes: Arc::new(Batcher::new(Arc::clone(&table))), table }
+    }
+
+    /// Changes a setting that batches do not use, so the store goes on sharing them with its clones.
+    pub(crate) fn adjust(mut self, change: impl FnOnce(&mut Table<D>)) -> Self {
+        change(Arc::make_mut(&mut self.table));
+        self
+    }
+
+    /// Changes any other setting. The store gets batches of its own, and looks its table up again.
+    pub(crate) fn change(self, change: impl FnOnce(&mut Table<D>)) -> Self {
+        let Self { table, .. } = self.adjust(change).adjust(|table| table.dialect.unresolve());
+        Self { writes: Arc::new(Batcher::new(Arc::clone(&table))), table }
+    }
+
+    #[track_caller]
+    pub(crate) fn own_connections(self, limit: u32) -> Self {
+        let connections = Connections::shared(&self.table.connections.application, limit);
+        self.change(|table| table.connections = connections)
+    }
+
+    #[track_caller]
+    pub(crate) fn statement_time(self, longest: Duration) -> Self {
+        assert!(!longest.is_zero(), "the statement time must be above zero");
+        self.change(|table| table.statement_time = longest)
+    }
+
+    pub(crate) async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        self.writes.claim(id, claim).await.map_err(|error| failed_claim(error, D::is_about_values))
+    }
+
+    pub(crate) async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        let (table, id) = (Arc::clone(&self.table), id.clone());
+        read(self.table.home(), async move { D::lookup(&table, &id).await }).await
+    }
+
+    /// Removes records in batches. A batch that takes too long is followed by one of half its size.
+    pub(crate) async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
+        let (mut removed, mut batch) = (0, D::PURGE_BATCH);
+        while removed < limit {
+            let (table, wanted) = (Arc::clone(&self.table), batch.min(limit - removed));
+            match self.table.home().run(async move { D::purge(&table, wanted).await }).await? {
+                Some(rows) if rows < wanted => return Ok(removed + rows),
+                Some(rows) => removed += rows,
+                None if wanted == 1 => return Err(StoreError::unavailable("a purge of one record took too long")),
+                None => batch = wanted.div_ceil(2),
+            }
+        }
+        Ok(removed)
+    }
+
+    /// This waits for a transaction with a receipt, so it is not batched and delays no other record.
+    pub(crate) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        let replace = || {
+            let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());
+            async move { D::replace_token(&table, &id, &claim).await }
+        };
+        when_unlocked(self.table.home(), replace).await
+    }
+
+    /// Erases or forgets a response. These writes are rare, so they are not batched.
+    pub(crate) async fn change_completed(
+        &self,
+        id: &RecordId,
+        token: Token,
+        replacement: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        let change = || {
+            let (table, id, replacement) = (Arc::clone(&self.table), id.clone(), replacement.cloned());
+            async move { D::change_completed(&table, &id, token, replacement.as_ref()).await }
+        };
+        when_unlocked(self.table.home(), change).await
+    }
+}
+
+impl<D: Records> ServerStore<D>
+where
+    Arc<Table<D>>: ReceiptTable,
+{
+    pub(crate) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        let table = Arc::clone(&self.table);
+        let find = read(self.table.home(), async move { table.find_receipts().await });
+        D::receipts(&*self.table.resolve().await?).has_table(find).await
+    }
+
+    pub(crate) async fn receipts(&self, id: &RecordId, token: Token, name_hash: Option<&str>) -> Found {
+        D::receipts(&*self.table.resolve().await?).read(&self.table, self.table.home(), id, token, name_hash).await
+    }
+}
+
+impl<D: Records> Backend for Table<D> {
+    type Session = Session<D::Database>;
+
+    fn batching(&self) -> Batching {
+        Batching::ByKind
+    }
+
+    fn bytes(call: &Call) -> usize {
+        D::bytes(call)
+    }
+
+    fn home(&self) -> Option<&Home> {
+        Some(&self.connections.home)
+    }
+
+    async fn connect(&self) -> Result<Self::Session, StoreError> {
+        self.acquire_untested(Purpose::General).await
+    }
+
+    async fn connect_for_renewals(&self) -> Result<Self::Session, StoreError> {
+        self.acquire_untested(Purpose::Renewal).await
+    }
+
+    async fn connect_inline(&self) -> Result<Option<Self::Session>, StoreError> {
+        self.acquire_idle().await
+    }
+
+    async fn send(
+        &self,
+        session: &mut Self::Session,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        let sent = timeout(resend_after(calls), D::send_batch(self, session, calls, is_fallback)).await;
+        sent.unwrap_or_else(|_| Err(session.time_out().with(Retry::Resend)))
+    }
+
+    fn may_keep(&self, session: &Self::Session) -> bool {
+        self.connections.may_keep(session)
+    }
+}

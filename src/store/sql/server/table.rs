@@ -1,0 +1,134 @@
+//! A table on a database server, with its settings and connections.
+
+use std::{
+    sync::{Arc, atomic::AtomicI64},
+    time::Duration,
+};
+
+use sqlx::{Database, Error, Pool};
+
+use super::Isolation;
+use crate::store::{
+    StoreError,
+    home::Home,
+    sql::{
+        TABLE,
+        connections::{Connections, DEFAULT_LIMIT, Purpose, Session},
+        receipts::Receipts,
+    },
+};
+
+/// How one kind of server finds a table and reports errors. The value holds what only that kind needs to remember.
+pub(crate) trait Dialect: Clone + Send + Sync + 'static {
+    type Database: Database;
+
+    /// The table as the store first saw it, so later changes to a session cannot redirect statements to another table.
+    type Resolved: Send + Sync;
+
+    /// Returns the name of the table for use in statements.
+    fn name(table: &Table<Self>) -> String;
+
+    /// Returns what is known about the table, and looks it up if nothing is.
+    fn resolve(table: &Table<Self>) -> impl Future<Output = Result<Arc<Self::Resolved>, StoreError>> + Send;
+
+    /// Returns whether [`resolve`](Self::resolve) would return without asking the server.
+    fn is_resolved(table: &Table<Self>) -> bool;
+
+    /// Makes the next call look the table up again.
+    fn unresolve(&mut self);
+
+    fn receipts(resolved: &Self::Resolved) -> &Receipts;
+
+    /// Prepares a connection that was just taken.
+    fn prepare(
+        _: &Table<Self>,
+        _: &mut Session<Self::Database>,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Converts a database error into a store error.
+    fn failed(table: &Table<Self>, error: Error) -> StoreError;
+
+    /// Returns whether the server has refused a value, so that a retry with the same value cannot succeed.
+    fn is_about_values(error: &Error) -> bool;
+}
+
+type Shared<D> = Arc<Connections<<D as Dialect>::Database>>;
+
+/// A table and the connections to its database. Each dialect adds the methods that send its statements.
+#[derive(Clone)]
+pub(crate) struct Table<D: Dialect> {
+    pub(crate) dialect: D,
+    pub(crate) connections: Shared<D>,
+    /// The pool of the application, for the transactions of handlers.
+    pub(crate) transaction_pool: Shared<D>,
+    /// The level of those transactions, unless it is left to the session.
+    pub(crate) isolation: Option<Isolation>,
+    pub(crate) schema: Option<String>,
+    pub(crate) table: String,
+    pub(crate) statement_time: Duration,
+    pub(crate) hides_values: bool,
+    /// The `purge_at` that the purge has reached, in microseconds since 1970. It is 0 once the purge has reached the end.
+    pub(crate) purge_cursor: Arc<AtomicI64>,
+}
+
+impl<D: Dialect> Table<D> {
+    pub(super) fn new(pool: &Pool<D::Database>, dialect: D) -> Self {
+        Self {
+            dialect,
+            connections: Connections::shared(pool, DEFAULT_LIMIT),
+            transaction_pool: Connections::shared(pool, 0),
+            isolation: None,
+            schema: None,
+            table: TABLE.to_owned(),
+            statement_time: Duration::from_secs(5),
+            hides_values: false,
+            purge_cursor: Arc::default(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        D::name(self)
+    }
+
+    pub(crate) fn failed(&self, error: Error) -> StoreError {
+        D::failed(self, error)
+    }
+
+    pub(crate) fn resolve(&self) -> impl Future<Output = Result<Arc<D::Resolved>, StoreError>> {
+        D::resolve(self)
+    }
+
+    pub(crate) fn home(&self) -> &Home {
+        &self.connections.home
+    }
+
+    /// Takes a connection that works.
+    pub(crate) async fn acquire(&self) -> Result<Session<D::Database>, StoreError> {
+        self.resolve().await?;
+        self.prepared(self.connections.acquire().await).await
+    }
+
+    /// Takes a connection for a call that is sent again if the connection has broken.
+    pub(crate) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session<D::Database>, StoreError> {
+        self.resolve().await?;
+        self.prepared(self.connections.acquire_untested(purpose).await).await
+    }
+
+    /// Takes an idle connection of the store, if the table is known.
+    pub(super) async fn acquire_idle(&self) -> Result<Option<Session<D::Database>>, StoreError> {
+        if D::is_resolved(self)
+            && let Some(session) = self.connections.acquire_idle().await
+        {
+            return self.prepared(Ok(session)).await.map(Some);
+        }
+        Ok(None)
+    }
+
+    async fn prepared(&self, taken: Result<Session<D::Database>, Error>) -> Result<Session<D::Database>, StoreError> {
+        let mut session = taken.map_err(|error| self.failed(error))?.hiding_values(self.hides_values);
+        D::prepare(self, &mut session).await?;
+        Ok(session)
+    }
+}
