@@ -142,6 +142,7 @@ mod stores {
         mod connections;
         mod dropped_calls;
         mod migrations;
+        mod names;
         mod rejections;
         mod restores;
         mod rows;

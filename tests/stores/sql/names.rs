@@ -1,0 +1,104 @@
+//! The name of a database, schema or file may contain what would mean something in a statement.
+
+use std::time::Duration;
+
+use http::Extensions;
+use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
+use tower_idempotency::{
+    MySqlStore, PostgresStore, SqliteStore, Store,
+    store::{Claimed, Committed, Fenced, Filter, Lease, ReceiptStatement},
+};
+
+use crate::support::{
+    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
+    mysql, postgres,
+    sql::{SqlPool, SqlStore},
+    sqlite::{Folder, patient},
+};
+
+/// Placeholders of the servers and of the stores' templates, a literal, and quotes.
+const NAMES: [&str; 3] = ["a?b", "$1::text x'00'", "{table}{record}{at}'\"`\\"];
+
+/// Sends each kind of statement. `insert` commits a receipt as an application does.
+async fn use_every_statement(store: impl SqlStore, pool: &dyn SqlPool, insert: impl AsyncFn(ReceiptStatement)) {
+    store.migrate_receipts().await.unwrap();
+    store.check().await.unwrap();
+
+    let (first, name) = (claimed(&store, "k").await, "ab".repeat(16));
+    insert(store.receipt_statement(&id("k"), first, &name, &answer("receipt")).unwrap()).await;
+    assert_eq!(store.find_receipt(&id("k"), first, &name).await.unwrap(), Some(vec![answer("receipt")]));
+    let ended = Lease { term: Duration::ZERO, ..LONG };
+    assert_eq!(store.renew(&id("k"), first, ended, None).await.unwrap(), Fenced::Applied);
+    let second = claim().replacing(first);
+    assert!(matches!(store.claim(&id("k"), &second).await.unwrap(), Claimed::Acquired { attempt: 2 }));
+    let third = claim().replacing(second.token);
+    assert_eq!(store.replace_token(&id("k"), &third).await.unwrap(), Fenced::Applied);
+    completed(&store, "k", third.token, "x").await;
+    assert_eq!(store.erase(&id("k"), third.token, &answer("erased")).await.unwrap(), Fenced::Applied);
+    assert_eq!(kept(&store, "k").await, Some(answer("erased")));
+    assert_eq!(store.list(&Filter::new(), None, 10).await.unwrap().records.len(), 1);
+    assert_eq!(store.forget(&id("k"), third.token).await.unwrap(), Fenced::Applied);
+
+    assert_eq!(store.release(&id("k"), claimed(&store, "k").await).await.unwrap(), Fenced::Applied);
+    let expired = store.complete(&id("k"), claimed(&store, "k").await, &answer("x"), Duration::ZERO).await;
+    assert_eq!(expired.unwrap(), Fenced::Applied);
+    assert_eq!(store.purge(10).await.unwrap(), 1);
+
+    let (token, mut prepared) = (claimed(&store, "k").await, Extensions::new());
+    let mut transaction = store.prepare(&id("k"), token, &mut prepared);
+    pool.write(&prepared, "select 1").await.unwrap();
+    assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
+    assert_eq!(store.forget(&id("k"), token).await.unwrap(), Fenced::Applied);
+}
+
+#[tokio::test]
+async fn a_mysql_database_may_have_any_name() {
+    let database = or_skip!(mysql::Server::shared()).database().await;
+    let admin = database.pool(1).await;
+    for name in NAMES {
+        let name = format!("{}{name}", &database.name[database.name.len() - 8..]);
+        let quoted = format!("`{}`", name.replace('`', "``"));
+        admin.run(&format!("create database {quoted}")).await;
+        let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().database(&name));
+        let insert = async |ReceiptStatement { sql, parameter, .. }| {
+            sqlx::query(AssertSqlSafe(sql)).bind(parameter).execute(&pool).await.unwrap();
+        };
+        let store = MySqlStore::new(pool.clone()).statement_time(Duration::from_secs(60));
+        use_every_statement(store.clone(), &pool, &insert).await;
+        use_every_statement(store.hide_values(), &pool, &insert).await;
+        admin.run(&format!("drop database {quoted}")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_postgres_schema_on_the_search_path_may_have_any_name() {
+    let database = or_skip!(postgres::Server::shared()).database().await;
+    let admin = database.pool(1).await;
+    for name in NAMES {
+        let quoted = format!("\"{}\"", name.replace('"', "\"\""));
+        admin
+            .run(&format!("create schema {quoted}; alter database {} set search_path = {quoted}", database.name))
+            .await;
+        let pool = PgPool::connect_lazy(database.url()).unwrap();
+        let insert = async |ReceiptStatement { sql, parameter, .. }| {
+            sqlx::query(AssertSqlSafe(sql)).bind(parameter).execute(&pool).await.unwrap();
+        };
+        let store = PostgresStore::new(pool.clone()).statement_time(Duration::from_secs(60));
+        use_every_statement(store.clone(), &pool, &insert).await;
+        use_every_statement(store.without_prepared_statements(), &pool, &insert).await;
+        assert_eq!(admin.number(&format!("select count(*) from {quoted}.idempotency_keys")).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_sqlite_file_may_have_any_name() {
+    let folder = Folder::new();
+    for name in NAMES {
+        let pool = SqlitePool::connect_lazy_with(SqliteStore::options(folder.path().join(name)));
+        let insert = async |ReceiptStatement { sql, parameter, .. }| {
+            sqlx::query(AssertSqlSafe(sql)).bind(parameter).execute(&pool).await.unwrap();
+        };
+        use_every_statement(patient(pool.clone()), &pool, insert).await;
+        assert!(folder.path().join(name).exists());
+    }
+}
