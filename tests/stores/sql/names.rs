@@ -53,7 +53,7 @@ async fn use_every_statement(store: impl SqlStore, pool: &dyn SqlPool, insert: i
 
 #[tokio::test]
 async fn a_mysql_database_may_have_any_name() {
-    let database = or_skip!(mysql::Server::shared()).database().await;
+    let database = mysql::Server::shared().database().await;
     let admin = database.pool(1).await;
     for name in NAMES {
         let name = format!("{}{name}", &database.name[database.name.len() - 8..]);
@@ -72,7 +72,7 @@ async fn a_mysql_database_may_have_any_name() {
 
 #[tokio::test]
 async fn a_postgres_schema_on_the_search_path_may_have_any_name() {
-    let database = or_skip!(postgres::Server::shared()).database().await;
+    let database = postgres::Server::shared().database().await;
     let admin = database.pool(1).await;
     for name in NAMES {
         let quoted = format!("\"{}\"", name.replace('"', "\"\""));
