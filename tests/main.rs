@@ -297,6 +297,7 @@ mod docs {
     }
     mod defaults;
     mod readme;
+    mod rustdoc;
 }
 
 /// What the tests share. Most tests of the layer import `support::prelude::*` and nothing else.

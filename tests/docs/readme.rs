@@ -158,7 +158,7 @@ fn the_examples_for_senders_and_frameworks_are_the_code_that_is_tested() {
 }
 
 /// The anchor that a heading gets.
-fn anchor(heading: &str) -> String {
+pub(super) fn anchor(heading: &str) -> String {
     let kept = |letter: &char| letter.is_alphanumeric() || matches!(letter, ' ' | '-' | '_');
     heading.trim_start_matches('#').trim().to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-")
 }
