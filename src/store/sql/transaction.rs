@@ -117,7 +117,7 @@ impl<DB: Database> SqlTransaction<DB> {
     ///
     /// Never commit it yourself, because the layer commits it if the response is successful. **An early `return Ok(..)`
     /// commits too**, while sqlx alone would roll back. To undo the writes, return an error or call
-    /// [`rollback`](TransactionGuard::rollback). If you begin a transaction on the guard ([`sqlx::Connection::begin`]),
+    /// [`rollback`](TransactionGuard::rollback). If you begin a transaction on the guard (`sqlx::Connection::begin`),
     /// it is a savepoint.
     ///
     /// # Errors
