@@ -267,6 +267,7 @@ mod releases {
     mod features;
     mod payments;
     mod records;
+    mod rollback;
     mod values;
 }
 

@@ -125,7 +125,7 @@ async fn stored_receipts_keep_their_names_and_can_be_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_build_of_0_1_1_keeps_receipts_in_a_takeover_and_starts_an_expired_key_without_them() {
     for shop in Shop::each().await {
-        let program = env::var("TOWER_IDEMPOTENCY_RELEASES").unwrap() + "/shop-61e1f3f";
+        let program = env::var("TOWER_IDEMPOTENCY_RELEASES").unwrap() + "/shop-0_1_1";
         let old = Running::start(Command::new(program).args([shop.url.as_str(), "--migrate"]));
         let url = old.next_line().unwrap().replace("listening on ", "");
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());

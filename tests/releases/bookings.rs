@@ -22,6 +22,8 @@ pub(super) struct Order<'a> {
     note: &'a str,
     /// Redis has no receipts, so steps take their place.
     pool: Option<&'static Pool>,
+    #[cfg_attr(feature = "before-0.1.3", allow(dead_code, reason = "it has no `commit_item`"))]
+    options: &'a str,
     results: String,
     /// The names of the work that ran in this attempt.
     ran: Mutex<Vec<&'static str>>,
@@ -56,7 +58,7 @@ impl<'a> Order<'a> {
             return None;
         }
         let (note, pool) = (text(headers, "x-note"), POOL.get().filter(|_| options.contains("receipts")));
-        let mut order = Self { attempt, note, pool, results: String::new(), ran: Mutex::default() };
+        let mut order = Self { attempt, note, pool, options, results: String::new(), ran: Mutex::default() };
         // A retry has another order and leaves one out, which works only if the record knows them as items.
         let (a, b) = if attempt.is_rerun() {
             let b = order.item("b é").await;
@@ -89,6 +91,14 @@ impl<'a> Order<'a> {
             return self.attempt.step(name, async |_| Ok::<_, ()>(self.run(name))).await.unwrap();
         };
         let entry = format!("{} {name}", self.attempt.key().as_str());
+        #[cfg(not(feature = "before-0.1.3"))]
+        if self.options.contains("commit-item") {
+            return self
+                .attempt
+                .commit_item(name, |receipt| pool.commit(entry, receipt, self.run(name)))
+                .await
+                .unwrap();
+        }
         self.attempt.commit_once(name, |receipt| pool.commit(entry, receipt, self.run(name))).await.unwrap()
     }
 

@@ -20,20 +20,20 @@ pub(super) enum Database {
 }
 
 impl Database {
-    /// Returns `None` if the server is not installed. A test that fails has printed on which store it was.
-    pub(super) async fn empty(store: &str) -> Option<Self> {
+    /// A test that fails has printed on which store it was.
+    pub(super) async fn empty(store: &str) -> Self {
         println!("on {store}");
-        Some(match store {
+        match store {
             "mysql" => Self::MySql(mysql::Server::shared().database().await),
             "postgres" => Self::Postgres(postgres::Server::shared().database().await),
             "redis" => Self::Redis(redis_server::Server::start(&[])),
             _ => Self::Sqlite(sqlite::Folder::new()),
-        })
+        }
     }
 
     /// Loads a dump, and moves the times of each record as if it had just been written. Otherwise all would have expired.
-    pub(super) async fn load(store: &str, dump: &str) -> Option<Self> {
-        let database = Self::empty(store).await?;
+    pub(super) async fn load(store: &str, dump: &str) -> Self {
+        let database = Self::empty(store).await;
         let moved = match &database {
             Self::MySql(_) => "utc_timestamp() + interval timestampdiff(second, updated_at, {}) second",
             Self::Postgres(_) => "now() + ({} - updated_at)",
@@ -48,7 +48,7 @@ impl Database {
                     let (key, millis, value): (String, u64, String) = serde_json::from_str(line).unwrap();
                     let () = connection.pset_ex(key, BASE64_STANDARD.decode(value).unwrap(), millis).unwrap();
                 }
-                return Some(database);
+                return database;
             }
         };
         database.pool().await.run(dump).await;
@@ -67,7 +67,7 @@ impl Database {
                 and k.idempotency_key = idempotency_keys_receipts.idempotency_key)";
             database.pool().await.run(follow).await;
         }
-        Some(database)
+        database
     }
 
     pub(super) fn url(&self) -> String {
@@ -159,7 +159,7 @@ fn statements(tool: &mut Command) -> String {
     str::from_utf8(&output.stdout).unwrap().lines().filter(is_sql).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Removes the two headers of steps that no release has written, and that all releases skip. The steps end the bytes.
+/// Removes the two headers of steps that came with 0.1.3, and that earlier versions skip. The steps end the bytes.
 pub(super) fn without_new_headers(bytes: &[u8]) -> Vec<u8> {
     const FIRST_NAME_AT: usize = 22;
     let Some(name) = bytes.windows(13).position(|name| name == b"steps-version") else { return bytes.to_vec() };

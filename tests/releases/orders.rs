@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use http::Request;
 
-use super::program::Instance;
+use super::program::{Instance, has_receipts};
 use crate::support::sockets::{Answer, Http, Version};
 
 /// The first response to each order, by its key.
@@ -33,7 +33,7 @@ impl Order {
             );
         }
         orders.extend([Self::new("refuse", "interrupted"), Self::new("encrypted", "too-large")]);
-        if release == "d6770f4" {
+        if release == "0.1.0" {
             orders.push(Self::new("long-key", "paid"));
         } else {
             for options in ["steps", "scoped encrypted steps", "once steps"] {
@@ -41,7 +41,7 @@ impl Order {
             }
             orders.push(Self::new("steps", "running"));
         }
-        if release == "6393538" {
+        if has_receipts(release) {
             let senders = ["semantic", "meaning", "body-key", "body-fields", "body-webhook", "agentic"];
             let work = ["items", "items receipts", "scoped encrypted items receipts", "once items receipts"];
             for options in senders.into_iter().chain(work) {
@@ -64,6 +64,14 @@ impl Order {
     /// Sends the order again, with these headers replaced. An empty value removes a header.
     pub(super) async fn retry(&self, shop: &Instance, headers: &[(&'static str, &str)]) -> Answer {
         self.send(shop, 1999, headers).await
+    }
+
+    /// Sends the order to a handler that hangs, and returns its report. The run continues without its client.
+    pub(super) async fn leave_running(&self, shop: &Instance, headers: &[(&'static str, &str)]) -> String {
+        let client = tokio::spawn(self.send(shop, 1999, headers));
+        let line = shop.running.next_line().unwrap();
+        client.abort();
+        line.strip_prefix("running: ").unwrap().to_owned()
     }
 
     fn send(
@@ -108,11 +116,7 @@ pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
     let mut responses = Responses::new();
     for order in Order::all(release) {
         match order.ending {
-            "running" => {
-                let client = tokio::spawn(order.first(shop));
-                assert_eq!(shop.running.next_line().unwrap(), "running");
-                client.abort();
-            }
+            "running" => drop(order.leave_running(shop, &[("x-note", "first"), ("x-ending", "running")]).await),
             "too-large" => assert_eq!(order.first(shop).await.status, 201),
             "interrupted" => drop(responses.insert(order.key(), report(&order.first(shop).await))),
             _ => drop(responses.insert(order.key(), describe(order.first(shop).await))),
@@ -153,7 +157,11 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
 
 /// Returns the sorted bookings that exist when each order of a release has been retried: each of them once.
 pub(super) fn bookings(release: &str) -> Vec<String> {
-    let orders = Order::all(release).into_iter().filter(|order| order.options.contains("receipts"));
+    bookings_of(&Order::all(release))
+}
+
+pub(super) fn bookings_of(orders: &[Order]) -> Vec<String> {
+    let orders = orders.iter().filter(|order| order.options.contains("receipts"));
     let entries = orders.flat_map(|order| ["book", "confirm", "seat"].map(|name| format!("{} {name}", order.key())));
     let mut entries = Vec::from_iter(entries);
     entries.sort();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{
     dumps::{Database, SQL_STORES},
     orders::{assert_replays, describe},
-    program::{Instance, RELEASES, add_golden, read_golden, released},
+    program::{Instance, add_golden, read_golden, released, releases, releases_since},
 };
 use crate::support::sockets::{Answer, Http, Version};
 
@@ -14,11 +14,11 @@ const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
 
 #[tokio::test]
 async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
-    for release in RELEASES {
+    for release in releases() {
         for store in SQL_STORES {
             let golden = |extension| read_golden(release, &format!("payments-{store}.{extension}"));
             let (responses, mut charges): ([String; 3], Vec<Value>) = serde_json::from_str(&golden("json")).unwrap();
-            let Some(database) = Database::load(store, &golden("dump")).await else { continue };
+            let database = Database::load(store, &golden("dump")).await;
             let example = start(PAYMENTS, &database);
             for (number, first) in responses.iter().enumerate() {
                 assert_replays(pay(&example, number).await, first);
@@ -42,18 +42,20 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_1_shares_its_payments_in_both_directions() {
-    share_payments_with("61e1f3f").await;
+    share_payments_with("0.1.1").await;
 }
 
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_shares_its_payments_in_both_directions() {
-    share_payments_with("6393538").await;
+async fn a_build_of_0_1_2_or_later_shares_its_payments_in_both_directions() {
+    for release in releases_since("0.1.2") {
+        share_payments_with(release).await;
+    }
 }
 
 async fn share_payments_with(release: &str) {
     for store in SQL_STORES {
-        let Some(database) = Database::empty(store).await else { continue };
+        let database = Database::empty(store).await;
         let both = [PAYMENTS, &released(release, "payments")].map(|program| start(program, &database));
         for number in 0..2 {
             let first = describe(pay(&both[number], number).await);
@@ -68,9 +70,9 @@ async fn share_payments_with(release: &str) {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in RELEASES {
+    for release in releases() {
         for store in SQL_STORES {
-            let database = Database::empty(store).await.unwrap();
+            let database = Database::empty(store).await;
             let example = start(&released(release, "payments"), &database);
             let responses = [pay(&example, 0).await, pay(&example, 1).await, pay(&example, 2).await];
             assert!(responses.iter().all(|response| response.status == 201), "{responses:?}");

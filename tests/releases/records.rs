@@ -6,41 +6,41 @@ use tower_idempotency::{IdempotencyKey, IdempotencyLayer, SqliteStore, store::Re
 use super::{
     dumps::{Database, STORES},
     orders::{Order, bookings, place_all, report, retry_all},
-    program::{Instance, RELEASES, add_golden, read_golden, released},
+    program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
 };
-
-const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
 #[tokio::test]
 async fn records_of_0_1_0_work_with_and_without_migrate() {
-    retry_from_dumps("d6770f4").await;
+    retry_from_dumps("0.1.0").await;
 }
 
 #[tokio::test]
 async fn records_of_0_1_1_work_with_and_without_migrate() {
-    retry_from_dumps("61e1f3f").await;
+    retry_from_dumps("0.1.1").await;
 }
 
-/// Its interrupted runs have items and receipts, which must not run again.
+/// Their interrupted runs have items and receipts, which must not run again.
 #[tokio::test]
-async fn records_of_0_1_2_work_with_and_without_migrate() {
-    retry_from_dumps("6393538").await;
+async fn records_of_0_1_2_and_later_work_with_and_without_migrate() {
+    for release in releases_since("0.1.2") {
+        retry_from_dumps(release).await;
+    }
 }
 
 /// So 0.1.1 can read them. This test needs no build of the release.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_1_wrote() {
-    compare_new_records("61e1f3f", 31).await;
+    compare_new_records("0.1.1", 31).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_2_wrote() {
-    compare_new_records("6393538", 52).await;
+    compare_new_records("0.1.2", 52).await;
 }
 
 #[tokio::test]
 async fn no_caller_gets_a_record_that_0_1_1_wrote_for_another() {
-    let (shop, _database) = shop_after("61e1f3f").await;
+    let (shop, _database) = shop_after("0.1.1").await;
     let modes = ["plain header", "plain json", "plain multipart", "plain custom"].map(|mode| Order::new(mode, "paid"));
     for order in modes.into_iter().chain(["paid", "running", "interrupted"].map(|ending| Order::new("plain", ending))) {
         // The fingerprint of 0.1.0 does not tell the first three from the owner.
@@ -60,7 +60,7 @@ async fn no_caller_gets_a_record_that_0_1_1_wrote_for_another() {
 
 #[tokio::test]
 async fn a_record_stays_in_its_scope() {
-    for release in RELEASES {
+    for release in releases() {
         let (shop, _database) = shop_after(release).await;
         for (options, header) in
             [("scoped", ("x-tenant", "bob")), ("scoped", ("x-options", "plain")), ("plain", ("x-options", "scoped"))]
@@ -72,7 +72,7 @@ async fn a_record_stays_in_its_scope() {
 
 #[tokio::test]
 async fn a_record_of_0_1_0_knows_its_caller_by_authorization_alone() {
-    let (shop, _database) = shop_after("d6770f4").await;
+    let (shop, _database) = shop_after("0.1.0").await;
     let order = Order::new("plain", "paid");
     for other in ["Bearer bob", ""] {
         assert_eq!(order.retry(&shop, &[("authorization", other)]).await.problem(), "key-reused");
@@ -82,7 +82,7 @@ async fn a_record_of_0_1_0_knows_its_caller_by_authorization_alone() {
 
 #[tokio::test]
 async fn an_interrupted_record_can_be_settled_or_released() {
-    for release in RELEASES {
+    for release in releases() {
         let (shop, Database::Sqlite(folder)) = shop_after(release).await else { unreachable!() };
         let layer = IdempotencyLayer::new(SqliteStore::new(folder.pool().await));
         let id = |key| RecordId::new("".into(), IdempotencyKey::new(key).unwrap());
@@ -99,8 +99,8 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_
     let order = Order::new("plain", "interrupted");
     for store in STORES {
         let mut results = Vec::new();
-        for release in RELEASES {
-            let Some(database) = load(release, store).await else { continue };
+        for release in releases() {
+            let database = load(release, store).await;
             let shop = Instance::start(SHOP, &[&database.url()]);
             let run = report(&order.retry(&shop, &[("x-options", "steps"), ("x-ending", "interrupted")]).await);
             assert!(run.starts_with("retry run 2, charge retry "), "{run}");
@@ -117,22 +117,24 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_1_shares_a_store_in_both_directions() {
-    share_stores_with("61e1f3f").await;
+    share_stores_with("0.1.1").await;
 }
 
 /// Each version finishes the runs that the other one interrupted after steps, items and receipts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_shares_a_store_in_both_directions() {
-    share_stores_with("6393538").await;
+async fn a_build_of_0_1_2_or_later_shares_a_store_in_both_directions() {
+    for release in releases_since("0.1.2") {
+        share_stores_with(release).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in RELEASES {
+    for release in releases() {
         for store in STORES {
-            let database = Database::empty(store).await.unwrap();
+            let database = Database::empty(store).await;
             let shop = start_and_migrate(&released(release, "shop"), release, &database);
             let responses = serde_json::to_string_pretty(&place_all(release, &shop).await).unwrap() + "\n";
             drop(shop);
@@ -147,7 +149,7 @@ async fn retry_from_dumps(release: &str) {
     let first = serde_json::from_str(&read_golden(release, "shop.json")).unwrap();
     for store in STORES {
         for migrates in [false, true] {
-            let Some(database) = load(release, store).await else { continue };
+            let database = load(release, store).await;
             let shop = match migrates {
                 true => start_and_migrate(SHOP, release, &database),
                 false => Instance::start(SHOP, &[&database.url()]),
@@ -165,7 +167,7 @@ async fn retry_from_dumps(release: &str) {
 
 async fn compare_new_records(release: &str, count: usize) {
     for store in STORES {
-        let (Some(old), Some(new)) = (load(release, store).await, Database::empty(store).await) else { continue };
+        let (old, new) = (load(release, store).await, Database::empty(store).await);
         let shop = start_and_migrate(SHOP, release, &new);
         place_all(release, &shop).await;
         let (old, new) = (old.records().await, new.records().await);
@@ -181,7 +183,7 @@ async fn share_stores_with(release: &str) {
     let old = released(release, "shop");
     for store in STORES {
         for programs in [[&old, SHOP], [SHOP, &old]] {
-            let Some(database) = Database::empty(store).await else { continue };
+            let database = Database::empty(store).await;
             println!("{} writes first", programs[0]);
             let shops = programs.map(|program| start_and_migrate(program, release, &database));
             let first = place_all(release, &shops[0]).await;
@@ -204,14 +206,14 @@ async fn assert_booked_once(release: &str, database: &Database) {
 
 /// Creates the table for receipts only if the release has them.
 fn start_and_migrate(program: &str, release: &str, database: &Database) -> Instance {
-    Instance::start(program, &[&database.url(), "--migrate", if release == "6393538" { "--receipts" } else { "" }])
+    Instance::start(program, &[&database.url(), "--migrate", if has_receipts(release) { "--receipts" } else { "" }])
 }
 
-async fn load(release: &str, store: &str) -> Option<Database> {
+async fn load(release: &str, store: &str) -> Database {
     Database::load(store, &read_golden(release, &format!("shop-{store}.dump"))).await
 }
 
 async fn shop_after(release: &str) -> (Instance, Database) {
-    let database = load(release, "sqlite").await.unwrap();
+    let database = load(release, "sqlite").await;
     (Instance::start(SHOP, &[&database.url()]), database)
 }

@@ -1,12 +1,14 @@
-//! A service that compiles against each release and against today's source: `shop URL [--migrate] [--receipts]`.
+//! A service that compiles against each release and against today's source: `shop URL [--migrate] [--receipts] [--check]`.
 //!
 //! Each request chooses the options of its layer in `x-options`, and how its handler ends in `x-ending`. Whatever a run
 //! produces contains its `x-note`. None of these headers is part of a fingerprint.
 
-#![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature with the name of the release")]
+#![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature for each later version")]
 
-#[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+#[cfg(not(feature = "before-0.1.2"))]
 mod bookings;
+#[cfg(not(feature = "before-0.1.3"))]
+mod new_options;
 
 use std::{env, future, panic::resume_unwind, sync::Arc, time::Duration};
 
@@ -30,7 +32,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let store = open(&env::args().nth(1).ok_or("no URL")?, env::args().any(|word| word == "--migrate")).await?;
-    #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+    #[cfg(not(feature = "before-0.1.2"))]
     bookings::open(&env::args().nth(1).ok_or("no URL")?).await?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("listening on http://{}", listener.local_addr()?);
@@ -44,9 +46,13 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
             if migrates {
                 store.migrate().await?;
             }
-            #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+            #[cfg(not(feature = "before-0.1.2"))]
             if env::args().any(|word| word == "--receipts") {
                 store.migrate_receipts().await?;
+            }
+            #[cfg(not(feature = "before-0.1.2"))]
+            if env::args().any(|word| word == "--check") {
+                store.check().await?;
             }
             Arc::new(store)
         }};
@@ -65,8 +71,14 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
 
 async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Response {
     let layer = layer(store, text(request.headers(), "x-options"));
+    #[cfg(not(feature = "before-0.1.3"))]
+    let layer = new_options::configure(layer, text(request.headers(), "x-options"));
+    #[cfg(not(feature = "before-0.1.3"))]
+    if let Some(response) = new_options::operate(&layer, request.headers()).await {
+        return response;
+    }
     let routes = Router::new().fallback(charge).layer(layer.clone());
-    #[cfg(not(feature = "d6770f4"))]
+    #[cfg(not(feature = "before-0.1.1"))]
     let routes = routes.route("/once", axum::routing::post(|headers, body| consume(layer.into(), headers, body)));
     match tokio::spawn(routes.oneshot(request)).await {
         Ok(response) => response.into_response(),
@@ -80,7 +92,7 @@ fn layer(mut store: Arc<dyn Store>, options: &str) -> IdempotencyLayer<Arc<dyn S
     }
     let layer = IdempotencyLayer::new(store).lease(HOUR).store_timeout(HOUR / 30).response_limit(1024);
     options.split(' ').fold(layer, |layer, option| match option {
-        "scoped" => layer.scope(|head| Some(format!("{} é:{{\\}}", text(&head.headers, "x-tenant")).into())),
+        "scoped" => layer.scope(|head| Some(tenant(&head.headers).into())),
         "header" => layer.fingerprint(Fingerprinter::new().header(header::ACCEPT)),
         "json" => layer.fingerprint(Fingerprinter::new().canonical_json()),
         "multipart" => layer.fingerprint(Fingerprinter::new().multipart()),
@@ -89,16 +101,17 @@ fn layer(mut store: Arc<dyn Store>, options: &str) -> IdempotencyLayer<Arc<dyn S
         }
         "refuse" => layer.on_abandoned(OnAbandoned::Refuse),
         "wait" => layer.wait(HOUR),
-        #[cfg(not(feature = "61e1f3f"))]
+        "short-lease" => layer.lease(Duration::from_millis(500)),
+        #[cfg(any(feature = "before-0.1.1", not(feature = "before-0.1.2")))]
         "long-key" => layer.key_syntax(tower_idempotency::KeySyntax::new().max_length(1024)),
-        #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+        #[cfg(not(feature = "before-0.1.2"))]
         option => with_sender(layer, option),
-        #[cfg(any(feature = "d6770f4", feature = "61e1f3f"))]
+        #[cfg(feature = "before-0.1.2")]
         _ => layer,
     })
 }
 
-#[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+#[cfg(not(feature = "before-0.1.2"))]
 fn with_sender<S>(layer: IdempotencyLayer<S>, option: &str) -> IdempotencyLayer<S> {
     use tower_idempotency::KeySource;
 
@@ -118,7 +131,10 @@ async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
     let ending = text(&headers, "x-ending");
     body.extend(b"\0\xff\r\n".repeat(if ending == "too-large" { 1024 } else { 1 }));
     let trailers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("7"))]);
-    Response::builder()
+    let response = Response::builder();
+    #[cfg(not(feature = "before-0.1.3"))]
+    let response = new_options::mark(response, &headers);
+    response
         .status(if ending == "declined" { 402 } else { 201 })
         .header("x-line", "one")
         .header("x-line", &b"tw\xf6"[..])
@@ -127,7 +143,7 @@ async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
 }
 
 /// Reports what `Once` returns as the layer would.
-#[cfg(not(feature = "d6770f4"))]
+#[cfg(not(feature = "before-0.1.1"))]
 async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String) -> Response {
     use tower_idempotency::{OnceError, Ran, Rejection};
 
@@ -144,9 +160,11 @@ async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String
 async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
     let note = text(headers, "x-note");
     let report = format!("{note} run {}", attempt.number());
-    #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+    #[cfg(not(feature = "before-0.1.3"))]
+    new_options::stumble(&attempt, headers).await;
+    #[cfg(not(feature = "before-0.1.2"))]
     let order = bookings::Order::begin(&attempt, headers).await;
-    #[cfg(not(feature = "d6770f4"))]
+    #[cfg(not(feature = "before-0.1.1"))]
     let report = if text(headers, "x-options").contains("steps") {
         let finished = attempt.step("charge", async |key| Ok::<_, ()>(format!("{note} {key}"))).await.unwrap();
         // This step never finishes, so each attempt computes its key again.
@@ -155,19 +173,23 @@ async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
     } else {
         report
     };
-    #[cfg(not(any(feature = "d6770f4", feature = "61e1f3f")))]
+    #[cfg(not(feature = "before-0.1.2"))]
     let report = match order {
-        Some(order) => report + &order.end(text(headers, "x-ending") != "interrupted").await,
+        Some(order) => report + &order.end(!matches!(text(headers, "x-ending"), "interrupted" | "stuck")).await,
         None => report,
     };
     match text(headers, "x-ending") {
         "interrupted" => resume_unwind(Box::new(report)),
-        "running" => {
-            println!("running");
+        "running" | "stuck" => {
+            println!("running: {report}");
             future::pending().await
         }
         _ => report,
     }
+}
+
+fn tenant(headers: &HeaderMap) -> String {
+    format!("{} é:{{\\}}", text(headers, "x-tenant"))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {

@@ -78,7 +78,7 @@ async fn fingerprints_and_step_keys_of_requests_are_those_of_the_release() {
         let request = Request::post("/charges").header(name, "a").body(Body::empty()).unwrap();
         lines.push(format!("raw - {name} {}", values_of(request, Fingerprinter::new(), None).await));
     }
-    assert_golden(&lines, include_str!("../golden/61e1f3f/requests.txt"));
+    assert_golden(&lines, &read_golden("0.1.1", "requests.txt"));
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_rele
         let State::Completed(result) = store.lookup(&id).await.unwrap().unwrap().state else { panic!("no result") };
         lines.push(format!("{inputs:?} result {}", result.as_encoded().escape_ascii()));
     }
-    assert_golden(&lines, include_str!("../golden/61e1f3f/once.txt"));
+    assert_golden(&lines, &read_golden("0.1.1", "once.txt"));
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn semantic_fingerprints_are_those_of_0_1_2() {
             }
         }
     }
-    assert_golden(&lines, &read_golden("6393538", "semantic.txt"));
+    assert_golden(&lines, &read_golden("0.1.2", "semantic.txt"));
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_0_1_2() {
             lines.push(format!("{sender} {name} {scope:?} {key:?} {values} {}", attempt.stable_key("charge é")));
         }
     }
-    assert_golden(&lines, &read_golden("6393538", "senders.txt"));
+    assert_golden(&lines, &read_golden("0.1.2", "senders.txt"));
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn stored_items_and_their_keys_are_those_of_0_1_2() {
     let added = steps.to_response().unwrap().into_parts().0.headers;
     assert_eq!(added["steps-within"], format!("-,-,{within},-"));
     assert_eq!(added["steps-version"], "0000000007");
-    assert_golden(&lines, &read_golden("6393538", "items.txt"));
+    assert_golden(&lines, &read_golden("0.1.2", "items.txt"));
 }
 
 /// Has a failed step, a plain one, and one within another. The first attempt fails after them.

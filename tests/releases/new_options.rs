@@ -1,0 +1,73 @@
+//! The part of the shop that came with 0.1.3, and changes what is stored.
+
+use std::{future, mem, panic::resume_unwind, time::Duration};
+
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, response::Builder};
+use tower::BoxError;
+use tower_idempotency::{Attempt, IdempotencyKey, IdempotencyLayer, Receipt, StatusOnly, Store, store::RecordId};
+
+use super::{tenant, text};
+
+pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &str) -> IdempotencyLayer<S> {
+    options.split(' ').fold(layer, |layer, option| match option {
+        "recommended" => layer.recommended(),
+        "extracted-scope" => layer.scope_from((), |headers: HeaderMap| tenant(&headers)),
+        "recoverable" => layer.recover("orders", refund),
+        "recovering" => {
+            let layer = layer.recover("orders", refund).recover_after(Duration::from_millis(100));
+            // Its search would end with this request.
+            mem::forget(layer.clone());
+            layer
+        }
+        _ => layer,
+    })
+}
+
+/// Erases or forgets the key of a request that has `x-operation`.
+pub(super) async fn operate(layer: &IdempotencyLayer<impl Store>, headers: &HeaderMap) -> Option<Response> {
+    let id = || RecordId::new(tenant(headers).into(), IdempotencyKey::new(text(headers, "idempotency-key")).unwrap());
+    let settled = match text(headers, "x-operation") {
+        "erase" => layer.erase(&id()).await,
+        "forget" => layer.forget(&id()).await,
+        _ => return None,
+    };
+    Some(format!("{:?}", settled.unwrap()).into_response())
+}
+
+pub(super) fn mark(response: Builder, headers: &HeaderMap) -> Builder {
+    if text(headers, "x-options").contains("status-only") { response.extension(StatusOnly) } else { response }
+}
+
+/// Runs into the trouble that `x-ending` names, before the usual work.
+pub(super) async fn stumble(attempt: &Attempt, headers: &HeaderMap) {
+    let charge = |name| attempt.step(name, async |key| Ok::<_, ()>(format!("{} {key}", text(headers, "x-note"))));
+    match text(headers, "x-ending") {
+        // The record gets a new token before the response is stored.
+        "rolled-back" => {
+            let rolled_back = async |receipt: Receipt<()>| Err(receipt.statement(&()));
+            attempt.commit_once("gift", rolled_back).await.unwrap_err();
+            return;
+        }
+        // With `recommended`, the record names the step before it begins.
+        "in-first-step" => {
+            attempt.step("charge", async |key| -> Result<(), ()> { resume_unwind(Box::new(key)) }).await.unwrap();
+        }
+        // With `recommended`, the record has a list without steps.
+        "before-any-step" => drop(charge("").await.unwrap_err()),
+        // The result of the first call is marked as void.
+        "name-twice" => drop((charge("charge").await.unwrap(), charge("charge").await.unwrap_err())),
+        _ => return,
+    }
+    resume_unwind(Box::new("stumbled".to_owned()));
+}
+
+/// Begins a refund, and hangs in it.
+async fn refund(attempt: Attempt) -> Result<http::Response<bytes::Bytes>, BoxError> {
+    let hang = async |_| {
+        println!("refunding");
+        future::pending::<Result<(), std::io::Error>>().await
+    };
+    attempt.step("refund", hang).await?;
+    unreachable!("the refund hangs")
+}
