@@ -39,6 +39,15 @@ jobs:
         env:
           CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS: allow
       - run: scripts/test
+      # The public vectors of RFC 8785 are not part of this repository.
+      - uses: actions/checkout@v4
+        with:
+          repository: cyberphone/json-canonicalization
+          ref: 19d51d7fe467d4706a3ff08adf8a748f29fc21e0
+          path: target/vectors
+      - run: |
+          mv target/vectors/testdata target/vectors/jcs
+          TOWER_IDEMPOTENCY_VECTORS=$PWD/target/vectors scripts/test --ignored public_vectors
 
   check:
     name: ${{ matrix.group }}

@@ -11,7 +11,7 @@ use axum::{
     http::StatusCode,
     middleware::{Next, from_fn},
     response::IntoResponse,
-    routing::{MethodRouter, post},
+    routing::MethodRouter,
 };
 use redis::{AsyncTypedCommands, RedisResult, aio::MultiplexedConnection};
 use sea_orm::sqlx::{self, SqlitePool};
