@@ -42,10 +42,6 @@ mod attempt {
     fn transaction<'it, T: Clone + Send + Sync + 'static>(it: &'it api::Attempt) -> Result<T, api::NoTransaction> { <api::Attempt>::transaction::<T>(it) }
     fn is_protected<'it>(it: &'it api::Attempt) -> bool { <api::Attempt>::is_protected(it) }
     fn is_rerun<'it>(it: &'it api::Attempt) -> bool { <api::Attempt>::is_rerun(it) }
-    fn commit_once<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>> { <api::Attempt>::commit_once::<T, E, W, F>(it, name, work) }
-    fn commit_once_is_send<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Send + Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>>, T: Send + Sync, E: Send + Sync, W: Send + Sync, F: Send + Sync { <api::Attempt>::commit_once::<T, E, W, F>(it, name, work) }
-    fn commit_item<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>> { <api::Attempt>::commit_item::<T, E, W, F>(it, name, work) }
-    fn commit_item_is_send<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Send + Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>>, T: Send + Sync, E: Send + Sync, W: Send + Sync, F: Send + Sync { <api::Attempt>::commit_item::<T, E, W, F>(it, name, work) }
     fn step<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(String) -> F, F: Future<Output = Result<T, E>> { <api::Attempt>::step::<T, E, W, F>(it, name, work) }
     fn step_is_send<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Send + Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(String) -> F, F: Future<Output = Result<T, E>>, T: Send + Sync, E: Send + Sync, W: Send + Sync, F: Send + Sync { <api::Attempt>::step::<T, E, W, F>(it, name, work) }
     fn item<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(String) -> F, F: Future<Output = Result<T, E>> { <api::Attempt>::item::<T, E, W, F>(it, name, work) }
@@ -56,6 +52,10 @@ mod attempt {
     fn step_result<'it, T: serde::de::DeserializeOwned>(it: &'it api::Attempt, name: &str) -> impl Future<Output = Result<Option<T>, api::StepError<std::convert::Infallible>>> { <api::Attempt>::step_result::<T>(it, name) }
     fn step_result_is_send<'it, T: serde::de::DeserializeOwned>(it: &'it api::Attempt, name: &str) -> impl Send + Future<Output = Result<Option<T>, api::StepError<std::convert::Infallible>>> where T: Send + Sync { <api::Attempt>::step_result::<T>(it, name) }
     fn stable_key<'it>(it: &'it api::Attempt, name: &str) -> String { <api::Attempt>::stable_key(it, name) }
+    fn commit_once<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>> { <api::Attempt>::commit_once::<T, E, W, F>(it, name, work) }
+    fn commit_once_is_send<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Send + Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>>, T: Send + Sync, E: Send + Sync, W: Send + Sync, F: Send + Sync { <api::Attempt>::commit_once::<T, E, W, F>(it, name, work) }
+    fn commit_item<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>> { <api::Attempt>::commit_item::<T, E, W, F>(it, name, work) }
+    fn commit_item_is_send<'a, T, E, W, F>(it: &'a api::Attempt, name: &str, work: W) -> impl Send + Future<Output = Result<T, api::StepError<E>>> + use<'a, T, E, W, F> where T: serde::ser::Serialize + serde::de::DeserializeOwned, W: FnOnce(api::Receipt<T>) -> F, F: Future<Output = Result<T, E>>, T: Send + Sync, E: Send + Sync, W: Send + Sync, F: Send + Sync { <api::Attempt>::commit_item::<T, E, W, F>(it, name, work) }
     fn is_send(it: api::Attempt) -> impl Send { it }
     fn is_sync(it: api::Attempt) -> impl Sync { it }
     fn is_unpin(it: api::Attempt) -> impl Unpin { it }
@@ -234,10 +234,10 @@ mod idempotency {
 
 mod idempotency_key {
     use tower_idempotency as api;
-    fn parse<'a>(lines: impl IntoIterator<Item = &'a http::HeaderValue>, profile: api::Profile) -> Result<api::IdempotencyKey, api::KeyError> { <api::IdempotencyKey>::parse(lines, profile) }
     fn max_length() -> usize { <api::IdempotencyKey>::MAX_LENGTH }
     fn new(text: &str) -> Result<api::IdempotencyKey, api::KeyError> { <api::IdempotencyKey>::new(text) }
     fn from_stored(text: &str) -> Result<api::IdempotencyKey, api::KeyError> { <api::IdempotencyKey>::from_stored(text) }
+    fn parse<'a>(lines: impl IntoIterator<Item = &'a http::HeaderValue>, profile: api::Profile) -> Result<api::IdempotencyKey, api::KeyError> { <api::IdempotencyKey>::parse(lines, profile) }
     fn as_str<'it>(it: &'it api::IdempotencyKey) -> &'it str { <api::IdempotencyKey>::as_str(it) }
     fn is_send(it: api::IdempotencyKey) -> impl Send { it }
     fn is_sync(it: api::IdempotencyKey) -> impl Sync { it }
@@ -255,20 +255,13 @@ mod idempotency_key {
 
 mod idempotency_layer {
     use tower_idempotency as api;
+    fn new<S: api::Store>(store: S) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::new(store) }
+    fn transactional<S: api::Store>(store: S) -> api::IdempotencyLayer<S> where S: api::store::TransactionalStore { <api::IdempotencyLayer<S>>::transactional(store) }
+    fn recommended<S>(it: api::IdempotencyLayer<S>) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::recommended(it) }
     fn scope_from<S, State, E, Id>(it: api::IdempotencyLayer<S>, state: State, scope: impl Fn(E) -> Id + Send + Sync + 'static) -> api::IdempotencyLayer<S> where State: Send + Sync + 'static, E: axum::extract::FromRequestParts<State> + 'static, Id: std::fmt::Display { <api::IdempotencyLayer<S>>::scope_from::<State, E, Id>(it, state, scope) }
-    fn drain<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, deadline: std::time::Duration) -> impl Future<Output = usize> + Send + 'static { <api::IdempotencyLayer<S>>::drain(it, deadline) }
-    fn status<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::KeyStatus<http::Response<bytes::Bytes>>, api::store::StoreError>> { <api::IdempotencyLayer<S>>::status(it, id) }
-    fn status_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::KeyStatus<http::Response<bytes::Bytes>>, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::status(it, id) }
-    fn settle<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId, response: &http::Response<bytes::Bytes>) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::settle(it, id, response) }
-    fn settle_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId, response: &http::Response<bytes::Bytes>) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::settle(it, id, response) }
-    fn release<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::release(it, id) }
-    fn release_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::release(it, id) }
-    fn erase<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::erase(it, id) }
-    fn erase_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::erase(it, id) }
-    fn erase_scope<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, scope: &api::Scope) -> impl Future<Output = Result<api::Erased, api::store::StoreError>> { <api::IdempotencyLayer<S>>::erase_scope(it, scope) }
-    fn erase_scope_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, scope: &api::Scope) -> impl Send + Future<Output = Result<api::Erased, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::erase_scope(it, scope) }
-    fn forget<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::forget(it, id) }
-    fn forget_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::forget(it, id) }
+    fn scope<S>(it: api::IdempotencyLayer<S>, scope: impl Fn(&http::request::Parts) -> Option<api::Scope> + Send + Sync + 'static) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::scope(it, scope) }
+    fn scope_cookie<S>(it: api::IdempotencyLayer<S>, name: &str) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::scope_cookie(it, name) }
+    fn scope_async<S, F, B>(it: api::IdempotencyLayer<S>, scope: impl FnOnce(http::request::Parts) -> F + Clone + Send + Sync + 'static) -> api::IdempotencyLayer<S> where F: Future<Output = Result<api::Scope, http::Response<B>>> + Send + 'static, B: http_body::Body<Data = bytes::Bytes> + Send + 'static { <api::IdempotencyLayer<S>>::scope_async::<F, B>(it, scope) }
     fn methods<S>(it: api::IdempotencyLayer<S>, methods: impl IntoIterator<Item = http::Method>) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::methods(it, methods) }
     fn key_headers<S>(it: api::IdempotencyLayer<S>, names: impl IntoIterator<Item = http::HeaderName>) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::key_headers(it, names) }
     fn key_syntax<S>(it: api::IdempotencyLayer<S>, syntax: api::KeySyntax) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::key_syntax(it, syntax) }
@@ -292,19 +285,26 @@ mod idempotency_layer {
     fn on_outage<S>(it: api::IdempotencyLayer<S>, decision: api::OnOutage) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::on_outage(it, decision) }
     fn store_timeout<S>(it: api::IdempotencyLayer<S>, longest: std::time::Duration) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::store_timeout(it, longest) }
     fn max_runs<S>(it: api::IdempotencyLayer<S>, runs: usize) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::max_runs(it, runs) }
-    fn recommended<S>(it: api::IdempotencyLayer<S>) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::recommended(it) }
     fn recover<S, F>(it: api::IdempotencyLayer<S>, name: &str, function: impl FnOnce(api::Attempt) -> F + Clone + Send + Sync + 'static) -> api::IdempotencyLayer<S> where F: Future<Output = Result<http::Response<bytes::Bytes>, tower::BoxError>> + Send + 'static { <api::IdempotencyLayer<S>>::recover::<F>(it, name, function) }
     fn recover_after<S>(it: api::IdempotencyLayer<S>, pause: std::time::Duration) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::recover_after(it, pause) }
-    fn scope<S>(it: api::IdempotencyLayer<S>, scope: impl Fn(&http::request::Parts) -> Option<api::Scope> + Send + Sync + 'static) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::scope(it, scope) }
-    fn scope_cookie<S>(it: api::IdempotencyLayer<S>, name: &str) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::scope_cookie(it, name) }
-    fn scope_async<S, F, B>(it: api::IdempotencyLayer<S>, scope: impl FnOnce(http::request::Parts) -> F + Clone + Send + Sync + 'static) -> api::IdempotencyLayer<S> where F: Future<Output = Result<api::Scope, http::Response<B>>> + Send + 'static, B: http_body::Body<Data = bytes::Bytes> + Send + 'static { <api::IdempotencyLayer<S>>::scope_async::<F, B>(it, scope) }
     fn key_source<S>(it: api::IdempotencyLayer<S>, source: api::KeySource) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::key_source(it, source) }
     fn webhook<S>(it: api::IdempotencyLayer<S>, scope: impl Into<api::Scope>, id: api::KeySource, verify: impl Fn(&http::request::Parts, &bytes::Bytes) -> bool + Send + Sync + 'static) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::webhook(it, scope, id, verify) }
     fn agentic_commerce<S>(it: api::IdempotencyLayer<S>, caller: impl Fn(&http::request::Parts) -> Option<api::Scope> + Send + Sync + 'static) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::agentic_commerce(it, caller) }
     fn grpc<S>(it: api::IdempotencyLayer<S>) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::grpc(it) }
     fn form<S>(it: api::IdempotencyLayer<S>, field: &str) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::form(it, field) }
-    fn new<S: api::Store>(store: S) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::new(store) }
-    fn transactional<S: api::Store>(store: S) -> api::IdempotencyLayer<S> where S: api::store::TransactionalStore { <api::IdempotencyLayer<S>>::transactional(store) }
+    fn drain<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, deadline: std::time::Duration) -> impl Future<Output = usize> + Send + 'static { <api::IdempotencyLayer<S>>::drain(it, deadline) }
+    fn status<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::KeyStatus<http::Response<bytes::Bytes>>, api::store::StoreError>> { <api::IdempotencyLayer<S>>::status(it, id) }
+    fn status_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::KeyStatus<http::Response<bytes::Bytes>>, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::status(it, id) }
+    fn settle<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId, response: &http::Response<bytes::Bytes>) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::settle(it, id, response) }
+    fn settle_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId, response: &http::Response<bytes::Bytes>) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::settle(it, id, response) }
+    fn release<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::release(it, id) }
+    fn release_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::release(it, id) }
+    fn erase<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::erase(it, id) }
+    fn erase_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::erase(it, id) }
+    fn erase_scope<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, scope: &api::Scope) -> impl Future<Output = Result<api::Erased, api::store::StoreError>> { <api::IdempotencyLayer<S>>::erase_scope(it, scope) }
+    fn erase_scope_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, scope: &api::Scope) -> impl Send + Future<Output = Result<api::Erased, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::erase_scope(it, scope) }
+    fn forget<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::IdempotencyLayer<S>>::forget(it, id) }
+    fn forget_is_send<'it, S: api::Store>(it: &'it api::IdempotencyLayer<S>, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> where S: Send + Sync { <api::IdempotencyLayer<S>>::forget(it, id) }
     fn is_send<S>(it: api::IdempotencyLayer<S>) -> impl Send { it }
     fn is_sync<S>(it: api::IdempotencyLayer<S>) -> impl Sync { it }
     fn is_unpin<S>(it: api::IdempotencyLayer<S>) -> impl Unpin { it }
@@ -478,9 +478,6 @@ mod memory_store {
 
 mod my_sql_store {
     use tower_idempotency as api;
-    fn migrate_receipts<'it>(it: &'it api::MySqlStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::MySqlStore>::migrate_receipts(it) }
-    fn migrate_receipts_is_send<'it>(it: &'it api::MySqlStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::MySqlStore>::migrate_receipts(it) }
-    fn receipts_ddl<'it>(it: &'it api::MySqlStore) -> String { <api::MySqlStore>::receipts_ddl(it) }
     fn new(pool: sqlx::mysql::MySqlPool) -> api::MySqlStore { <api::MySqlStore>::new(pool) }
     fn connect(url: &str) -> impl Future<Output = Result<api::MySqlStore, api::store::StoreError>> { <api::MySqlStore>::connect(url) }
     fn connect_is_send(url: &str) -> impl Send + Future<Output = Result<api::MySqlStore, api::store::StoreError>> { <api::MySqlStore>::connect(url) }
@@ -496,6 +493,9 @@ mod my_sql_store {
     fn ddl<'it>(it: &'it api::MySqlStore) -> String { <api::MySqlStore>::ddl(it) }
     fn check<'it>(it: &'it api::MySqlStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::MySqlStore>::check(it) }
     fn check_is_send<'it>(it: &'it api::MySqlStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::MySqlStore>::check(it) }
+    fn migrate_receipts<'it>(it: &'it api::MySqlStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::MySqlStore>::migrate_receipts(it) }
+    fn migrate_receipts_is_send<'it>(it: &'it api::MySqlStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::MySqlStore>::migrate_receipts(it) }
+    fn receipts_ddl<'it>(it: &'it api::MySqlStore) -> String { <api::MySqlStore>::receipts_ddl(it) }
     fn is_send(it: api::MySqlStore) -> impl Send { it }
     fn is_sync(it: api::MySqlStore) -> impl Sync { it }
     fn is_unpin(it: api::MySqlStore) -> impl Unpin { it }
@@ -579,12 +579,10 @@ mod on_outage {
 
 mod once {
     use tower_idempotency as api;
-    fn erase<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::erase(it, id) }
-    fn erase_is_send<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::erase(it, id) }
-    fn erase_scope<'it>(it: &'it api::Once, scope: &api::Scope) -> impl Future<Output = Result<api::Erased, api::store::StoreError>> { <api::Once>::erase_scope(it, scope) }
-    fn erase_scope_is_send<'it>(it: &'it api::Once, scope: &api::Scope) -> impl Send + Future<Output = Result<api::Erased, api::store::StoreError>> { <api::Once>::erase_scope(it, scope) }
-    fn forget<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::forget(it, id) }
-    fn forget_is_send<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::forget(it, id) }
+    fn new(store: impl api::Store) -> api::Once { <api::Once>::new(store) }
+    fn transactional(store: impl api::store::TransactionalStore) -> api::Once { <api::Once>::transactional(store) }
+    fn key<'it>(it: &'it api::Once, scope: impl Into<api::Scope>, key: impl AsRef<str>) -> api::OnceKey { <api::Once>::key(it, scope, key) }
+    fn key_from<'it>(it: &'it api::Once, scope: impl Into<api::Scope>, key: impl std::fmt::Display) -> api::OnceKey { <api::Once>::key_from(it, scope, key) }
     fn recommended(it: api::Once) -> api::Once { <api::Once>::recommended(it) }
     fn recover<T, F>(it: api::Once, name: &str, function: impl FnOnce(api::Attempt) -> F + Clone + Send + Sync + 'static) -> api::Once where T: serde::ser::Serialize, F: Future<Output = Result<T, tower::BoxError>> + Send + 'static { <api::Once>::recover::<T, F>(it, name, function) }
     fn recover_after(it: api::Once, pause: std::time::Duration) -> api::Once { <api::Once>::recover_after(it, pause) }
@@ -600,10 +598,6 @@ mod once {
     fn no_wait(it: api::Once) -> api::Once { <api::Once>::no_wait(it) }
     fn on_abandoned(it: api::Once, decision: api::OnAbandoned) -> api::Once { <api::Once>::on_abandoned(it, decision) }
     fn on_outage(it: api::Once, decision: api::OnOutage) -> api::Once { <api::Once>::on_outage(it, decision) }
-    fn new(store: impl api::Store) -> api::Once { <api::Once>::new(store) }
-    fn transactional(store: impl api::store::TransactionalStore) -> api::Once { <api::Once>::transactional(store) }
-    fn key<'it>(it: &'it api::Once, scope: impl Into<api::Scope>, key: impl AsRef<str>) -> api::OnceKey { <api::Once>::key(it, scope, key) }
-    fn key_from<'it>(it: &'it api::Once, scope: impl Into<api::Scope>, key: impl std::fmt::Display) -> api::OnceKey { <api::Once>::key_from(it, scope, key) }
     fn status<'it, T: serde::de::DeserializeOwned>(it: &'it api::Once, id: &api::store::RecordId) -> impl Future<Output = Result<api::KeyStatus<T>, api::store::StoreError>> { <api::Once>::status::<T>(it, id) }
     fn status_is_send<'it, T: serde::de::DeserializeOwned>(it: &'it api::Once, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::KeyStatus<T>, api::store::StoreError>> where T: Send + Sync { <api::Once>::status::<T>(it, id) }
     fn settle<'it, T: serde::ser::Serialize + ?Sized>(it: &'it api::Once, id: &api::store::RecordId, result: &T) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::settle::<T>(it, id, result) }
@@ -611,6 +605,12 @@ mod once {
     fn release<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::release(it, id) }
     fn release_is_send<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::release(it, id) }
     fn drain<'it>(it: &'it api::Once, deadline: std::time::Duration) -> impl Future<Output = usize> + Send + 'static { <api::Once>::drain(it, deadline) }
+    fn erase<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::erase(it, id) }
+    fn erase_is_send<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::erase(it, id) }
+    fn erase_scope<'it>(it: &'it api::Once, scope: &api::Scope) -> impl Future<Output = Result<api::Erased, api::store::StoreError>> { <api::Once>::erase_scope(it, scope) }
+    fn erase_scope_is_send<'it>(it: &'it api::Once, scope: &api::Scope) -> impl Send + Future<Output = Result<api::Erased, api::store::StoreError>> { <api::Once>::erase_scope(it, scope) }
+    fn forget<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::forget(it, id) }
+    fn forget_is_send<'it>(it: &'it api::Once, id: &api::store::RecordId) -> impl Send + Future<Output = Result<api::Settled, api::store::StoreError>> { <api::Once>::forget(it, id) }
     fn is_send(it: api::Once) -> impl Send { it }
     fn is_sync(it: api::Once) -> impl Sync { it }
     fn is_unpin(it: api::Once) -> impl Unpin { it }
@@ -683,9 +683,6 @@ mod outcome {
 
 mod postgres_store {
     use tower_idempotency as api;
-    fn migrate_receipts<'it>(it: &'it api::PostgresStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::PostgresStore>::migrate_receipts(it) }
-    fn migrate_receipts_is_send<'it>(it: &'it api::PostgresStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::PostgresStore>::migrate_receipts(it) }
-    fn receipts_ddl<'it>(it: &'it api::PostgresStore) -> String { <api::PostgresStore>::receipts_ddl(it) }
     fn new(pool: sqlx::postgres::PgPool) -> api::PostgresStore { <api::PostgresStore>::new(pool) }
     fn connect(url: &str) -> impl Future<Output = Result<api::PostgresStore, api::store::StoreError>> { <api::PostgresStore>::connect(url) }
     fn connect_is_send(url: &str) -> impl Send + Future<Output = Result<api::PostgresStore, api::store::StoreError>> { <api::PostgresStore>::connect(url) }
@@ -703,6 +700,9 @@ mod postgres_store {
     fn ddl<'it>(it: &'it api::PostgresStore) -> String { <api::PostgresStore>::ddl(it) }
     fn check<'it>(it: &'it api::PostgresStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::PostgresStore>::check(it) }
     fn check_is_send<'it>(it: &'it api::PostgresStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::PostgresStore>::check(it) }
+    fn migrate_receipts<'it>(it: &'it api::PostgresStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::PostgresStore>::migrate_receipts(it) }
+    fn migrate_receipts_is_send<'it>(it: &'it api::PostgresStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::PostgresStore>::migrate_receipts(it) }
+    fn receipts_ddl<'it>(it: &'it api::PostgresStore) -> String { <api::PostgresStore>::receipts_ddl(it) }
     fn is_send(it: api::PostgresStore) -> impl Send { it }
     fn is_sync(it: api::PostgresStore) -> impl Sync { it }
     fn is_unpin(it: api::PostgresStore) -> impl Unpin { it }
@@ -815,8 +815,7 @@ mod redis_connection {
 
 mod redis_store {
     use tower_idempotency as api;
-    fn check<'it, C: api::RedisConnection>(it: &'it api::RedisStore<C>) -> impl Future<Output = Result<Vec<api::RedisWarning>, api::store::StoreError>> { <api::RedisStore<C>>::check(it) }
-    fn check_is_send<'it, C: api::RedisConnection>(it: &'it api::RedisStore<C>) -> impl Send + Future<Output = Result<Vec<api::RedisWarning>, api::store::StoreError>> where C: Send + Sync { <api::RedisStore<C>>::check(it) }
+    fn new<C: api::RedisConnection>(connection: C) -> api::RedisStore<C> { <api::RedisStore<C>>::new(connection) }
     fn connect(address: impl redis::IntoConnectionInfo) -> impl Future<Output = Result<api::RedisStore<api::ManagedRedis>, api::store::StoreError>> { <api::RedisStore<api::ManagedRedis>>::connect(address) }
     fn connect_is_send(address: impl redis::IntoConnectionInfo + Send + Sync) -> impl Send + Future<Output = Result<api::RedisStore<api::ManagedRedis>, api::store::StoreError>> { <api::RedisStore<api::ManagedRedis>>::connect(address) }
     fn connect_cluster(client: redis::cluster::ClusterClient) -> impl Future<Output = Result<api::RedisStore<api::ManagedRedis>, api::store::StoreError>> { <api::RedisStore<api::ManagedRedis>>::connect_cluster(client) }
@@ -824,10 +823,11 @@ mod redis_store {
     fn connect_sentinel(sentinels: impl IntoIterator<Item: redis::IntoConnectionInfo>, primary: impl redis::IntoConnectionInfo) -> impl Future<Output = Result<api::RedisStore<api::ManagedRedis>, api::store::StoreError>> { <api::RedisStore<api::ManagedRedis>>::connect_sentinel(sentinels, primary) }
     fn connect_sentinel_is_send(sentinels: impl IntoIterator<Item: redis::IntoConnectionInfo> + Send + Sync, primary: impl redis::IntoConnectionInfo + Send + Sync) -> impl Send + Future<Output = Result<api::RedisStore<api::ManagedRedis>, api::store::StoreError>> { <api::RedisStore<api::ManagedRedis>>::connect_sentinel(sentinels, primary) }
     fn new_connection<'it>(it: &'it api::RedisStore<api::ManagedRedis>) -> api::ManagedRedis { <api::RedisStore<api::ManagedRedis>>::new_connection(it) }
-    fn new<C: api::RedisConnection>(connection: C) -> api::RedisStore<C> { <api::RedisStore<C>>::new(connection) }
+    fn cluster(connection: redis::cluster_async::ClusterConnection) -> api::RedisStore<redis::cluster_async::ClusterConnection> { <api::RedisStore<redis::cluster_async::ClusterConnection>>::cluster(connection) }
+    fn check<'it, C: api::RedisConnection>(it: &'it api::RedisStore<C>) -> impl Future<Output = Result<Vec<api::RedisWarning>, api::store::StoreError>> { <api::RedisStore<C>>::check(it) }
+    fn check_is_send<'it, C: api::RedisConnection>(it: &'it api::RedisStore<C>) -> impl Send + Future<Output = Result<Vec<api::RedisWarning>, api::store::StoreError>> where C: Send + Sync { <api::RedisStore<C>>::check(it) }
     fn prefix<C: api::RedisConnection>(it: api::RedisStore<C>, prefix: impl Into<std::sync::Arc<str>>) -> api::RedisStore<C> { <api::RedisStore<C>>::prefix(it, prefix) }
     fn wait_for_replicas<C: api::RedisConnection>(it: api::RedisStore<C>, replicas: u32, timeout: std::time::Duration, connection: C) -> api::RedisStore<C> { <api::RedisStore<C>>::wait_for_replicas(it, replicas, timeout, connection) }
-    fn cluster(connection: redis::cluster_async::ClusterConnection) -> api::RedisStore<redis::cluster_async::ClusterConnection> { <api::RedisStore<redis::cluster_async::ClusterConnection>>::cluster(connection) }
     fn is_send<C: api::RedisConnection>(it: api::RedisStore<C>) -> impl Send { it }
     fn is_sync<C: api::RedisConnection>(it: api::RedisStore<C>) -> impl Sync { it }
     fn is_unpin<C: api::RedisConnection>(it: api::RedisStore<C>) -> impl Unpin where C: Unpin { it }
@@ -1009,13 +1009,10 @@ mod sql_transaction {
 
 mod sqlite_store {
     use tower_idempotency as api;
-    fn migrate_receipts<'it>(it: &'it api::SqliteStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::migrate_receipts(it) }
-    fn migrate_receipts_is_send<'it>(it: &'it api::SqliteStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::migrate_receipts(it) }
-    fn receipts_ddl<'it>(it: &'it api::SqliteStore) -> String { <api::SqliteStore>::receipts_ddl(it) }
+    fn new(pool: sqlx::sqlite::SqlitePool) -> api::SqliteStore { <api::SqliteStore>::new(pool) }
     fn open(path: impl AsRef<std::path::Path>) -> impl Future<Output = Result<api::SqliteStore, api::store::StoreError>> { <api::SqliteStore>::open(path) }
     fn open_is_send(path: impl AsRef<std::path::Path> + Send + Sync) -> impl Send + Future<Output = Result<api::SqliteStore, api::store::StoreError>> { <api::SqliteStore>::open(path) }
     fn options(path: impl AsRef<std::path::Path>) -> sqlx::sqlite::SqliteConnectOptions { <api::SqliteStore>::options(path) }
-    fn new(pool: sqlx::sqlite::SqlitePool) -> api::SqliteStore { <api::SqliteStore>::new(pool) }
     fn table(it: api::SqliteStore, name: &str) -> Result<api::SqliteStore, api::InvalidIdentifier> { <api::SqliteStore>::table(it, name) }
     fn lock_time(it: api::SqliteStore, longest: std::time::Duration) -> api::SqliteStore { <api::SqliteStore>::lock_time(it, longest) }
     fn migrate<'it>(it: &'it api::SqliteStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::migrate(it) }
@@ -1023,6 +1020,9 @@ mod sqlite_store {
     fn ddl<'it>(it: &'it api::SqliteStore) -> String { <api::SqliteStore>::ddl(it) }
     fn check<'it>(it: &'it api::SqliteStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::check(it) }
     fn check_is_send<'it>(it: &'it api::SqliteStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::check(it) }
+    fn migrate_receipts<'it>(it: &'it api::SqliteStore) -> impl Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::migrate_receipts(it) }
+    fn migrate_receipts_is_send<'it>(it: &'it api::SqliteStore) -> impl Send + Future<Output = Result<(), api::store::StoreError>> { <api::SqliteStore>::migrate_receipts(it) }
+    fn receipts_ddl<'it>(it: &'it api::SqliteStore) -> String { <api::SqliteStore>::receipts_ddl(it) }
     fn is_send(it: api::SqliteStore) -> impl Send { it }
     fn is_sync(it: api::SqliteStore) -> impl Sync { it }
     fn is_unpin(it: api::SqliteStore) -> impl Unpin { it }
@@ -1364,6 +1364,7 @@ mod in_api_guide {
     use api::guide::comparison;
     use api::guide::costs;
     use api::guide::forms;
+    use api::guide::frameworks;
     use api::guide::gateways;
     use api::guide::guarantees;
     use api::guide::layers;
