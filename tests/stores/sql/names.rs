@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::Extensions;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
 use tower_idempotency::{
-    MySqlStore, PostgresStore, SqliteStore, Store,
+    MySqlStore, PostgresStore, SqliteStore,
     store::{Claimed, Committed, Fenced, Filter, Lease, ReceiptStatement},
 };
 
