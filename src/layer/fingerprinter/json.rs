@@ -1,6 +1,6 @@
 //! The canonical form of a JSON document (RFC 8785).
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, fmt::Write, ops::Range};
 
 use serde_json::Deserializer;
 
@@ -13,155 +13,175 @@ const MAX_DEPTH: usize = 128;
 /// object, contains a lone surrogate or a noncharacter (RFC 7493), has more than 128 levels, or contains a number that
 /// a double cannot represent exactly.
 pub(super) fn canonical(document: &[u8]) -> Option<String> {
-    rewrite(document, |sent, double| {
+    rewrite(document, |sent, double, out| {
         let mut buffer = ryu_js::Buffer::new();
         let shortest = buffer.format(double);
-        (decimal(sent)? == decimal(shortest)?).then(|| shortest.to_owned())
+        (Decimal::parse(sent)? == Decimal::parse(shortest)?).then(|| out.push_str(shortest))
     })
 }
 
 /// Like [`canonical`], but writes each number as its exact decimal value, so it need not fit a double.
 pub(super) fn exact(document: &[u8]) -> Option<String> {
-    rewrite(document, |sent, _| {
-        let (is_negative, digits, point) = decimal(sent)?;
-        Some(format!("{}.{digits}e{point}", if is_negative { "-" } else { "" }))
+    rewrite(document, |sent, _, out| {
+        let Decimal { is_negative, digits, point } = Decimal::parse(sent)?;
+        out.extend([if is_negative { "-." } else { "." }, &digits, "e"]);
+        write!(out, "{point}").ok()
     })
 }
 
-/// Gets the text of a number and its nearest double. Returns its one form, if it has one.
-type WriteNumber = fn(&str, f64) -> Option<String>;
+/// Gets the text of a number and its nearest double. Writes its one form, if it has one.
+type WriteNumber = fn(&str, f64, &mut String) -> Option<()>;
 
 fn rewrite(document: &[u8], write_number: WriteNumber) -> Option<String> {
-    let mut scanner = Scanner { rest: str::from_utf8(document).ok()?, write_number };
-    let mut out = String::with_capacity(document.len());
-    scanner.value(0, &mut out)?;
+    let (rest, out) = (str::from_utf8(document).ok()?, String::with_capacity(document.len()));
+    let mut scanner = Scanner { rest, out, members: Vec::new(), write_number };
+    scanner.value(0)?;
     scanner.skip_whitespace();
-    scanner.rest.is_empty().then_some(out)
+    scanner.rest.is_empty().then_some(scanner.out)
 }
 
-/// Reads from `rest`, and writes the canonical form.
+/// Reads from `rest`, and writes the canonical form to `out`.
 struct Scanner<'a> {
     rest: &'a str,
+    out: String,
+    /// The members of all open objects: the name of each, and where the whole member stands in `out`.
+    members: Vec<(Cow<'a, str>, Range<usize>)>,
     write_number: WriteNumber,
 }
 
-impl Scanner<'_> {
+impl<'a> Scanner<'a> {
     /// Reads a value that is nested in `depth` others.
-    fn value(&mut self, depth: usize, out: &mut String) -> Option<()> {
+    fn value(&mut self, depth: usize) -> Option<()> {
         self.skip_whitespace();
         match self.rest.as_bytes().first()? {
-            b'{' if depth < MAX_DEPTH => self.object(depth + 1, out)?,
-            b'[' if depth < MAX_DEPTH => self.array(depth + 1, out)?,
-            b'"' => out.push_str(&quoted(&self.string()?)?),
-            b'-' | b'0'..=b'9' => out.push_str(&self.number()?),
+            b'{' if depth < MAX_DEPTH => self.object(depth + 1),
+            b'[' if depth < MAX_DEPTH => self.items(['[', ']'], |scanner| scanner.value(depth + 1)),
+            b'"' => self.string().map(drop),
+            b'-' | b'0'..=b'9' => self.number(),
             _ => {
                 let word = ["true", "false", "null"].into_iter().find(|word| self.rest.starts_with(word))?;
                 self.rest = &self.rest[word.len()..];
-                out.push_str(word);
+                self.out.push_str(word);
+                Some(())
             }
         }
-        Some(())
     }
 
-    fn array(&mut self, depth: usize, out: &mut String) -> Option<()> {
-        out.push('[');
-        self.items(['[', ']'], |scanner| {
-            if !out.ends_with('[') {
-                out.push(',');
-            }
-            scanner.value(depth, out)
-        })?;
-        out.push(']');
-        Some(())
-    }
-
-    /// Sorts the members by the UTF-16 code units of their names (RFC 8785, section 3.2.3). Returns `None` if a name is
-    /// repeated.
-    fn object(&mut self, depth: usize, out: &mut String) -> Option<()> {
-        let mut members = BTreeMap::new();
+    /// Writes the members as they come, and then sorts them by the UTF-16 code units of their names (RFC 8785, section
+    /// 3.2.3). Returns `None` if a name is repeated.
+    fn object(&mut self, depth: usize) -> Option<()> {
+        let (first, start) = (self.members.len(), self.out.len());
         self.items(['{', '}'], |scanner| {
             scanner.skip_whitespace();
+            let start = scanner.out.len();
             let name = scanner.string()?;
-            let mut member = quoted(&name)? + ":";
-            scanner.skip(':')?;
-            scanner.value(depth, &mut member)?;
-            members.insert(name.encode_utf16().collect::<Vec<_>>(), member).is_none().then_some(())
+            scanner.copy(':')?;
+            scanner.value(depth)?;
+            scanner.members.push((name, start..scanner.out.len()));
+            Some(())
         })?;
-        out.push('{');
-        out.push_str(&members.into_values().collect::<Vec<_>>().join(","));
-        out.push('}');
+        let members = &mut self.members[first..];
+        members.sort_unstable_by(|(one, _), (other, _)| one.encode_utf16().cmp(other.encode_utf16()));
+        if members.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            return None;
+        }
+        let unsorted = self.out.split_off(start);
+        self.out.push('{');
+        for (number, (_, place)) in self.members.drain(first..).enumerate() {
+            self.out.extend((number > 0).then_some(','));
+            self.out.push_str(&unsorted[place.start - start..place.end - start]);
+        }
+        self.out.push('}');
         Some(())
     }
 
     /// Reads the items between two brackets, which are separated by commas.
     fn items(&mut self, [open, close]: [char; 2], mut item: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
-        self.skip(open)?;
-        if self.skip(close).is_some() {
+        self.copy(open)?;
+        if self.copy(close).is_some() {
             return Some(());
         }
         loop {
             item(self)?;
-            if self.skip(close).is_some() {
-                return Some(());
+            if self.copy(',').is_none() {
+                return self.copy(close);
             }
-            self.skip(',')?;
         }
     }
 
-    /// Reads a string. Returns `None` if it is malformed or not I-JSON (RFC 7493, section 2.1).
-    fn string(&mut self) -> Option<String> {
+    /// Reads a string, and returns its text. Returns `None` if it is malformed or not I-JSON (RFC 7493, section 2.1).
+    fn string(&mut self) -> Option<Cow<'a, str>> {
+        let inside = self.rest.strip_prefix('"')?;
+        let length = inside.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ' | 0x80..))?;
+        // ASCII without escapes is its own canonical form.
+        if inside.as_bytes()[length] == b'"' {
+            self.out.push_str(&self.rest[..length + 2]);
+            self.rest = &inside[length + 1..];
+            return Some(Cow::Borrowed(&inside[..length]));
+        }
         let mut strings = Deserializer::from_str(self.rest).into_iter::<String>();
         let text = strings.next()?.ok()?;
         self.rest = &self.rest[strings.byte_offset()..];
+        self.out.push_str(&serde_json::to_string(&text).ok()?);
         let is_noncharacter = |char| u32::from(char) & 0xFFFE == 0xFFFE || matches!(char, '\u{FDD0}'..='\u{FDEF}');
-        (!text.contains(is_noncharacter)).then_some(text)
+        (!text.contains(is_noncharacter)).then_some(Cow::Owned(text))
     }
 
     /// Reads a number. Returns `None` if it is malformed or cannot be written.
-    fn number(&mut self) -> Option<String> {
-        let is_behind = |char: char| !char.is_ascii_digit() && !"+-.eE".contains(char);
-        let (sent, behind) = self.rest.split_at(self.rest.find(is_behind).unwrap_or(self.rest.len()));
+    fn number(&mut self) -> Option<()> {
+        let is_part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let (sent, behind) = self.rest.split_at(self.rest.bytes().take_while(is_part).count());
         self.rest = behind;
-        (self.write_number)(sent, sent.parse().ok()?)
+        (self.write_number)(sent, sent.parse().ok()?, &mut self.out)
     }
 
-    /// Skips whitespace and the expected character.
-    fn skip(&mut self, expected: char) -> Option<()> {
+    /// Skips whitespace, and copies the expected character.
+    fn copy(&mut self, expected: char) -> Option<()> {
         self.skip_whitespace();
         self.rest = self.rest.strip_prefix(expected)?;
+        self.out.push(expected);
         Some(())
     }
 
     fn skip_whitespace(&mut self) {
-        self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
+        while let [b' ' | b'\t' | b'\n' | b'\r', ..] = self.rest.as_bytes() {
+            self.rest = &self.rest[1..];
+        }
     }
 }
 
-fn quoted(text: &str) -> Option<String> {
-    serde_json::to_string(text).ok()
+/// The value of a number. Zero is the default, whatever its sign and exponent.
+#[derive(Default, PartialEq)]
+struct Decimal<'a> {
+    is_negative: bool,
+    /// Without leading and trailing zeros.
+    digits: Cow<'a, str>,
+    /// How many digits stand before the decimal point.
+    point: i64,
 }
 
-/// Returns the value of a number: its sign, its digits without leading and trailing zeros, and the position of the
-/// decimal point.
-///
-/// Returns `None` for malformed numbers (RFC 8259, section 6) that Rust would accept.
-fn decimal(text: &str) -> Option<(bool, String, i64)> {
-    let (mantissa, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let unsigned = mantissa.trim_start_matches('-');
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, "0"));
-    if whole.is_empty() || fraction.is_empty() || whole.len() > 1 && whole.starts_with('0') {
-        return None;
+impl<'a> Decimal<'a> {
+    /// Returns `None` for malformed numbers (RFC 8259, section 6) that Rust would accept.
+    fn parse(text: &'a str) -> Option<Self> {
+        let (mantissa, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let unsigned = mantissa.trim_start_matches('-');
+        let (whole, fraction) = unsigned.split_once(['.']).unwrap_or((unsigned, "0"));
+        if whole.is_empty() || fraction.is_empty() || whole.len() > 1 && whole.starts_with('0') {
+            return None;
+        }
+        let (digits, point): (Cow<'_, str>, _) = match (whole, fraction.trim_end_matches('0')) {
+            ("0", "") => return Some(Self::default()),
+            ("0", fraction) => {
+                let digits = fraction.trim_start_matches('0');
+                (digits.into(), digits.len() as i64 - fraction.len() as i64)
+            }
+            (_, "") => (whole.trim_end_matches('0').into(), whole.len() as i64),
+            (_, fraction) => ([whole, fraction].concat().into(), whole.len() as i64),
+        };
+        // No double has an exponent that does not fit into this type.
+        let power = i64::from(power.parse::<i32>().ok()?);
+        Some(Self { is_negative: mantissa != unsigned, digits, point: point + power })
     }
-    let all = [whole, fraction].concat();
-    let digits = all.trim_start_matches('0');
-    if digits.is_empty() {
-        // Zero is zero, whatever its sign and exponent.
-        return Some((false, String::new(), 0));
-    }
-    let point = whole.len() as i64 - (all.len() - digits.len()) as i64;
-    // No double has an exponent that does not fit into this type.
-    let power = i64::from(power.parse::<i32>().ok()?);
-    Some((mantissa != unsigned, digits.trim_end_matches('0').to_owned(), point + power))
 }
 
 #[cfg(test)]
