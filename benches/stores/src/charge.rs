@@ -7,8 +7,28 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-/// The length of the note in each response. By default, a response has 1 KiB.
-pub static PADDING: AtomicUsize = AtomicUsize::new(978);
+/// The length of the note in each response.
+pub static PADDING: AtomicUsize = AtomicUsize::new(0);
+
+/// The length of a response without its note.
+pub const WITHOUT_PADDING: usize = 46;
+
+/// Returns an order in JSON with at most this length. Its members are not sorted, as in most requests.
+pub fn order(bytes: usize) -> String {
+    let head = r#"{"amount":1299,"currency":"eur","customer_id":"c-17""#;
+    let mut lines = String::new();
+    for number in 1.. {
+        let (comma, quantity, price) = (if number > 1 { "," } else { "" }, number % 7 + 1, number % 90 + 5);
+        let line = format!(
+            r#"{comma}{{"sku":"sku-{number:06}","name":"An article of the order","quantity":{quantity},"price":{price}.99,"gift":false}}"#
+        );
+        if head.len() + r#","lines":[]}"#.len() + lines.len() + line.len() > bytes {
+            break;
+        }
+        lines.push_str(&line);
+    }
+    if lines.is_empty() { format!("{head}}}") } else { format!(r#"{head},"lines":[{lines}]}}"#) }
+}
 
 /// Returns a JSON document.
 pub fn charge(body: &str) -> String {

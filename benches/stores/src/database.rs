@@ -90,7 +90,7 @@ impl Database {
         let mut database = Self { keeper: keeper.spawn()?, url, made: 0, servers: Vec::new() };
         let start = Instant::now();
         loop {
-            match store::open(&database.fresh(), 1, false).await {
+            match store::open(&database.fresh(), 1, None).await {
                 Ok(opened) => {
                     database.servers = opened.servers.iter().map(|(name, _)| *name).collect();
                     return Ok(database);

@@ -20,7 +20,7 @@ use std::{env, error::Error, path::PathBuf, sync::atomic::Ordering::Relaxed, tim
 use clap::{Parser, ValueEnum};
 use tokio::runtime::Builder;
 
-use charge::PADDING;
+use charge::{PADDING, WITHOUT_PADDING};
 use database::{Database, Kind};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -56,6 +56,12 @@ struct Options {
     /// Respond with 48 bytes instead of 1 KiB.
     #[arg(long)]
     small: bool,
+    /// Bytes of each response.
+    #[arg(long, default_value_t = 1024, conflicts_with = "small")]
+    response: usize,
+    /// Bytes of each request of `first` or `replay`, at least 53. It is an order in JSON, with as many lines as fit.
+    #[arg(long, default_value_t = 53)]
+    request: usize,
     /// Records for `growth`, `purge` and `search`.
     #[arg(long, default_value_t = 100_000)]
     rows: usize,
@@ -102,9 +108,7 @@ fn main() -> Outcome<()> {
         return Builder::new_multi_thread().enable_all().build()?.block_on(served);
     }
     let mut options = Options::parse();
-    if options.small {
-        PADDING.store(0, Relaxed);
-    }
+    PADDING.store(if options.small { 0 } else { options.response.saturating_sub(WITHOUT_PADDING) }, Relaxed);
     if options.default_pool {
         options.pool = Some(sql::DEFAULT_POOL);
     }

@@ -56,9 +56,13 @@ pub fn print(cases: &[(&str, Vec<Measured>)]) {
         print!(" {:8.1} {:8.0}", middle(|it| it.cpu_us), middle(|it| it.p50_us));
         print!(" {:8.0} {:8.0}  ", middle(|it| it.p99_us), middle(|it| it.bytes));
         for (_, others) in cases[..number].iter().filter(|(_, rounds)| !rounds.is_empty()) {
-            print!(" {:6.2}", median(rounds.iter().zip(others).map(|(own, other)| own.rate / other.rate)));
+            let ratios = rounds.iter().zip(others).map(|(own, other)| own.rate / other.rate);
+            let (lowest, highest) = (ratios.clone().fold(f64::NAN, f64::min), ratios.clone().fold(f64::NAN, f64::max));
+            print!("  {:.2} ({lowest:.2}-{highest:.2})", median(ratios));
         }
         println!();
     }
-    println!("Each number is the median of the rounds, each ratio that of the ratios within a round.");
+    println!(
+        "Each number is the median of the rounds, each ratio that of the ratios within a round, with their range."
+    );
 }

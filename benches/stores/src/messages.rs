@@ -58,7 +58,7 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
 async fn measure(database: &mut Database, options: &Options, size: u32, consumer: Consumer) -> Outcome<Measured> {
     let url = database.fresh();
     // Makes the tables.
-    store::open(&url, 1, false).await?;
+    store::open(&url, 1, None).await?;
     // As sqlx makes it unless told otherwise, so a connection is tried out each time that it is taken.
     let pool = sql::pool_options(size).test_before_acquire(true);
     let pool = pool.connect_with(url.parse::<PgConnectOptions>()?.username(APPLICATION)).await?;

@@ -31,7 +31,7 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
     };
     let (mut cases, mut purged) = (names.map(|name| (name, Vec::new())), Vec::new());
     for _ in 0..options.rounds {
-        let store = store::open(&database.fresh(), options.pool.unwrap_or(16), false).await?.store;
+        let store = store::open(&database.fresh(), options.pool.unwrap_or(16), None).await?.store;
         let measured = || {
             let written = write(&store, options.connections, usize::MAX, options.time(), DAY);
             Measured::of(process::id(), written)

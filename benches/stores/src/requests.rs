@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::{
     Options, Outcome, Question,
+    charge::order,
     database::{Database, Kind},
     measured::{Measured, print},
     server::Server,
@@ -56,7 +57,7 @@ async fn measure(database: &mut Database, options: &Options, pool: u32, number: 
     let server = Server::start(&database.fresh(), pool, number)?;
     // Bare axum, the first, replays nothing.
     let replays = options.question == Question::Replay && number > 0 && number != UNPROTECTED;
-    let connecting = (0..options.connections).map(|_| Client::connect(&server, replays));
+    let connecting = (0..options.connections).map(|_| Client::connect(&server, replays, options.request));
     let mut clients = try_join_all(connecting).await?;
     try_join_all(clients.iter_mut().map(|client| client.run(WARM_UP))).await?;
     let running = try_join_all(clients.iter_mut().map(|client| client.run(options.time())));
@@ -65,16 +66,17 @@ async fn measure(database: &mut Database, options: &Options, pool: u32, number: 
 
 struct Client {
     stream: TcpStream,
+    body: String,
     /// Keys to repeat; if there are none, each request has a new one.
     sent: Vec<Uuid>,
     received: Vec<u8>,
 }
 
 impl Client {
-    async fn connect(server: &Server, replays: bool) -> Outcome<Self> {
+    async fn connect(server: &Server, replays: bool, bytes: usize) -> Outcome<Self> {
         let stream = TcpStream::connect(server.addr).await?;
         stream.set_nodelay(true)?;
-        let mut client = Self { stream, sent: Vec::new(), received: Vec::with_capacity(4096) };
+        let mut client = Self { stream, body: order(bytes), sent: Vec::new(), received: Vec::with_capacity(4096) };
         let keys: Vec<_> = (0..if replays { REPEATED_KEYS } else { 0 }).map(|_| Uuid::new_v4()).collect();
         for key in &keys {
             client.request(*key).await?;
@@ -96,7 +98,7 @@ impl Client {
     }
 
     async fn request(&mut self, key: Uuid) -> Outcome<()> {
-        let body = r#"{"amount":1299,"currency":"eur","customer_id":"c-17"}"#;
+        let body = &self.body;
         let request = format!(
             "POST /v1/charges HTTP/1.1\r\nhost: localhost\r\nidempotency-key: {key}\r\n\
              content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
@@ -109,7 +111,7 @@ impl Client {
             open = self.stream.read_buf(&mut self.received).await? > 0;
             expected = self.received.starts_with(b"HTTP/1.1 201");
         }
-        let text = String::from_utf8_lossy(&self.received);
+        let text = String::from_utf8_lossy(&self.received[..self.received.len().min(512)]);
         if !open || !expected || text.contains("idempotent-replayed: true") == self.sent.is_empty() {
             return Err(format!("a response that was not expected: {text}").into());
         }

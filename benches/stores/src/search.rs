@@ -28,7 +28,7 @@ use crate::{
 const WARM_UP: Duration = Duration::from_millis(1100);
 
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
-    let store = store::open(&database.fresh(), options.pool.unwrap_or(16), false).await?.store;
+    let store = store::open(&database.fresh(), options.pool.unwrap_or(16), None).await?.store;
     write(&store, 256, options.rows, Duration::MAX, DAY).await?;
     let start = Instant::now();
     let stats = Stats::of(store.as_inspect().ok_or("the store lists no records")?, &Filter::new()).await?;

@@ -12,7 +12,7 @@ use std::{
 use axum::Router;
 use tokio::net::TcpListener;
 
-use crate::{Outcome, charge::PADDING, sql::WITH_RECEIPTS, store};
+use crate::{Outcome, charge::PADDING, store};
 
 /// Serves on an empty database until the process is killed or its input ends.
 pub async fn run(url: &str, pool: u32, number: usize) -> Outcome<()> {
@@ -20,7 +20,7 @@ pub async fn run(url: &str, pool: u32, number: usize) -> Outcome<()> {
         let _ = io::stdin().read_to_end(&mut Vec::new());
         exit(0);
     });
-    let (_, route) = store::open(url, pool, number == WITH_RECEIPTS).await?.servers.swap_remove(number);
+    let (_, route) = store::open(url, pool, Some(number)).await?.servers.swap_remove(number);
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
     Ok(axum::serve(listener, Router::new().route("/v1/charges", route)).await?)

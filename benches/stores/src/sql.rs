@@ -1,6 +1,6 @@
 //! The stores in SQL databases, and what people write by hand in their place.
 
-use std::time::Duration;
+use std::{convert::identity, time::Duration};
 
 use axum::{extract::State, http::HeaderMap, response::Response, routing::post};
 use sqlx::{
@@ -75,7 +75,7 @@ pub fn pool_options<DB: sqlx::Database>(size: u32) -> PoolOptions<DB> {
 }
 
 macro_rules! database {
-    ($name:ident, $database:ty, $store:ty, $transaction:ty, $sql:expr, |$url:ident| $options:expr) => {
+    ($name:ident, $database:ty, $store:ty, $transaction:ty, $sql:expr, $hide:expr, |$url:ident| $options:expr) => {
         pub mod $name {
             use super::*;
 
@@ -96,13 +96,15 @@ macro_rules! database {
                 let layer = IdempotencyLayer::new(store.clone());
                 let in_step = post(charge_in_step).with_state(pool.clone()).layer(layer.clone());
                 let with_receipt = post(charge_with_receipt).with_state(pool.clone()).layer(layer);
-                let ours = post(charge_in_transaction).layer(IdempotencyLayer::transactional(store));
+                let ours = post(charge_in_transaction).layer(IdempotencyLayer::transactional(store.clone()));
+                let prepared = post(charge_in_transaction).layer(IdempotencyLayer::transactional($hide(store)));
                 opened.servers.extend([
                     ("by hand, a charge in the same transaction", post(charge_by_hand).with_state(pool.clone())),
                     ("this layer, a charge in the same transaction", ours),
                     ("this layer, a charge in a step", in_step),
                     ("this layer, a charge with a receipt", with_receipt),
                     ("a charge without protection", post(charge_unprotected).with_state(pool)),
+                    ("as (e), but the completion is never text", prepared),
                 ]);
                 Ok(opened)
             }
@@ -187,11 +189,11 @@ macro_rules! database {
     };
 }
 
-database!(sqlite, Sqlite, SqliteStore, SqliteTransaction, STANDARD, |file| {
+database!(sqlite, Sqlite, SqliteStore, SqliteTransaction, STANDARD, identity, |file| {
     SqliteStore::options(file).busy_timeout(Duration::from_secs(30))
 });
 
-database!(postgres, Postgres, PostgresStore, PostgresTransaction, STANDARD, |url| {
+database!(postgres, Postgres, PostgresStore, PostgresTransaction, STANDARD, PostgresStore::hide_values, |url| {
     Postgres::create_database(url).await?;
     let administrator = url.parse::<PgConnectOptions>()?;
     let mut connection = administrator.connect().await?;
@@ -199,7 +201,7 @@ database!(postgres, Postgres, PostgresStore, PostgresTransaction, STANDARD, |url
     administrator.username(APPLICATION)
 });
 
-database!(mysql, MySql, MySqlStore, MySqlTransaction, OF_MYSQL, |url| {
+database!(mysql, MySql, MySqlStore, MySqlTransaction, OF_MYSQL, MySqlStore::hide_values, |url| {
     MySql::create_database(url).await?;
     url.parse::<MySqlConnectOptions>()?
 });

@@ -36,15 +36,24 @@ impl Opened {
     }
 }
 
-/// Makes an empty database at this address, and opens it.
-pub async fn open(url: &str, pool: u32, has_receipts: bool) -> Outcome<Opened> {
-    match url.split_once(':') {
+/// Makes an empty database at this address, and opens it. `server` is the number of the one that will be measured.
+pub async fn open(url: &str, pool: u32, server: Option<usize>) -> Outcome<Opened> {
+    let has_receipts = server == Some(sql::WITH_RECEIPTS);
+    let mut opened = match url.split_once(':') {
         Some(("memory", _)) => in_memory(),
         Some(("sqlite", file)) => sql::sqlite::open(file, pool, has_receipts).await,
         Some(("postgres", _)) => sql::postgres::open(url, pool, has_receipts).await,
         Some(("mysql", _)) => sql::mysql::open(url, pool, has_receipts).await,
         _ => in_redis(url).await,
+    }?;
+    // Only in its own process, because it starts to purge and to search at once.
+    let (bare, store) = (opened.servers[0].1.clone(), Arc::clone(&opened.store));
+    let mut layer = IdempotencyLayer::new(store).scope(|_| Some("c-17".into()));
+    if server == Some(opened.servers.len()) {
+        layer = layer.recommended();
     }
+    opened.servers.push(("this layer, recommended", bare.layer(layer)));
+    Ok(opened)
 }
 
 fn in_memory() -> Outcome<Opened> {
