@@ -1,8 +1,8 @@
 //! A store in Redis or Valkey: one key per record, on one server or in a cluster.
 //!
 //! Each step is one command on one key. A claim of a new key is `SET … NX GET`. Its completion is `SET … IFEQ` if the
-//! server supports that, as Redis 8.4 and Valkey 8.1 do. Every other step is a script. If the server does not know a
-//! script, the store sends it once more with its full text.
+//! server supports that, as Redis 8.4 and Valkey 8.1 do. On older servers a script does the same, and every other step
+//! is a script too. If the server does not know a script, the store sends it once more with its full text.
 //!
 //! No times are stored. Instead, the lease of a record ends a fixed time before its key expires, so Redis measures both
 //! with one clock.

@@ -205,14 +205,19 @@ impl<C: RedisConnection> Writes<C> {
             }
             Write::Complete(token, response, retention) => {
                 let expires = millis(*retention);
-                let claim = self.claims.take(*token).filter(|_| expires > 0 && self.claims.may_use_ifeq());
-                if let Some(claim) = claim {
-                    let started = started(&claim);
-                    command = set(&completed(&started, response));
-                    command.arg("IFEQ").arg(started).arg("PX").arg(expires);
-                } else {
-                    command = by_script(&SCRIPTS.complete);
-                    command.arg(started_by(*token)).arg(outcome(response)).arg(expires);
+                match self.claims.take(*token).filter(|_| expires > 0).as_ref().map(started) {
+                    Some(started) if self.claims.may_use_ifeq() => {
+                        command = set(&completed(&started, response));
+                        command.arg("IFEQ").arg(started).arg("PX").arg(expires);
+                    }
+                    Some(started) => {
+                        command = by_script(&SCRIPTS.complete);
+                        command.arg(&started).arg(completed(&started, response)).arg(expires);
+                    }
+                    None => {
+                        command = by_script(&SCRIPTS.complete);
+                        command.arg(started_by(*token)).arg(outcome(response)).arg(expires);
+                    }
                 }
             }
             Write::Release(token) => {
@@ -266,7 +271,7 @@ impl<C: RedisConnection> Writes<C> {
                 let existing = Written::Claimed(Claimed::Existing(record));
                 if is_own { durable(existing) } else { Ok(existing) }
             }
-            // Replies to `SET … IFEQ`.
+            // Replies to `SET … IFEQ`. The script that stands in for it also replies with nil.
             (Write::Complete(..), Ok(Value::Okay)) => {
                 self.claims.set_ifeq_supported(true);
                 durable(Written::fenced(true))

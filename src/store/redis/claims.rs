@@ -1,4 +1,4 @@
-//! Remembers the claims of this process, so their completions need no script.
+//! Remembers the claims of this process, so that their completions need no script, or a cheap one.
 //!
 //! `SET … IFEQ` replaces a record only if its text is still the expected one. A new claim tells that text, and as long
 //! as nothing was written since, it is the text in the server. If it is not, the server replaces nothing, and the script
