@@ -42,6 +42,15 @@ async fn on_postgres_switching_roles_and_a_missing_function_take_one_more_each()
 }
 
 #[tokio::test]
+async fn on_postgres_a_response_above_8_kib_takes_one_more() {
+    let database = Server::<Postgres>::shared().database().await;
+    let (proxy, pool) = behind_proxy(&database, Postgres::APPLICATION).await;
+    pool.store().migrate().await.unwrap();
+    assert_eq!(transactional_with_response(&proxy, &pool, 7 << 10).await, 4);
+    assert_eq!(transactional_with_response(&proxy, &pool, 9 << 10).await, 5);
+}
+
+#[tokio::test]
 async fn on_mysql() {
     let database = Server::<MySql>::shared().database().await;
     let (proxy, pool) = behind_proxy(&database, MySql::APPLICATION).await;
@@ -112,8 +121,13 @@ async fn plain(proxy: &Proxy, store: impl Store) -> Plain {
 
 /// Counts a request whose transaction has one statement of the handler.
 async fn transactional(proxy: &Proxy, pool: &(impl SqlPool + Clone + 'static)) -> usize {
+    transactional_with_response(proxy, pool, 0).await
+}
+
+async fn transactional_with_response(proxy: &Proxy, pool: &(impl SqlPool + Clone + 'static), bytes: usize) -> usize {
     let (layer, pool) = (patient(IdempotencyLayer::transactional(pool.store())), Arc::new(pool.clone()));
-    let handler = move |prepared: Extensions| async move { pool.write(&prepared, "select 1").await };
+    let handler =
+        move |prepared: Extensions| async move { pool.write(&prepared, "select 1").await.map(|()| "x".repeat(bytes)) };
     let app = Router::new().route("/", post(handler)).layer(layer);
     count(proxy, async |key| send(&app, "/", key, 200).await).await
 }

@@ -33,7 +33,7 @@ use crate::store::{
 };
 
 /// A longer response is sent as a parameter, because it takes twice its size as text.
-const MAX_TEXT_BYTES: usize = 32 << 10;
+const MAX_TEXT_BYTES: usize = 8 << 10;
 
 const NO_SUCH_FUNCTION: &str = "42883";
 const NO_TRANSACTION: &str = "25P01";
