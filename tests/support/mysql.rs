@@ -37,10 +37,10 @@ make_data() {
         as "$server" --no-defaults --initialize-insecure --datadir="$dir/data"
     else
         as "$install" --no-defaults --datadir="$dir/data" --auth-root-authentication-method=normal --skip-test-db \
-            --skip-name-resolve
+            --skip-name-resolve --innodb-log-file-size=32M
     fi
 }
-create() { make_data >>"$dir/install.log" 2>&1 </dev/null && start; }
+create() { from_template make_data >>"$dir/install.log" 2>&1 </dev/null && start; }
 "#;
 
 /// Whether the connection has a transaction open. Each server runs its own comment, and skips that of the other.

@@ -20,9 +20,12 @@ sigkill() {
 }
 # Only a start removes the shared memory of a killed server. It fails until the last process has gone.
 clean_up() { for _ in $(seq 100); do start && return; sleep 0.1 </dev/null; done; false; }
+make_data() {
+    as "$bin/initdb" -D "$dir/data" -U postgres -A trust -E UTF8 --locale=C --no-sync </dev/null &&
+        echo 'create role shop login' | as "$bin/postgres" --single -F -D "$dir/data" postgres
+}
 create() {
-    as "$bin/initdb" -D "$dir/data" -U postgres -A trust -E UTF8 --locale=C --no-sync >>"$dir/control.log" 2>&1 </dev/null ||
-        return
+    from_template make_data >>"$dir/control.log" 2>&1 || return
     cat >>"$dir/data/postgresql.conf" <<SETTINGS
 listen_addresses = '127.0.0.1'
 port = $port
@@ -36,7 +39,7 @@ autovacuum_naptime = 10min
 deadlock_timeout = 5ms
 timezone = 'UTC'
 SETTINGS
-    echo 'create role shop login' | as "$bin/postgres" --single -D "$dir/data" postgres >>"$dir/control.log" 2>&1 && start
+    start
 }
 "#;
 

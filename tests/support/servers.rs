@@ -5,6 +5,7 @@ use std::{
     env,
     ffi::OsString,
     fs::{self, File, OpenOptions},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io::{BufRead, BufReader, Write},
     net::{TcpListener, TcpStream},
     os::unix::{
@@ -48,8 +49,17 @@ pub(crate) struct Program {
 /// What the scripts share: `$dir` is the folder of the server, `$port` is where it listens, and `as` runs a command as its
 /// user. What they write to `*.log` there is shown if something fails.
 const COMMON: &str = r#"
-dir=$1 link=$2 linger=$3 port=$4
-shift 4
+dir=$1 link=$2 linger=$3 port=$4 template=$5
+shift 5
+# Makes `$dir/data` with a command that takes seconds, or unpacks what that command made before.
+from_template() {
+    if [ -f "$template" ]; then
+        as tar -xf - -C "$dir" <"$template"
+    else
+        "$@" || return
+        tar -cf "$template.$$" -C "$dir" data && mv "$template.$$" "$template" || rm -f "$template.$$"
+    fi
+}
 # Whether all threads have ended. The first process of a container may take seconds to notice.
 is_zombie() {
     [ "$(grep -cE '^State:.Z|^Threads:.1$' "/proc/$1/status" 2>/dev/null)" = 2 ]
@@ -133,9 +143,18 @@ impl Program {
         let mut shell = Command::new("sh");
         shell.arg("-c").arg([as_server_user().as_str(), COMMON, self.script, then].join("\n")).arg("supervisor");
         let linger = env::var_os(LINGER).unwrap_or_else(|| "5".into());
-        shell.args([dir.as_os_str(), link.as_os_str(), &linger]).arg(port.to_string()).args(&self.arguments);
+        shell.args([dir.as_os_str(), link.as_os_str(), &linger]).arg(port.to_string()).arg(self.template());
+        shell.args(&self.arguments);
         shell.current_dir("/");
         shell
+    }
+
+    /// Where a copy of the new data folder is kept. Another script or another version of the program gets another one.
+    fn template(&self) -> PathBuf {
+        let program = self.arguments.first();
+        let modified = program.and_then(|program| fs::metadata(program).ok()?.modified().ok());
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((self.script, program, modified));
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{hash:x}.tar", self.name))
     }
 }
 
