@@ -32,7 +32,7 @@ use crate::store::{
     },
 };
 
-/// A longer response is sent as a parameter, because it takes twice its size as text.
+/// A longer response is sent as a parameter, because parsing it as text costs more than a round trip.
 const MAX_TEXT_BYTES: usize = 8 << 10;
 
 const NO_SUCH_FUNCTION: &str = "42883";
