@@ -142,7 +142,7 @@ impl Claimant {
             return performed;
         }
         if run.prepare_transaction().is_err() {
-            let _ = Box::pin(run.end(Report::nothing_done(), || ())).await;
+            let _ = Box::pin(run.end(Report::nothing_done())).await;
             return Performed::Reply(Rejection::StoreUnavailable.into());
         }
         let report = match (Catch { future: run.supervise(work.run(&run)) }).await {
@@ -156,7 +156,7 @@ impl Claimant {
                 resume_unwind(panic)
             }
         };
-        match run.end(report, || work.let_go()).await {
+        match run.end_with(report, || work.let_go()).await {
             Ok(is_stored) => Performed::Worked { run, is_stored },
             Err(reply) => Performed::Reply(reply),
         }
@@ -171,12 +171,16 @@ impl Run {
     /// Ends this run as [`ending::decide`] says, and returns whether its response is stored. After a partial report, the run
     /// continues instead, unless its transaction or its interruption has ended it.
     ///
-    /// `let_go` drops whatever may still use the transaction.
-    ///
     /// # Errors
     ///
     /// Returns the reply that the caller gets in place of the result of the work.
-    pub(crate) async fn end(&mut self, report: Report, let_go: impl FnOnce()) -> Result<bool, Reply> {
+    // A closure in a generic caller would compile `end_with` once more for each handler.
+    pub(crate) fn end(&mut self, report: Report) -> impl Future<Output = Result<bool, Reply>> {
+        self.end_with(report, || ())
+    }
+
+    /// Does the same as [`end`](Self::end). `let_go` drops whatever may still use the transaction.
+    async fn end_with(&mut self, report: Report, let_go: impl FnOnce()) -> Result<bool, Reply> {
         // A rollback may show only now that the transaction has failed. And a commit in doubt may be waiting for its locks.
         if !report.commits || self.ownership.has_misused_transaction() {
             self.roll_back().await;
@@ -228,7 +232,7 @@ impl Run {
 
     /// Ends an interrupted run. Its lease ends at once, and the next run has a higher attempt number.
     pub(crate) async fn abandon(&mut self) {
-        let _ = self.end(Report::interrupted(), || ()).await;
+        let _ = self.end(Report::interrupted()).await;
     }
 
     /// Returns whether the last write is done or left to the background.

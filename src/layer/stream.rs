@@ -104,7 +104,7 @@ where
                 }
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
                 let report = Report::new(Ending::Complete(stored), meaning(&head, flow.trailers.as_deref()));
-                if run.end(unstored.unwrap_or(report), || ()).await.is_err() {
+                if run.end(unstored.unwrap_or(report)).await.is_err() {
                     // A key has only one response, and a retry gets it.
                     end = Err("this response is not the one of its key".into());
                 }
@@ -114,7 +114,7 @@ where
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
                 shared.warn_of_only_status(run.id(), &head);
                 let cut_off = Ending::Complete(StoredResponse::not_replayable(status));
-                let _ = run.end(Report::new(cut_off, Meaning::Success), || ()).await;
+                let _ = run.end(Report::new(cut_off, Meaning::Success)).await;
             }
             Err(_) => run.abandon().await,
         }

@@ -77,7 +77,7 @@ impl Run {
                     run.superseding().await.unwrap_or(Rejection::InFlight.into())
                 }
                 Err(_) => {
-                    let _ = self.end(Report::nothing_done(), || ()).await;
+                    let _ = self.end(Report::nothing_done()).await;
                     Rejection::StoreUnavailable.into()
                 }
             },
@@ -88,7 +88,7 @@ impl Run {
             #[expect(deprecated, reason = "an older name of the same verdict")]
             Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
                 let report = Report::new(Ending::Complete(work.encode(&mut response)), Meaning::Verdict);
-                match self.end(report, || ()).await {
+                match self.end(report).await {
                     Ok(_) => return Some(Performed::Verdict(Box::new(response))),
                     Err(reply) => reply,
                 }

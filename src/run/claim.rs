@@ -225,7 +225,7 @@ impl Claimant {
         if has_turn {
             return Ok(Start::Run(run));
         }
-        let _ = Box::pin(async move { run.end(Report::nothing_done(), || ()).await }).await;
+        let _ = Box::pin(async move { run.end(Report::nothing_done()).await }).await;
         Ok(refusal(Rejection::TooManyRuns))
     }
 
