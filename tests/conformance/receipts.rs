@@ -128,33 +128,37 @@ macro_rules! shop {
 
 /// All cases run at repeatable read. The other levels get those that have a transaction open during another call.
 macro_rules! on_server {
-    ($server:ident, $store:ident, $begin:literal) => {
+    ($server:ident, $store:ident, $place:expr, $begin:literal) => {
         mod $server {
             use super::*;
-            use crate::support::$server::Server;
 
-            async fn shop(server: &Server, level: &str) -> impl Application {
-                let pool = server.lasting_database().await.pool(3).await;
+            async fn shop(level: &str) -> impl Application {
+                let pool = $place.await.pool(3).await;
                 shop!(tower_idempotency::$store::new, pool, format!($begin, level))
             }
 
-            tower_idempotency::receipt_tests!(shop(Server::shared(), "repeatable read").await);
+            tower_idempotency::receipt_tests!(shop("repeatable read").await);
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_read_committed() {
-                race(&shop(Server::shared(), "read committed").await).await;
+                race(&shop("read committed").await).await;
             }
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_serializable() {
-                race(&shop(Server::shared(), "serializable").await).await;
+                race(&shop("serializable").await).await;
             }
         }
     };
 }
 
-on_server!(mysql, MySqlStore, "set transaction isolation level {}; begin");
-on_server!(postgres, PostgresStore, "begin isolation level {}");
+on_server!(
+    mysql,
+    MySqlStore,
+    crate::support::mysql::Server::shared().lasting_database(),
+    "set transaction isolation level {}; begin"
+);
+on_server!(postgres, PostgresStore, crate::support::postgres::schema(), "begin isolation level {}");
 
 mod sqlite {
     use super::*;

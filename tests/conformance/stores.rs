@@ -54,12 +54,19 @@ mod mysql {
             store
         }
 
-        tower_idempotency::store_tests!(store(Server::shared()).await);
+        #[tokio::test(flavor = "multi_thread")]
+        async fn it_keeps_the_contract() {
+            crate::support::calls::run_the_kit(&store(Server::shared()).await).await;
+        }
 
         mod on_connections_of_the_application {
             use super::*;
 
-            tower_idempotency::store_tests!(store(Server::shared()).await.own_connections(0));
+            #[tokio::test(flavor = "multi_thread")]
+            async fn it_keeps_the_contract() {
+                crate::support::calls::run_the_kit(&store(Server::shared()).await.own_connections(0)).await;
+            }
+
             tower_idempotency::inspect_tests!(store(Server::shared()).await.own_connections(0));
             tower_idempotency::forget_tests!(store(Server::shared()).await.own_connections(0));
         }
@@ -72,18 +79,18 @@ mod postgres {
 
     use super::{orders, store};
     use crate::support::{
-        postgres::{PgBouncer, Server},
+        postgres::{PgBouncer, Server, schema},
         sockets::PATIENCE,
     };
 
-    async fn pool(server: &Server) -> PgPool {
-        server.lasting_database().await.pool(5).await
+    async fn pool() -> PgPool {
+        schema().await.pool(5).await
     }
 
-    tower_idempotency::store_tests!(store(pool(Server::shared()).await).await);
-    tower_idempotency::inspect_tests!(store(pool(Server::shared()).await).await);
-    tower_idempotency::forget_tests!(store(pool(Server::shared()).await).await);
-    tower_idempotency::transaction_tests!(orders(pool(Server::shared()).await).await);
+    tower_idempotency::store_tests!(store(pool().await).await);
+    tower_idempotency::inspect_tests!(store(pool().await).await);
+    tower_idempotency::forget_tests!(store(pool().await).await);
+    tower_idempotency::transaction_tests!(orders(pool().await).await);
 
     mod as_text_in_a_strange_session {
         use super::*;
@@ -92,17 +99,21 @@ mod postgres {
             set datestyle = 'German'; set intervalstyle = 'sql_standard'; set synchronous_commit = off; \
             set lock_timeout = '7s'";
 
-        async fn store(server: &Server) -> PostgresStore {
+        async fn store() -> PostgresStore {
             let options = PgPoolOptions::new()
                 .max_connections(5)
                 .after_connect(|connection, _| Box::pin(async { connection.execute(SETTINGS).await.map(drop) }));
-            let store = PostgresStore::new(options.connect(server.lasting_database().await.url()).await.unwrap());
+            let store = PostgresStore::new(options.connect(schema().await.url()).await.unwrap());
             store.migrate().await.unwrap();
             store.without_prepared_statements().statement_time(PATIENCE)
         }
 
-        tower_idempotency::store_tests!(store(Server::shared()).await);
-        tower_idempotency::forget_tests!(store(Server::shared()).await);
+        #[tokio::test(flavor = "multi_thread")]
+        async fn it_keeps_the_contract() {
+            crate::support::calls::run_the_kit(&store().await).await;
+        }
+
+        tower_idempotency::forget_tests!(store().await);
     }
 
     mod behind_pgbouncer {
@@ -116,7 +127,10 @@ mod postgres {
             PostgresStore::new(pool).without_prepared_statements().statement_time(PATIENCE)
         }
 
-        tower_idempotency::store_tests!(store(Server::shared()).await);
+        #[tokio::test(flavor = "multi_thread")]
+        async fn it_keeps_the_contract() {
+            crate::support::calls::run_the_kit(&store(Server::shared()).await).await;
+        }
     }
 }
 
@@ -140,14 +154,11 @@ mod sqlite {
     tower_idempotency::forget_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::transaction_tests!(orders(Folder::new().into_pool().await).await);
 
-    mod two_on_one_file {
-        use super::*;
-
-        tower_idempotency::store_tests!({
-            let folder = Folder::new();
-            let stores = [folder.store().await, folder.store().await];
-            Turns { stores, calls: AtomicUsize::new(0), _folder: folder }
-        });
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_on_one_file_keep_the_contract() {
+        let folder = Folder::new();
+        let stores = [folder.store().await, folder.store().await];
+        crate::support::calls::run_the_kit(&Turns { stores, calls: AtomicUsize::new(0) }).await;
     }
 
     /// Two stores on one file, as two processes have them, which take turns.
@@ -155,7 +166,6 @@ mod sqlite {
     struct Turns {
         stores: [SqliteStore; 2],
         calls: AtomicUsize,
-        _folder: Folder,
     }
 
     impl Turns {
@@ -241,7 +251,11 @@ mod redis {
             store.wait_for_replicas(1, Duration::from_secs(30), primary.connect_patiently().await)
         }
 
-        tower_idempotency::store_tests!(store().await);
+        #[tokio::test(flavor = "multi_thread")]
+        async fn it_keeps_the_contract() {
+            crate::support::calls::run_the_kit(&store().await).await;
+        }
+
         tower_idempotency::forget_tests!(store().await);
     }
 

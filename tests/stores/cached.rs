@@ -20,7 +20,10 @@ use crate::support::{
 mod without_room {
     use super::*;
 
-    tower_idempotency::store_tests!(CachedStore::new(MemoryStore::new()).max_bytes(0));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn it_keeps_the_contract() {
+        crate::support::calls::run_the_kit(&CachedStore::new(MemoryStore::new()).max_bytes(0)).await;
+    }
 }
 
 mod around_encryption {
@@ -30,7 +33,11 @@ mod around_encryption {
         CachedStore::new(EncryptedStore::new(store, EncryptionKeys::new(1, [1; 32])))
     }
 
-    tower_idempotency::store_tests!(wrapped(MemoryStore::new()));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn it_keeps_the_contract() {
+        crate::support::calls::run_the_kit(&wrapped(MemoryStore::new())).await;
+    }
+
     tower_idempotency::inspect_tests!(wrapped(MemoryStore::new()));
     tower_idempotency::transaction_tests!({
         let pool = Arc::new(Folder::new().into_pool().await);

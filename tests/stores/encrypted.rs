@@ -22,7 +22,10 @@ mod conformance {
         EncryptedStore::new(Arc::new(MemoryStore::new()), keys(1))
     }
 
-    tower_idempotency::store_tests!(store());
+    #[tokio::test(flavor = "multi_thread")]
+    async fn it_keeps_the_contract() {
+        crate::support::calls::run_the_kit(&store()).await;
+    }
 }
 
 /// Keys of which the one with this number is written with.

@@ -23,7 +23,11 @@ const OPERATIONS: [Operation; 6] =
 mod without_faults {
     use super::*;
 
-    tower_idempotency::store_tests!(Faulty::new(MemoryStore::new()));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn it_keeps_the_contract() {
+        crate::support::calls::run_the_kit(&Faulty::new(MemoryStore::new())).await;
+    }
+
     tower_idempotency::inspect_tests!(Faulty::new(MemoryStore::new()));
     tower_idempotency::transaction_tests!(faulty_orders(Arc::new(Folder::new().into_pool().await)).await.1);
 }

@@ -20,7 +20,10 @@ mod conformance_of_a_store_in_an_arc {
 
     use tower_idempotency::{MemoryStore, Store};
 
-    tower_idempotency::store_tests!(Arc::new(MemoryStore::default()) as Arc<dyn Store>);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn it_keeps_the_contract() {
+        crate::support::calls::run_the_kit(&(Arc::new(MemoryStore::default()) as Arc<dyn Store>)).await;
+    }
 }
 
 const SECOND: Duration = Duration::from_secs(1);

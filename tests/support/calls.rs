@@ -74,6 +74,15 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut atte
             return done;
         }
         assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        // Each attempt costs the other tests processor time, so a long wait makes fewer of them.
+        tokio::time::sleep(Duration::from_millis(10) + start.elapsed() / 50).await;
+    }
+}
+
+/// Runs all cases of `store_tests!` on one store. The macro would compile and set up the store for each of them.
+pub(crate) async fn run_the_kit(store: &dyn Store) {
+    for case in tower_idempotency::testing::CASES {
+        println!("{}", case.name());
+        case.run(store).await;
     }
 }

@@ -128,6 +128,12 @@ impl<DB: Hosted> Database<DB> {
         &self.url
     }
 
+    /// The same database, whose connections get these parameters. Dropping it drops nothing.
+    pub(crate) fn with_query(&self, query: &str) -> Self {
+        let url = format!("{}?{query}", self.url);
+        Self { url, name: self.name.clone(), port: self.port, drop_at: None, kind: PhantomData }
+    }
+
     pub(crate) async fn pool(&self, connections: u32) -> Pool<DB> {
         Self::options(connections).connect(&self.url).await.unwrap()
     }

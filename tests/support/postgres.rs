@@ -4,6 +4,8 @@ use std::{process::Command, sync::OnceLock};
 
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row, pool::PoolOptions};
+use tokio::sync::OnceCell;
+use uuid::Uuid;
 
 use crate::support::{
     calls::until,
@@ -60,6 +62,16 @@ impl Server {
     pub(crate) async fn stop_immediate(&self) {
         self.stop().await;
     }
+}
+
+/// Creates an empty schema on the shared server, and returns its database with that schema as the search path. This is
+/// several times as fast as a new database. The schema lives as long as the server.
+pub(crate) async fn schema() -> Database {
+    static HOME: OnceCell<Database> = OnceCell::const_new();
+    let home = HOME.get_or_init(|| Server::shared().database()).await;
+    let name = format!("test_{}", Uuid::new_v4().simple());
+    Postgres::send(home.url(), format!("create schema {name}")).await.unwrap();
+    home.with_query(&format!("options[search_path]={name}"))
 }
 
 /// A server that replicates another one.

@@ -110,7 +110,8 @@ async fn others_wait_while_a_transaction_lasts_and_are_served_after_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_another_process_holds_for_too_long_is_a_503_and_the_key_is_free() {
     let folder = Folder::new();
-    let app = start_impatient(&folder, |layer| layer).await;
+    // The lock also keeps the layer from ending the lease, so the retry waits for that.
+    let app = start_impatient(&folder, |layer| layer.lease(Duration::from_secs(6))).await;
     let late = app.spawn("k", "wait\ncharge");
     app.until_waiting(1).await;
     let holder = folder.pool().await.begin_with("begin immediate").await.unwrap();

@@ -30,7 +30,7 @@ impl Place {
             "encrypted" => Self::Encrypted,
             "wrapped" => Self::Wrapped,
             "mysql" => Self::MySql(elsewhere(mysql(crate::support::mysql::Server::shared()))),
-            "postgres" => Self::Postgres(elsewhere(postgres(crate::support::postgres::Server::shared()))),
+            "postgres" => Self::Postgres(elsewhere(postgres())),
             "redis" => Self::Redis(crate::support::redis_server::Server::shared()),
             "sqlite" => Self::Sqlite(elsewhere(sqlite())),
             kind => panic!("there is no store {kind:?}"),
@@ -65,8 +65,8 @@ async fn mysql(server: &crate::support::mysql::Server) -> crate::support::mysql:
     database
 }
 
-async fn postgres(server: &crate::support::postgres::Server) -> crate::support::postgres::Database {
-    let database = server.database().await;
+async fn postgres() -> crate::support::postgres::Database {
+    let database = crate::support::postgres::schema().await;
     tower_idempotency::PostgresStore::new(database.pool(1).await).migrate().await.unwrap();
     database
 }
