@@ -2,12 +2,14 @@
 //!
 //! Two programs are built from this file. Plain `cargo test` builds `behaviour`, which runs on the memory store and
 //! needs no server and no driver. `scripts/test` builds `main` in the package `tests`, whose feature `full` adds
-//! everything else. `scripts/test layer::lease` runs one file, in the smaller program if it can.
+//! everything else. `scripts/test layer::lease` runs one file, in the smaller program if it can. If it needs `main`, it
+//! leaves out the other subjects with `--cfg without="…"`. So a subject may use `support`, but no other subject.
 
 #![cfg_attr(not(feature = "full"), allow(unused, reason = "the full program uses the rest of the helpers"))]
 #![allow(unreachable_pub, reason = "the recipes have the text of the guide")]
 
 /// The layer over real sockets, with HTTP/1.1 and HTTP/2.
+#[cfg(not(without = "layer"))]
 mod layer {
     mod abandoned;
     mod abandoned_callback;
@@ -38,18 +40,21 @@ mod layer {
 }
 
 /// `Once`, for messages and jobs.
+#[cfg(not(without = "once"))]
 mod once {
     mod options;
     mod runs;
 }
 
 /// Steps, which a later attempt does not repeat.
+#[cfg(not(without = "steps"))]
 mod steps {
     mod resuming;
     mod rules;
 }
 
 /// The recommended set-up, and the scope from an extractor.
+#[cfg(not(without = "recommended"))]
 mod recommended {
     mod app;
 
@@ -61,9 +66,11 @@ mod recommended {
 }
 
 /// Keys in the body, webhooks, and the presets for other protocols.
+#[cfg(not(without = "senders"))]
 mod senders;
 
 /// Half-done work that nobody retries.
+#[cfg(not(without = "recovery"))]
 mod recovery {
     mod app;
 
@@ -74,6 +81,7 @@ mod recovery {
 }
 
 /// Erasing responses, forgetting keys, and responses of which only the status is stored.
+#[cfg(not(without = "forgetting"))]
 mod forgetting {
     #[cfg(feature = "full")]
     mod keys;
@@ -83,6 +91,7 @@ mod forgetting {
 }
 
 /// The real engine on paused time, with generated handlers and faults.
+#[cfg(not(without = "simulation"))]
 mod simulation {
     pub(crate) mod client;
     mod handler;
@@ -107,6 +116,7 @@ mod simulation {
 }
 
 /// What is particular to each store.
+#[cfg(not(without = "stores"))]
 mod stores {
     #[cfg(feature = "full")]
     mod cached;
@@ -158,6 +168,7 @@ mod stores {
 
 /// The kit for authors of a store: it catches wrong stores, and each of ours passes it.
 #[cfg(feature = "full")]
+#[cfg(not(without = "conformance"))]
 mod conformance {
     mod bank;
 
@@ -168,6 +179,7 @@ mod conformance {
 
 /// Transactional mode on real databases.
 #[cfg(feature = "full")]
+#[cfg(not(without = "transactions"))]
 mod transactions {
     mod app;
     mod endings;
@@ -181,6 +193,7 @@ mod transactions {
 
 /// Receipts on real databases.
 #[cfg(feature = "full")]
+#[cfg(not(without = "receipts"))]
 mod receipts {
     mod app;
 
@@ -199,18 +212,22 @@ mod receipts {
 
 /// The layers for clients, which add keys and retry.
 #[cfg(feature = "full")]
+#[cfg(not(without = "client"))]
 mod client;
 
 /// Metrics, traces and warnings.
 #[cfg(feature = "full")]
+#[cfg(not(without = "observability"))]
 mod observability;
 
 /// The crash test, with which users try their handlers.
 #[cfg(feature = "full")]
+#[cfg(not(without = "crash_test"))]
 mod crash_test;
 
 /// The layer among what it is used with: routers of axum, the layers of tower-http, forms, tonic, and OpenAPI documents.
 #[cfg(feature = "full")]
+#[cfg(not(without = "ecosystem"))]
 mod ecosystem {
     mod forms;
     mod grpc;
@@ -221,6 +238,7 @@ mod ecosystem {
 
 /// The program `idempotency`, as an operator runs it.
 #[cfg(feature = "full")]
+#[cfg(not(without = "cli"))]
 mod cli {
     mod commands;
     mod forgetting;
@@ -232,6 +250,7 @@ mod cli {
 
 /// The examples, as a user runs them.
 #[cfg(feature = "full")]
+#[cfg(not(without = "examples"))]
 mod examples {
     mod program;
 
@@ -245,6 +264,7 @@ mod examples {
 
 /// Processes, networks, servers and clocks that break while clients pay.
 #[cfg(all(unix, feature = "full"))]
+#[cfg(not(without = "faults"))]
 mod faults {
     mod campaign;
     mod clients;
@@ -259,6 +279,7 @@ mod faults {
 
 /// What released versions stored still works.
 #[cfg(feature = "full")]
+#[cfg(not(without = "releases"))]
 mod releases {
     mod dumps;
     mod orders;
@@ -273,6 +294,7 @@ mod releases {
 
 /// What holds for any bytes. `scripts/fuzz` includes the same files.
 #[cfg(feature = "full")]
+#[cfg(not(without = "properties"))]
 mod properties {
     mod connection;
     mod fingerprints;
@@ -283,6 +305,7 @@ mod properties {
 }
 
 /// What the README and the guide state.
+#[cfg(not(without = "docs"))]
 mod docs {
     #[cfg(feature = "full")]
     mod advice {
