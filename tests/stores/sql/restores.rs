@@ -86,7 +86,8 @@ async fn a_running_store_names_a_swapped_table_and_works_again_after_a_migration
             book(&running, &*pool, "after").await;
             let receipts = format!("select count(*) from {table}_receipts where idempotency_key = 'after'");
             assert_eq!(pool.number(&receipts).await, 1);
-            pool.run(&format!("delete from {table} where idempotency_key = 'after'")).await;
+            // The read makes this connection load the new schema, which SQLite does not do for a table in a trigger.
+            pool.run(&format!("{receipts}; delete from {table} where idempotency_key = 'after'")).await;
             assert_eq!(pool.number(&receipts).await, 0);
         }
     }
