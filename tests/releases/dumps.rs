@@ -99,11 +99,13 @@ impl Database {
         }
     }
 
-    /// Returns the stored bytes of each record in sorted lines, without times, the random token and new headers of steps.
-    pub(super) async fn records(&self) -> Vec<String> {
+    /// Returns the stored bytes of each record in sorted lines, without times and the random token.
+    ///
+    /// `adjust` can remove what an older release does not write.
+    pub(super) async fn records(&self, adjust: fn(&[u8]) -> Vec<u8>) -> Vec<String> {
         let mut lines: Vec<_> = if let Self::Redis(server) = self {
             let line = |(key, _, value): (String, u64, Vec<u8>)| {
-                let value = without_new_headers(&value).escape_ascii().to_string();
+                let value = adjust(&value).escape_ascii().to_string();
                 format!("{key} {}", value.replace(value.split(' ').nth(2).unwrap(), "token"))
             };
             entries(server).map(line).collect()
@@ -115,7 +117,7 @@ impl Database {
             let query = format!("select concat_ws(' ', {columns}) from idempotency_keys");
             let line = |line: String| {
                 let (start, body) = line.split_at(line.rfind([' ', 'x']).unwrap() + 1);
-                let body = hex::encode(without_new_headers(&hex::decode(body).unwrap()));
+                let body = hex::encode(adjust(&hex::decode(body).unwrap()));
                 format!("{start}{body}")
             };
             self.pool().await.column(&query, 0).await.into_iter().map(line).collect()

@@ -5,7 +5,9 @@ use std::{future, mem, panic::resume_unwind, time::Duration};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, response::Builder};
 use tower::BoxError;
-use tower_idempotency::{Attempt, IdempotencyKey, IdempotencyLayer, Receipt, StatusOnly, Store, store::RecordId};
+use tower_idempotency::{
+    Attempt, IdempotencyKey, IdempotencyLayer, KeySource, Receipt, StatusOnly, Store, store::RecordId,
+};
 
 use super::{tenant, text};
 
@@ -13,9 +15,13 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
     options.split(' ').fold(layer, |layer, option| match option {
         "recommended" => layer.recommended(),
         "extracted-scope" => layer.scope_from((), |headers: HeaderMap| tenant(&headers)),
+        "cookie-scope" => layer.scope_cookie("session"),
+        "body-any" => layer.key_source(KeySource::json_any(["/request_id", "/id"])),
+        "form-key" => layer.key_source(KeySource::form("id")),
+        "form-preset" => layer.form("id"),
         "recoverable" => layer.recover("orders", refund),
         "recovering" => {
-            let layer = layer.recover("orders", refund).recover_after(Duration::from_millis(100));
+            let layer = layer.recover("refunds", refund).recover_after(Duration::from_millis(100));
             // Its search would end with this request.
             mem::forget(layer.clone());
             layer

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use http::Request;
 
-use super::program::{Instance, has_receipts};
+use super::program::{Instance, has_receipts, releases_since};
 use crate::support::sockets::{Answer, Http, Version};
 
 /// The first response to each order, by its key.
@@ -49,6 +49,18 @@ impl Order {
             }
             orders.push(Self::new("items receipts steps", "running"));
         }
+        if releases_since("0.1.3").contains(&release) {
+            let keys = ["body-any", "form-key", "form-key multipart", "cookie-scope form-preset", "extracted-scope"];
+            let work = ["scoped recommended", "recoverable", "encrypted recoverable", "commit-item items receipts"];
+            for options in keys.into_iter().chain(work) {
+                orders.extend(["paid", "interrupted"].map(|ending| Self::new(&format!("{options} steps"), ending)));
+            }
+            let stumbles = ["in-first-step", "before-any-step", "name-twice"];
+            orders.extend(stumbles.map(|ending| Self::new("scoped recommended steps", ending)));
+            orders
+                .extend(["scoped", "scoped encrypted", "scoped items receipts"].map(|kind| Self::new(kind, "erased")));
+            orders.extend([Self::new("status-only", "paid"), Self::new("recovering steps", "interrupted")]);
+        }
         orders
     }
 
@@ -81,8 +93,15 @@ impl Order {
         changed: &[(&'static str, &str)],
     ) -> impl Future<Output = Answer> + use<> {
         let key = self.key();
-        let has_key_in_body = self.options.contains("body-");
+        let is_form = self.options.contains("form-");
+        let has_key_in_body = is_form || self.options.contains("body-");
         let (content_type, body) = match self.options.contains("multipart") {
+            true if is_form => {
+                let part = |name| format!("--cut\r\ncontent-disposition: form-data; name=\"{name}\"\r\n\r\n");
+                let body = format!("{}{key}\r\n{}{amount}\r\n--cut--\r\n", part("id"), part("amount"));
+                ("multipart/form-data; boundary=cut", body)
+            }
+            false if is_form => ("application/x-www-form-urlencoded", format!("to=%C3%A9+x&id={key}&amount={amount}")),
             _ if has_key_in_body => {
                 ("application/json", format!(r#"{{ "id": "{key}", "shop": "a:b%", "line": 7, "amount": {amount} }}"#))
             }
@@ -118,8 +137,17 @@ pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
         match order.ending {
             "running" => drop(order.leave_running(shop, &[("x-note", "first"), ("x-ending", "running")]).await),
             "too-large" => assert_eq!(order.first(shop).await.status, 201),
-            "interrupted" => drop(responses.insert(order.key(), report(&order.first(shop).await))),
+            "erased" => {
+                assert_eq!(order.first(shop).await.status, 201);
+                assert_eq!(order.retry(shop, &[("x-operation", "erase")]).await.text(), "Done");
+            }
+            "interrupted" | "in-first-step" | "before-any-step" | "name-twice" => {
+                responses.insert(order.key(), report(&order.first(shop).await));
+            }
             _ => drop(responses.insert(order.key(), describe(order.first(shop).await))),
+        }
+        if order.options.contains("recovering") {
+            assert_eq!(shop.running.next_line().unwrap(), "refunding");
         }
     }
     responses
@@ -140,7 +168,16 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
         let retry = order.retry(shop, &[]).await;
         match order.ending {
             "running" => assert_eq!(retry.problem(), "in-flight", "{key}"),
-            "too-large" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
+            "too-large" | "erased" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
+            "paid" if order.options == "status-only" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
+            "in-first-step" | "before-any-step" => {
+                // A step that was interrupted has reported its key.
+                let start = format!("retry run 2, charge retry {}", first[&key].trim_start_matches("stumbled"));
+                assert!(report(&retry).starts_with(&start), "{key}: {retry:?}");
+            }
+            // The shop panics because its step is refused.
+            "name-twice" => assert!(retry.status == 418 && retry.text().contains("Changed("), "{key}: {retry:?}"),
+            "interrupted" if order.options.contains("recovering") => assert_eq!(retry.problem(), "in-flight", "{key}"),
             "interrupted" if order.options == "refuse" => assert_eq!(retry.problem(), "outcome-unknown", "{key}"),
             "interrupted" => {
                 // The result of the finished step and the key of the unfinished one are those of the first run.

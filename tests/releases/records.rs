@@ -1,13 +1,16 @@
 //! Records of each release work in every state, on every durable store.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
-use tower_idempotency::{IdempotencyKey, IdempotencyLayer, SqliteStore, store::RecordId};
+use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
 use super::{
-    dumps::{Database, STORES},
+    dumps::{Database, STORES, without_new_headers},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
 };
+use crate::support::{calls::until, sockets::PATIENCE, sql::SqlPool};
 
 #[tokio::test]
 async fn records_of_0_1_0_work_with_and_without_migrate() {
@@ -30,12 +33,50 @@ async fn records_of_0_1_2_and_later_work_with_and_without_migrate() {
 /// So 0.1.1 can read them. This test needs no build of the release.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_1_wrote() {
-    compare_new_records("0.1.1", 31).await;
+    compare_new_records("0.1.1", 31, without_new_headers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_2_wrote() {
-    compare_new_records("0.1.2", 52).await;
+    compare_new_records("0.1.2", 52, without_new_headers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_records_have_the_bytes_that_0_1_3_wrote() {
+    compare_new_records("0.1.3", 78, <[u8]>::to_vec).await;
+}
+
+#[tokio::test]
+async fn a_step_that_0_1_3_announced_counts_as_begun() {
+    let Database::Sqlite(folder) = load("0.1.3", "sqlite").await else { unreachable!() };
+    let key = IdempotencyKey::new("scoped-recommended-steps-in-first-step").unwrap();
+    let record = SqliteStore::new(folder.pool().await).lookup(&RecordId::new(r"alice é:{\}".into(), key)).await;
+    let steps = record.unwrap().unwrap().decode_steps().unwrap();
+    assert_eq!(Vec::from_iter(steps.iter().map(|step| (step.name(), step.is_finished()))), [("charge", false)]);
+}
+
+#[tokio::test]
+async fn a_recovery_that_0_1_3_began_is_finished_by_its_function_and_not_by_a_retry() {
+    let (shop, Database::Sqlite(folder)) = shop_after("0.1.3").await else { unreachable!() };
+    let pool = folder.pool().await;
+    pool.run(
+        "update idempotency_keys set lease_until = lease_until - 7200000 where idempotency_key like 'recovering%'",
+    )
+    .await;
+    let order = Order::new("recovering steps", "interrupted");
+    assert_eq!(order.retry(&shop, &[("x-options", "steps")]).await.problem(), "in-flight");
+
+    let layer = IdempotencyLayer::new(SqliteStore::new(pool)).store_timeout(PATIENCE);
+    let layer = layer.recover_after(Duration::from_millis(100)).recover("refunds", async |attempt| {
+        let charge: String = attempt.step_result("charge").await?.ok_or("there is no charge")?;
+        Ok(http::Response::new(format!("refunded {charge}").into()))
+    });
+    let _service = tower::Layer::layer(&layer, ());
+    let id = RecordId::new("".into(), IdempotencyKey::new("recovering-steps-interrupted").unwrap());
+    let is_completed = || async { matches!(layer.status(&id).await, Ok(KeyStatus::Completed(_))).then_some(()) };
+    until("the recovery has ended", is_completed).await;
+    let retry = report(&order.retry(&shop, &[("x-options", "steps")]).await);
+    assert!(retry.starts_with("refunded first "), "{retry}");
 }
 
 #[tokio::test]
@@ -107,7 +148,12 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_
             assert_eq!(order.retry(&shop, &[("cookie", "session=bob")]).await.problem(), "key-reused");
             results.push((
                 run,
-                database.records().await.into_iter().find(|line| line.contains("plain-interrupted")).unwrap(),
+                database
+                    .records(without_new_headers)
+                    .await
+                    .into_iter()
+                    .find(|line| line.contains("plain-interrupted"))
+                    .unwrap(),
             ));
         }
         assert!(results.windows(2).all(|pair| pair[0] == pair[1]), "{results:#?}");
@@ -165,12 +211,12 @@ async fn retry_from_dumps(release: &str) {
     }
 }
 
-async fn compare_new_records(release: &str, count: usize) {
+async fn compare_new_records(release: &str, count: usize, adjust: fn(&[u8]) -> Vec<u8>) {
     for store in STORES {
         let (old, new) = (load(release, store).await, Database::empty(store).await);
         let shop = start_and_migrate(SHOP, release, &new);
         place_all(release, &shop).await;
-        let (old, new) = (old.records().await, new.records().await);
+        let (old, new) = (old.records(adjust).await, new.records(adjust).await);
         assert_eq!((old.len(), new.len()), (count, count));
         // Encrypted records have a random nonce.
         for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {

@@ -1,18 +1,31 @@
-//! What `docs/upgrading.md` says about going back to 0.1.2, with a build of that version.
+//! What `docs/upgrading.md` says about going back to an earlier release, with a build of it.
 
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, bookings_of, describe, report},
-    program::{Instance, SHOP, released},
+    program::{Instance, SHOP, released, releases_since},
 };
 
-/// Each instance migrates and checks the tables that the one before it has filled.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_2_and_this_version_continue_each_others_killed_runs() {
-    let old = released("0.1.2", "shop");
-    let kinds = ["items receipts steps", "scoped encrypted items receipts steps", "once items receipts steps"];
-    let orders = kinds.map(|kind| Order::new(&format!("{kind} short-lease wait"), "stuck"));
+    continue_killed_runs("0.1.2", &["plain", "scoped encrypted", "once"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_3_or_later_and_this_version_continue_each_others_killed_runs() {
+    let kinds = ["plain", "scoped encrypted", "once", "scoped recommended", "recoverable commit-item"];
+    for release in releases_since("0.1.3") {
+        continue_killed_runs(release, &kinds).await;
+    }
+}
+
+/// Each instance migrates and checks the tables that the one before it has filled.
+async fn continue_killed_runs(release: &str, kinds: &[&str]) {
+    let old = released(release, "shop");
+    let order = |kind| Order::new(&format!("{kind} items receipts steps short-lease wait"), "stuck");
+    let orders = Vec::from_iter(kinds.iter().map(order));
     for store in STORES {
         for [one, other] in [[&old, SHOP], [SHOP, &old]] {
             let database = Database::empty(store).await;
