@@ -410,6 +410,7 @@ pub mod store;
 mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod timeout;
 
 #[doc(hidden)]
 pub use deprecated::names::*;

@@ -18,8 +18,8 @@ pub(crate) use self::owned::OwnedPurge;
 use crate::{
     observe::{self, Event},
     random::jittered,
-    run::with_timeout,
     store::{Store, StoreError},
+    timeout::with_timeout,
 };
 
 /// Removes expired records from a store in batches, so that the table stays small and no statement takes long.

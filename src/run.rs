@@ -52,7 +52,7 @@ use self::{
 pub(crate) use self::{
     claim::{Claimant, Recognize},
     ending::{Ending, Meaning, Report},
-    engine::{Engine, EngineMut, with_timeout},
+    engine::{Engine, EngineMut},
     ownership::Progress,
     policy::Function,
     recovery::Recovery,

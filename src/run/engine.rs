@@ -1,19 +1,12 @@
 //! What the runs of one layer share in this process: the store, the policy and the list of executions.
 
 use std::{
-    future::{Future, poll_fn},
     ops::{Deref, DerefMut},
-    panic::{AssertUnwindSafe, catch_unwind},
-    pin::Pin,
     sync::Arc,
-    task::{Poll, ready},
     time::Duration,
 };
 
-use tokio::{
-    sync::Semaphore,
-    time::{Sleep, sleep},
-};
+use tokio::sync::Semaphore;
 
 use super::{Executions, OnAbandoned, Policy, Recovery, recovery::Search};
 use crate::{
@@ -21,6 +14,7 @@ use crate::{
     purge::OwnedPurge,
     response::StoredResponse,
     store::{Store, StoreError, TransactionalStore},
+    timeout::with_timeout,
 };
 
 /// How many complete responses may wait for a failed store after their work was done, and how many keys are freed in
@@ -160,35 +154,4 @@ impl Drop for EngineMut<'_> {
         }
         self.0.keep_tasks_running();
     }
-}
-
-/// Awaits a store call with a time limit. A panic counts as a failure like any other. Observers get the name of the
-/// operation. The limit is a function, because the future of each request contains what it borrows.
-pub(crate) fn with_timeout<C, T>(
-    longest: impl Fn() -> Duration,
-    operation: &'static str,
-    mut call: C,
-) -> impl Future<Output = Result<T, StoreError>>
-where
-    C: Future<Output = Result<T, StoreError>> + Unpin,
-{
-    // Boxed, and created at the first wait, because most calls need no timer.
-    let mut limit: Option<Pin<Box<Sleep>>> = None;
-    let mut observed = observe::Call::start(operation);
-    poll_fn(move |cx| {
-        let (failure, message) = match catch_unwind(AssertUnwindSafe(|| Pin::new(&mut call).poll(cx))) {
-            Ok(Poll::Ready(result)) => {
-                observed.end(result.as_ref().err());
-                return Poll::Ready(result);
-            }
-            Ok(Poll::Pending) => {
-                ready!(limit.get_or_insert_with(|| Box::pin(sleep(longest()))).as_mut().poll(cx));
-                ("timeout", "no response in time")
-            }
-            // As after any other failure, it is not known whether the call took effect.
-            Err(_) => ("panic", "the store panicked"),
-        };
-        observed.fail(failure);
-        Poll::Ready(Err(StoreError::unavailable(message)))
-    })
 }

@@ -12,12 +12,13 @@ use tokio::{
 
 use crate::{
     observe::{self, Event, HalfDone, HalfDoneGauges},
-    run::{Engine, with_timeout},
+    run::Engine,
     store::{
         Cursor, Filter, Record, RecordId, State, StoreError, Summary,
         steps::{Owner, decode},
     },
     task::Background,
+    timeout::with_timeout,
 };
 
 /// The number of records that one call of the store reads, and the time limit for that.
