@@ -288,6 +288,14 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         None
     }
+
+    /// Returns whether the records are only in the memory of this process, so a restart forgets them. A
+    /// [`recommended`](crate::IdempotencyLayer::recommended) layer warns of such a store. Default: `false`.
+    ///
+    /// A wrapper forwards the call.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
 }
 
 #[doc(hidden)]
@@ -376,6 +384,10 @@ macro_rules! forward {
 
             fn as_inspect(&self) -> Option<&dyn Inspect> {
                 (**self).as_inspect()
+            }
+
+            fn is_in_memory(&self) -> bool {
+                (**self).is_in_memory()
             }
         }
     )*};

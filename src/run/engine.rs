@@ -61,8 +61,7 @@ impl Engine {
 
     /// Applies the recommended set-up.
     pub(crate) fn recommend(&mut self) {
-        // The text also shows the store inside a wrapper or an `Arc<dyn Store>`, which its type does not.
-        if !self.policy.is_recommended && observe::is_heard() && format!("{:?}", self.store).contains("MemoryStore {") {
+        if !self.policy.is_recommended && self.store.is_in_memory() {
             observe::emit(&observe::Event::ForgetfulStore);
         }
         self.policy.is_recommended = true;

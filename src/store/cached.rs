@@ -202,6 +202,10 @@ impl<S: Store> Store for CachedStore<S> {
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.store.as_inspect()
     }
+
+    fn is_in_memory(&self) -> bool {
+        self.store.is_in_memory()
+    }
 }
 
 #[async_trait]

@@ -313,6 +313,10 @@ impl Store for MemoryStore {
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }
+
+    fn is_in_memory(&self) -> bool {
+        true
+    }
 }
 
 /// Lists one shard after the other. The cursor contains a shard and the hash from which to continue.

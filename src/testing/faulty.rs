@@ -305,6 +305,10 @@ impl<S: Store> Store for Faulty<S> {
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.inner.as_inspect()
     }
+
+    fn is_in_memory(&self) -> bool {
+        self.inner.is_in_memory()
+    }
 }
 
 #[async_trait]

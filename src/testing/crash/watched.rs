@@ -155,6 +155,10 @@ impl<S: Store> Store for Watched<S> {
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         None
     }
+
+    fn is_in_memory(&self) -> bool {
+        self.store.is_in_memory()
+    }
 }
 
 fn has_receipt(found: &Result<Option<Vec<StoredResponse>>, StoreError>) -> bool {
