@@ -21,6 +21,7 @@ mod ownership;
 mod policy;
 mod recovery;
 mod result;
+mod settling;
 mod status;
 mod steps;
 mod supervision;
@@ -34,10 +35,10 @@ use bytes::Bytes;
 use http::Response;
 
 pub use self::{
-    abandoned::Settled,
     attempt::{Attempt, NoTransaction},
     forgetting::Erased,
     policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
+    settling::Settled,
     status::KeyStatus,
     steps::{Receipt, StepError},
 };

@@ -112,11 +112,11 @@ impl Engine {
 
     /// Returns the token and the response of a completed record, and otherwise the reason why there are none.
     async fn completed(&self, id: &RecordId) -> Result<Result<(Token, StoredResponse), Settled>, StoreError> {
-        let Some(Record { token, state, .. }) = self.look_up(id).await? else { return Ok(Err(Settled::Absent)) };
+        let Some(Record { token, state, .. }) = self.current_record(id).await? else { return Ok(Err(Settled::Absent)) };
         Ok(match state {
             State::Completed(response) => Ok((token, response)),
-            State::Abandoned { .. } if self.executions.local_owner(id, token).is_none() => Err(Settled::Abandoned),
-            State::Abandoned { .. } | State::InFlight { .. } => Err(Settled::InFlight),
+            State::Abandoned { .. } => Err(Settled::Abandoned),
+            State::InFlight { .. } => Err(Settled::InFlight),
         })
     }
 }

@@ -5,7 +5,7 @@ use http::StatusCode;
 use super::engine::Engine;
 use crate::{
     response::StoredResponse,
-    store::{RecordId, State, StoreError},
+    store::{Record, RecordId, State, StoreError},
 };
 
 /// What became of a key, as [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
@@ -70,13 +70,11 @@ impl Engine {
         id: &RecordId,
         decode: impl FnOnce(StoredResponse) -> Result<T, StoreError>,
     ) -> Result<KeyStatus<T>, StoreError> {
-        let Some(record) = self.look_up(id).await? else {
+        let Some(record) = self.current_record(id).await? else {
             return Ok(KeyStatus::Unknown);
         };
         Ok(match record.state {
             State::InFlight { .. } => KeyStatus::Running,
-            // Its run continues in this process, and only a renewal failed.
-            State::Abandoned { .. } if self.executions.local_owner(id, record.token).is_some() => KeyStatus::Running,
             State::Abandoned { .. } => KeyStatus::Interrupted,
             State::Completed(stored) if stored.is_sealed() => {
                 return Err(StoreError::damaged("the response is sealed, and the wrapper that opens it is missing"));
@@ -84,5 +82,16 @@ impl Engine {
             State::Completed(stored) if stored.is_replayable() => KeyStatus::Completed(decode(stored)?),
             State::Completed(stored) => KeyStatus::NotReplayable { status: stored.status() },
         })
+    }
+
+    /// Reads a record. It counts as in flight while its run continues in this process, because then only a renewal failed.
+    pub(super) async fn current_record(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        let mut record = self.look_up(id).await?;
+        if let Some(Record { token, state: state @ State::Abandoned { .. }, .. }) = &mut record
+            && self.executions.local_owner(id, *token).is_some()
+        {
+            *state = State::InFlight { lease_left: self.policy.lease };
+        }
+        Ok(record)
     }
 }
