@@ -231,7 +231,7 @@ impl Drop for Level {
 
 /// A store call that has not ended yet.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct ObservedCall {
     /// `None` once it has ended.
     operation: Option<&'static str>,
     /// Without the features, nothing reads the clock.
@@ -240,7 +240,7 @@ pub(crate) struct Call {
 
 const IS_TIMED: bool = cfg!(any(feature = "metrics", feature = "tracing"));
 
-impl Call {
+impl ObservedCall {
     pub(crate) fn start(operation: &'static str) -> Self {
         Self { operation: Some(operation), start: std::array::from_fn(|_| Instant::now()) }
     }
@@ -260,7 +260,7 @@ impl Call {
     }
 }
 
-impl Drop for Call {
+impl Drop for ObservedCall {
     fn drop(&mut self) {
         self.fail(if thread::panicking() { "panic" } else { "cancelled" });
     }

@@ -24,7 +24,7 @@ where
 {
     // Boxed, and created at the first wait, because most calls need no timer.
     let mut limit: Option<Pin<Box<Sleep>>> = None;
-    let mut observed = observe::Call::start(operation);
+    let mut observed = observe::ObservedCall::start(operation);
     poll_fn(move |cx| {
         let (failure, message) = match catch_unwind(AssertUnwindSafe(|| Pin::new(&mut call).poll(cx))) {
             Ok(Poll::Ready(result)) => {

@@ -12,7 +12,7 @@ use crate::{
         body::Body,
         config::Shared,
         framing::frame,
-        handling::{Handling, Produced, Stage},
+        handling::{HandlerStage, Handling, Produced},
         keyless,
         outcome::Outcome,
         scope::{ScopeSource, authenticate},
@@ -65,7 +65,7 @@ where
         return Ok(Box::pin(inner.call(Request::from_parts(*head, body))).await?.map(Body::passed));
     };
 
-    let mut handling = Handling { shared: &shared, inner, is_head, stage: Stage::Waiting(head, data, trailers) };
+    let mut handling = Handling { shared: &shared, inner, is_head, stage: HandlerStage::Waiting(head, data, trailers) };
     let (run, is_stored) = match claimant.perform(&mut handling).await {
         Performed::Unguarded => (None, false),
         Performed::Worked { run, is_stored } => (Some(run), is_stored),
@@ -77,9 +77,9 @@ where
         Performed::Reply(reply) => return Ok(respond(&shared, &claimant, reply, is_head)),
     };
     let (head, produced, progress) = match handling.stage {
-        Stage::Responded(head, produced, progress) => (head, produced, progress),
-        Stage::Failed(error) => return Err(error),
-        Stage::Waiting(..) | Stage::Running => unreachable!("the handler has returned"),
+        HandlerStage::Responded(head, produced, progress) => (head, produced, progress),
+        HandlerStage::Failed(error) => return Err(error),
+        HandlerStage::Waiting(..) | HandlerStage::Running => unreachable!("the handler has returned"),
     };
     if is_stored {
         shared.warn_of_stored(&claimant.id, &head, progress);

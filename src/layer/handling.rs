@@ -25,10 +25,10 @@ pub(super) struct Handling<'a, S: Service<Request<Body<B>>>, B: HttpBody, R: Htt
     pub(super) shared: &'a Shared,
     pub(super) inner: S,
     pub(super) is_head: bool,
-    pub(super) stage: Stage<R, S::Error>,
+    pub(super) stage: HandlerStage<R, S::Error>,
 }
 
-pub(super) enum Stage<R: HttpBody, E> {
+pub(super) enum HandlerStage<R: HttpBody, E> {
     /// The head, the body and the trailers of the request.
     Waiting(Box<request::Parts>, Bytes, Option<Box<HeaderMap>>),
     Running,
@@ -51,7 +51,8 @@ where
     R: HttpBody<Data = Bytes>,
 {
     fn call(&mut self, attempt: Option<Attempt>) -> S::Future {
-        let Stage::Waiting(mut head, data, trailers) = mem::replace(&mut self.stage, Stage::Running) else {
+        let HandlerStage::Waiting(mut head, data, trailers) = mem::replace(&mut self.stage, HandlerStage::Running)
+        else {
             unreachable!("the engine runs the work at most once")
         };
         if let Some(attempt) = attempt {
@@ -69,7 +70,7 @@ where
     R: HttpBody<Data = Bytes, Error: Into<BoxError>>,
 {
     fn identity(&self) -> (Option<Token>, impl Recognize) {
-        let (shared, Stage::Waiting(head, data, _)) = (self.shared, &self.stage) else {
+        let (shared, HandlerStage::Waiting(head, data, _)) = (self.shared, &self.stage) else {
             unreachable!("the claim comes before the work")
         };
         let outer = head.extensions.get::<Attempt>().and_then(|outer| outer.run.as_ref()).map(|run| run.token());
@@ -92,24 +93,24 @@ where
         self.stage = match self.call(attempt).await.map(Response::into_parts) {
             Ok((mut head, body)) => {
                 unmark(&mut head.headers);
-                Stage::Responded(head, Produced::Body(Body::unmarked(body)), Progress::default())
+                HandlerStage::Responded(head, Produced::Body(Body::unmarked(body)), Progress::default())
             }
-            Err(error) => Stage::Failed(error),
+            Err(error) => HandlerStage::Failed(error),
         };
     }
 
     async fn run(&mut self, run: &Run) -> Report {
         let body = match self.call(Some(run.attempt())).await.map(Response::into_parts) {
             Ok((head, body)) => {
-                self.stage = Stage::Responded(head, Produced::Dropped, Progress::default());
+                self.stage = HandlerStage::Responded(head, Produced::Dropped, Progress::default());
                 body
             }
             Err(error) => {
-                self.stage = Stage::Failed(error);
+                self.stage = HandlerStage::Failed(error);
                 return Report::interrupted();
             }
         };
-        let (shared, Stage::Responded(head, produced, progress)) = (self.shared, &mut self.stage) else {
+        let (shared, HandlerStage::Responded(head, produced, progress)) = (self.shared, &mut self.stage) else {
             unreachable!("it was just set")
         };
         unmark(&mut head.headers);
@@ -150,7 +151,7 @@ where
     }
 
     fn let_go(&mut self) {
-        if let Stage::Responded(_, produced @ Produced::Flowing(_), _) = &mut self.stage {
+        if let HandlerStage::Responded(_, produced @ Produced::Flowing(_), _) = &mut self.stage {
             *produced = Produced::Dropped;
         }
     }

@@ -54,7 +54,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct ManagedRedis {
     connector: Arc<Connector>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LinkState>>,
 }
 
 struct Connector {
@@ -64,7 +64,7 @@ struct Connector {
 }
 
 #[derive(Default)]
-struct State {
+struct LinkState {
     /// Whether the rest belongs to the thread of the stores.
     has_moved: bool,
     current: Option<Arc<Link>>,
@@ -147,7 +147,7 @@ impl ManagedRedis {
             let connecting = {
                 let mut state = self.state();
                 if !state.has_moved && self.connector.home.enter() {
-                    *state = State { has_moved: true, ..State::default() };
+                    *state = LinkState { has_moved: true, ..LinkState::default() };
                 }
                 match &state.current {
                     Some(link) if self.is_up_to_date(link) => return Ok(Arc::clone(link)),
@@ -192,7 +192,7 @@ impl ManagedRedis {
     }
 
     /// Starts an attempt to connect, or joins the one that is under way.
-    fn connect(&self, state: &mut State) -> Connecting {
+    fn connect(&self, state: &mut LinkState) -> Connecting {
         // A task that panicked or lost its runtime could not remove itself.
         if let Some(connecting) = state.connecting.as_ref().filter(|connecting| connecting.peek().is_none()) {
             return connecting.clone();
@@ -215,7 +215,7 @@ impl ManagedRedis {
     }
 
     // A panic cannot leave the state inconsistent.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LinkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
