@@ -401,6 +401,7 @@ mod key;
 mod layer;
 mod observe;
 mod once;
+mod options;
 mod purge;
 mod random;
 mod reject;

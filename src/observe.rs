@@ -149,6 +149,8 @@ pub(crate) enum Event<'a> {
     Unscoped,
     /// A preset has replaced the scope function of the layer.
     ScopeReplaced,
+    /// The list for `never_replay` lacks `Set-Cookie`.
+    CookiesReplayed,
     /// A webhook was refused for good: the name of the rejection, and its detail.
     DeliveryRefused(&'static str, &'a str),
     /// A verified webhook has no ID.

@@ -1,7 +1,5 @@
 //! Removes expired records, once or in the background.
 
-mod owned;
-
 use std::{
     future::Future,
     sync::Arc,
@@ -14,7 +12,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use self::owned::OwnedPurge;
 use crate::{
     observe::{self, Event},
     random::jittered,
@@ -24,7 +21,8 @@ use crate::{
 
 /// Removes expired records from a store in batches, so that the table stays small and no statement takes long.
 ///
-/// A [`recommended`](crate::IdempotencyLayer::recommended) layer or `Once` does this by itself.
+/// A [`recommended`](crate::IdempotencyLayer::recommended) layer or `Once` does this by itself, unless you call
+/// [`without_purge`](crate::IdempotencyLayer::without_purge).
 ///
 /// Expired records count as absent whether or not they have been purged, so a purge only frees space. It never removes
 /// a record in flight. Any number of instances can purge one store at the same time.
@@ -203,6 +201,11 @@ impl Purge {
         let stop = Arc::<Notify>::default();
         let task = tokio::spawn(self.go_on(told, Arc::clone(&stop)));
         PurgeHandle { status, stop, task }
+    }
+
+    /// Purges until the future is dropped.
+    pub(crate) fn forever(self) -> impl Future<Output = ()> {
+        self.go_on(watch::Sender::new(PurgeStatus::default()), Arc::default())
     }
 
     async fn step(&self) -> Result<(usize, Duration), StoreError> {

@@ -47,15 +47,14 @@ use self::{
     ending::{ClientGets, Effects},
     executions::{Execution, Executions},
     ownership::Ownership,
-    policy::Policy,
     transaction::Transaction,
 };
 pub(crate) use self::{
     claim::{Claimant, Recognize},
     ending::{Ending, Meaning, Report},
-    engine::{Engine, EngineMut},
+    engine::Engine,
     ownership::Progress,
-    policy::Function,
+    policy::{Function, Policy},
     recovery::Recovery,
     result::Encoded,
 };
@@ -190,12 +189,12 @@ impl Run {
             Box::pin(self.ownership.resolve_commits()).await;
         }
         let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.ending, Ending::Release));
-        // Writes that contradict a finished step can still be rolled back. Only the recommended set-up does that.
+        // Writes that contradict a finished step can still be rolled back.
         let contradicts = self.ownership.attempt > 1
             && report.commits
             && !is_partial
             && self.ownership.has_changed_path()
-            && self.ownership.engine.policy.is_recommended
+            && self.ownership.engine.policy.tracks_half_done()
             && self.has_open_transaction();
         let known = if contradicts { Effects::CommitInDoubt } else { Effects::None };
         let (mut ending, client_gets) = self.ownership.decide(report, known);

@@ -61,6 +61,7 @@ mod recommended {
     mod options;
     mod ordinary_app;
     mod outcomes;
+    mod rules;
     mod scope;
     mod warnings;
 }
@@ -78,6 +79,7 @@ mod recovery {
     mod reports;
     #[cfg(feature = "full")]
     mod stores;
+    mod tasks;
 }
 
 /// Erasing responses, forgetting keys, and responses of which only the status is stored.

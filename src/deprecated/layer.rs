@@ -7,7 +7,7 @@ use http::{HeaderName, HeaderValue, Response, header, response};
 use serde_json::Value;
 
 use crate::{
-    layer::{IdempotencyLayer, outcome::Outcome},
+    layer::{IdempotencyLayer, outcome::Outcome, preset::NeverReplay},
     reject::Rejection,
     run::Function,
     store::TransactionalStore,
@@ -33,13 +33,13 @@ impl<S> IdempotencyLayer<S> {
     )]
     #[must_use]
     pub fn commit_when(self, predicate: impl Fn(&response::Parts) -> bool + Send + Sync + 'static) -> Self {
-        self.set(|config| config.deprecated.commit_when = Some(Function(Arc::new(predicate))))
+        self.change(|options| options.deprecated.commit_when = Some(Function(Arc::new(predicate))))
     }
 
     #[deprecated(note = "use `never_replay` with a list that lacks `Set-Cookie`")]
     #[must_use]
     pub fn replay_set_cookie(self) -> Self {
-        self.set(|config| config.not_replayed.retain(|name| name != header::SET_COOKIE))
+        self.change(|options| options.own.never_replay.push(NeverReplay::ExceptCookies))
     }
 
     #[deprecated(note = "use `rejection_response`")]
@@ -54,7 +54,7 @@ impl<S> IdempotencyLayer<S> {
     #[deprecated(note = "set `Retry-After` in `rejection_response`")]
     #[must_use]
     pub fn retry_after(self, seconds: u64) -> Self {
-        self.set(|config| config.deprecated.retry_after = Some(seconds))
+        self.set(|options| &mut options.deprecated.retry_after, seconds)
     }
 
     #[deprecated(note = "set `WWW-Authenticate` in `rejection_response`")]
@@ -95,7 +95,7 @@ impl<S> IdempotencyLayer<S> {
     }
 
     fn edit_rejections(self, edit: impl Fn(&Rejection, &mut Response<Bytes>) + Send + Sync + 'static) -> Self {
-        self.set(|config| config.deprecated.rejection_edits.push(Function(Arc::new(edit))))
+        self.change(|options| options.deprecated.rejection_edits.push(Function(Arc::new(edit))))
     }
 }
 
@@ -116,10 +116,12 @@ impl<S: TransactionalStore> Transactional<S> for IdempotencyLayer<S> {
     fn transactional(&self) -> Self {
         let mut layer = self.clone();
         // Without it, the layer was created transactional.
-        if let Some(store) = self.shared.config.deprecated.store.clone() {
-            layer.engine_mut().transactions = Some(store.downcast::<S>().expect("`S` is the type of the store"));
+        if let Some(store) = self.shared.options.typed_store.clone() {
+            let engine = Arc::make_mut(&mut Arc::make_mut(&mut layer.shared).engine);
+            engine.transactions = Some(store.downcast::<S>().expect("`S` is the type of the store"));
         }
-        layer
+        // The copy of the engine needs its own place in the search.
+        layer.change(|_| ())
     }
 }
 

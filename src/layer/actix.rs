@@ -23,10 +23,9 @@ use actix_web::{
 };
 use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt};
 
-pub(super) use self::scope::ActixScope;
 use self::{exchange::exchange, run_to_end::LocalRun};
 use crate::{
-    layer::{IdempotencyLayer, config::Shared},
+    layer::{IdempotencyLayer, shared::Shared},
     observe,
     store::Store,
     task::MustFinish,
@@ -69,7 +68,7 @@ where
     type Future = Ready<Result<Self::Transform, ()>>;
 
     fn new_transform(&self, inner: Inner) -> Self::Future {
-        self.shared.check_scope();
+        self.shared.apply();
         ready(Ok(ActixMiddleware { inner: Rc::new(inner), shared: Arc::clone(&self.shared) }))
     }
 }
@@ -89,8 +88,8 @@ where
     forward_ready!(inner);
 
     fn call(&self, request: ServiceRequest) -> Self::Future {
-        if !self.shared.config.guards(request.method().as_str(), |name| request.headers().contains_key(name.as_str())) {
-            self.shared.warn_of_keyless(request.method().as_str());
+        if !self.shared.rules.guards(request.method().as_str(), |name| request.headers().contains_key(name.as_str())) {
+            self.shared.warnings.of_keyless(&self.shared.rules, request.method().as_str());
             return Either::Left(self.inner.call(request).map_ok(ServiceResponse::map_into_left_body));
         }
         // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.

@@ -3,7 +3,7 @@
 use std::{marker::PhantomData, sync::Arc};
 
 use crate::{
-    layer::{IdempotencyLayer, config::Shared},
+    layer::{IdempotencyLayer, shared::Shared},
     run::Engine,
     store::{Store, TransactionalStore},
 };
@@ -16,7 +16,7 @@ impl<S: Store> IdempotencyLayer<S> {
     pub fn new(store: S) -> Self {
         let store = Arc::new(store);
         let mut shared = Shared::new(Engine::new(Arc::clone(&store) as _, None));
-        shared.config.deprecated.store = Some(store);
+        shared.options.typed_store = Some(store);
         Self { shared: Arc::new(shared), store: PhantomData }
     }
 

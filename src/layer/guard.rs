@@ -10,12 +10,15 @@ use tower::{BoxError, Service};
 use crate::{
     layer::{
         body::Body,
-        config::Shared,
+        caller::ScopeSource,
         framing::frame,
+        grpc,
         handling::{HandlerStage, Handling, Produced},
         keyless,
         outcome::Outcome,
-        scope::{ScopeSource, authenticate},
+        refusal::RefusalFormat,
+        rules::Rules,
+        shared::Shared,
         stream,
         upload::{collect, discard},
     },
@@ -46,9 +49,9 @@ where
     R::Error: Into<BoxError>,
 {
     let is_head = head.method == Method::HEAD;
-    let body = match matches!(shared.config.scope, Some(ScopeSource::Async(_))) {
+    let body = match matches!(shared.rules.scope, Some(ScopeSource::Async(_))) {
         // Boxed, because other layers do not need the space.
-        true => match Box::pin(authenticate(&shared.config, &mut head, body)).await {
+        true => match Box::pin(authenticate(&shared.rules, &mut head, body)).await {
             Ok(body) => body,
             Err(refusal) => return Ok(refusal.map(|data| Body::buffered(data, None))),
         },
@@ -61,7 +64,7 @@ where
             Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
         };
         observe::set_outcome(observe::Outcome::Keyless);
-        shared.warn_of_keyless(head.method.as_str());
+        shared.warnings.of_keyless(&shared.rules, head.method.as_str());
         return Ok(Box::pin(inner.call(Request::from_parts(*head, body))).await?.map(Body::passed));
     };
 
@@ -82,7 +85,7 @@ where
         HandlerStage::Waiting(..) | HandlerStage::Running => unreachable!("the handler has returned"),
     };
     if is_stored {
-        shared.warn_of_stored(&claimant.id, &head, progress);
+        shared.warnings.of_stored(&shared.rules, &claimant.id, &head, progress);
     }
     let body = match (produced, run) {
         (Produced::Body(body), _) => body,
@@ -91,6 +94,33 @@ where
         _ => return Ok(refuse(&shared, &Rejection::NotReplayable { status: head.status }, is_head)),
     };
     Ok(Response::from_parts(head, body))
+}
+
+/// Runs an async scope function. Returns the body, which is still unread, or the application's refusal.
+async fn authenticate<B: HttpBody<Data = Bytes>>(
+    rules: &Rules,
+    head: &mut request::Parts,
+    body: B,
+) -> Result<B, Response<Bytes>> {
+    let Some(ScopeSource::Async(scope)) = &rules.scope else { return Ok(body) };
+    let (mut refusal, data) = match (scope.0)(head.clone()).await {
+        Ok(extensions) => {
+            head.extensions.extend(extensions);
+            return Ok(body);
+        }
+        Err(mut refusal) => {
+            if rules.protocol.refusal_format == RefusalFormat::GrpcStatus {
+                grpc::refuse_caller(&mut refusal);
+            }
+            refusal.into_parts()
+        }
+    };
+    observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
+    discard(head, pin!(body), rules.request_limit).await;
+    // Another idempotency layer around this one must not store it.
+    refusal.extensions.insert(Outcome::NothingDone);
+    let data = frame(&mut refusal, data, head.method == Method::HEAD);
+    Err(Response::from_parts(refusal, data))
 }
 
 /// Reads a request. Returns its claimant if it has a key, its body and its trailers.
@@ -103,32 +133,36 @@ async fn read<B>(
 where
     B: HttpBody<Data = Bytes>,
 {
-    let config = &shared.config;
+    let rules = &shared.rules;
     let mut body = pin!(body);
     let rejection = 'refused: {
         // If the head is enough, a bad key is refused before the body is buffered.
-        let id = match if config.identifies_by_body() { Ok(None) } else { config.identify(head, &Bytes::new()) } {
+        let id = match if rules.identifies_by_body() { Ok(None) } else { rules.identify(head, &Bytes::new()) } {
             Ok(id) => id.inspect(observe::identified),
             Err(rejection) => break 'refused rejection,
         };
-        let mut hashing = shared.fingerprint(head);
-        let (data, trailers) = match collect(body.as_mut(), config.request_limit, |piece| hashing.update(piece)).await {
+        let mut hashing = {
+            let credentials = rules.credentials(head);
+            shared.warnings.of_set_up(rules, credentials.as_ref());
+            rules.fingerprint.start(head, credentials.as_ref())
+        };
+        let (data, trailers) = match collect(body.as_mut(), rules.request_limit, |piece| hashing.update(piece)).await {
             Ok(read) => read,
             Err(rejection) => break 'refused rejection,
         };
         let id =
-            if config.identifies_by_body() { config.identify(head, &data)?.inspect(observe::identified) } else { id };
-        shared.check_delivery(head, id.as_ref());
-        let fingerprint = || hashing.finish(&config.fingerprint, head, &data);
+            if rules.identifies_by_body() { rules.identify(head, &data)?.inspect(observe::identified) } else { id };
+        shared.warnings.of_delivery(rules, head, id.as_ref());
+        let fingerprint = || hashing.finish(&rules.fingerprint, head, &data);
         let claimant = match id {
             Some(id) => Some(Claimant::new(&shared.engine, id, fingerprint(), must_finish)),
-            None => keyless::identify(config, head)?
+            None => keyless::identify(rules, head)?
                 .map(|id| Claimant::new(&keyless::engine(&shared.engine), id, fingerprint(), must_finish)),
         };
         return Ok((claimant, data, trailers));
     };
     if rejection != Rejection::BodyIncomplete {
-        Box::pin(discard(head, body, config.request_limit)).await;
+        Box::pin(discard(head, body, rules.request_limit)).await;
     }
     Err(rejection)
 }
@@ -152,7 +186,7 @@ fn respond<R: HttpBody<Data = Bytes>>(
         Reply::Refused(rejection, cause) => {
             let is_duplicate = rejection == Rejection::InFlight && claimant.attempt == 0;
             if is_duplicate {
-                shared.warn_of_in_flight(&claimant.id);
+                shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &claimant.id);
             }
             let lease_secs = is_duplicate.then_some(claimant.owner_lease_secs.into());
             let mut response = refuse_for(shared, &rejection, is_head, lease_secs);
@@ -176,8 +210,8 @@ fn refuse_for<R: HttpBody<Data = Bytes>>(
     is_head: bool,
     lease_secs: Option<u64>,
 ) -> GuardedResponse<R> {
-    shared.warn_of_refused_delivery(rejection);
-    let mut response = shared.config.refuse(rejection, lease_secs);
+    shared.warnings.of_refused_delivery(&shared.rules, rejection);
+    let mut response = shared.rules.refuse(rejection, lease_secs);
     let has_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
     response.extensions_mut().insert(if has_run { Outcome::Interrupted } else { Outcome::NothingDone });
     observe::set_outcome(observe::Outcome::Refused(rejection.name()));

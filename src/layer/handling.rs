@@ -11,9 +11,9 @@ use crate::{
     layer::{
         body::Body,
         capture::{Captured, Flow, capture, whole},
-        config::Shared,
+        finality::meaning,
         framing::{frame, unmark},
-        outcome::meaning,
+        shared::Shared,
     },
     response::StoredResponse,
     run::{Attempt, Progress, Recognize, Report, Run, Work},
@@ -75,10 +75,10 @@ where
         };
         let outer = head.extensions.get::<Attempt>().and_then(|outer| outer.run.as_ref()).map(|run| run.token());
         (outer, move |stored, own| {
-            let credentials = shared.config.credentials(head);
-            let recognized = shared.config.fingerprint.recognize(head, credentials.as_ref(), data, stored, own);
+            let credentials = shared.rules.credentials(head);
+            let recognized = shared.rules.fingerprint.recognize(head, credentials.as_ref(), data, stored, own);
             if recognized.is_none() {
-                shared.explain_mismatch();
+                shared.warnings.of_mismatch(&shared.rules);
             }
             recognized
         })
@@ -86,7 +86,7 @@ where
 
     fn encode(&self, response: &mut Response<Bytes>) -> StoredResponse {
         unmark(response.headers_mut());
-        whole(&self.shared.config, response)
+        whole(&self.shared.rules, response)
     }
 
     async fn run_unguarded(&mut self, attempt: Option<Attempt>) {
@@ -114,10 +114,10 @@ where
             unreachable!("it was just set")
         };
         unmark(&mut head.headers);
-        if shared.depends_on_progress(head) {
+        if shared.rules.depends_on_progress(head) {
             *progress = Box::pin(run.progress()).await;
         }
-        if let Some(ending) = shared.outcome_of(head, *progress).unstored() {
+        if let Some(ending) = shared.rules.outcome_of(head, *progress).unstored() {
             *produced = Produced::Body(Body::unmarked(body));
             return Report::new(ending, meaning(head, None));
         }
@@ -125,22 +125,24 @@ where
             let report;
             (report, *produced) = match capture(shared, head, body, self.is_head, run.has_open_transaction()).await {
                 // It is boxed, and awaited after the match, to keep the future of other requests small. See `guard`.
-                Captured::Whole(stored, data, trailers) if shared.depends_on_trailers(trailers.as_deref()) => {
+                Captured::Whole(stored, data, trailers) if shared.rules.depends_on_trailers(trailers.as_deref()) => {
                     let is_head = self.is_head;
                     break 'undecided Box::pin(async move {
-                        let unstored = shared.unstored_by_trailers(head, trailers.as_deref(), run).await;
-                        let report = unstored.unwrap_or_else(|| shared.report(head, trailers.as_deref(), stored));
+                        let unstored = shared.rules.unstored_by_trailers(head, trailers.as_deref(), run).await;
+                        let report = unstored
+                            .unwrap_or_else(|| shared.rules.report(&shared.engine, head, trailers.as_deref(), stored));
                         *produced = Produced::Body(Body::buffered(frame(head, data, is_head), trailers));
                         report
                     });
                 }
                 Captured::Whole(stored, data, trailers) => {
-                    let report = shared.report(head, trailers.as_deref(), stored);
+                    let report = shared.rules.report(&shared.engine, head, trailers.as_deref(), stored);
                     (report, Produced::Body(Body::buffered(frame(head, data, self.is_head), trailers)))
                 }
                 // The handler's writes are committed first, because the client could not be told later that they were not.
                 Captured::Flowing(flow) => {
-                    let report = shared.report(head, None, StoredResponse::not_replayable(head.status));
+                    let report =
+                        shared.rules.report(&shared.engine, head, None, StoredResponse::not_replayable(head.status));
                     (Report { is_partial: true, ..report }, Produced::Flowing(flow))
                 }
                 Captured::Broken(body) => (Report::interrupted(), Produced::Body(body)),

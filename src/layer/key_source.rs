@@ -1,9 +1,11 @@
 //! Takes the key from the body of a request, or from anywhere else in it.
 
+mod event;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderName, request::Parts};
+use http::{HeaderName, header, request::Parts};
 
 use crate::{
     key::{
@@ -14,6 +16,18 @@ use crate::{
     reject::Rejection,
     run::Function,
 };
+
+/// Headers that cannot carry the key, because they have another meaning.
+const TAKEN: [HeaderName; 8] = [
+    header::AUTHORIZATION,
+    header::CONNECTION,
+    header::CONTENT_LENGTH,
+    header::CONTENT_TYPE,
+    header::COOKIE,
+    header::HOST,
+    header::TE,
+    header::TRANSFER_ENCODING,
+];
 
 type Read = dyn Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync;
 
@@ -203,6 +217,14 @@ impl KeySource {
         (self.read.0)(head, body)?.map(|key| syntax.admit(key)).transpose().map_err(Rejection::KeyMalformed)
     }
 
+    /// Panics if this is a header that cannot carry a key.
+    #[track_caller]
+    pub(super) fn check(&self) {
+        if let Place::Header(name) = &self.place {
+            check_key_header(name);
+        }
+    }
+
     /// Returns a sentence that tells a client where the key belongs.
     pub(crate) fn hint(&self) -> Option<String> {
         match &self.place {
@@ -212,4 +234,9 @@ impl KeySource {
             Place::Unknown => None,
         }
     }
+}
+
+#[track_caller]
+pub(super) fn check_key_header(name: &HeaderName) {
+    assert!(!TAKEN.contains(name), "{name} cannot carry an idempotency key");
 }

@@ -6,7 +6,7 @@ use http::request;
 
 use crate::{
     key::{self, IdempotencyKey},
-    layer::config::Config,
+    layer::rules::Rules,
     observe,
     random::random_uuid,
     reject::Rejection,
@@ -18,16 +18,16 @@ use crate::{
 const RETENTION: Duration = Duration::from_secs(5 * 60);
 
 /// Returns a new identity for a request without a key, or `None` if it passes through.
-pub(super) fn identify(config: &Config, head: &request::Parts) -> Result<Option<RecordId>, Rejection> {
+pub(super) fn identify(rules: &Rules, head: &request::Parts) -> Result<Option<RecordId>, Rejection> {
     // A random key must not hide a real one: that of an outer layer, or one in a header that this layer does not read.
-    if !config.guard_keyless
+    if !rules.guard_keyless
         || head.extensions.get::<Attempt>().is_some()
         || key::HEADERS.iter().any(|name| head.headers.contains_key(name))
     {
         return Ok(None);
     }
     let key = IdempotencyKey::new(&format!("keyless-{}", random_uuid())).expect("it is short and printable");
-    config.scoped(head, key).inspect(observe::identified).map(Some)
+    rules.scoped(head, key).inspect(observe::identified).map(Some)
 }
 
 /// Returns an engine whose records expire soon, unless they may be half done. It shares everything else.

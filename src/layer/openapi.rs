@@ -16,11 +16,7 @@ use utoipa::{
 };
 
 use crate::{
-    layer::{
-        IdempotencyLayer,
-        config::{Config, Shared},
-        outcome::Outcome,
-    },
+    layer::{IdempotencyLayer, outcome::Outcome, rules::Rules, shared::Shared},
     reject::Rejection,
     response::REPLAYED,
     run::{OnAbandoned, OnOutage},
@@ -70,13 +66,13 @@ const MARK: &str = "Idempotency:\n";
 /// ```
 impl<S> Modify for IdempotencyLayer<S> {
     fn modify(&self, api: &mut OpenApi) {
-        let config = &self.shared.config;
+        let rules = &self.shared.rules;
         let refusals = refusals(&self.shared);
         let mut components = api.components.take().unwrap_or_default();
         let mut documented = false;
         for item in api.paths.paths.values_mut() {
             let common = item.parameters.clone().unwrap_or_default();
-            for method in &config.methods {
+            for method in &rules.methods {
                 let Some(operation) = operation(item, method) else { continue };
                 let is_ours =
                     |response: &RefOr<Response>| matches!(response, RefOr::T(own) if own.description.contains(MARK));
@@ -85,12 +81,12 @@ impl<S> Modify for IdempotencyLayer<S> {
                 }
                 documented = true;
                 let parameters = operation.parameters.get_or_insert_default();
-                if config.is_key_in_header()
-                    && !common.iter().chain(&*parameters).any(|other| carries_key(other, config, &components))
+                if rules.is_key_in_header()
+                    && !common.iter().chain(&*parameters).any(|other| carries_key(other, rules, &components))
                 {
                     parameters.push(RefOr::T(parameter(&self.shared)));
                 }
-                mark_replays(operation, config, &components);
+                mark_replays(operation, rules, &components);
                 add_refusals(operation, &refusals, &components);
             }
         }
@@ -123,7 +119,7 @@ fn operation<'a>(item: &'a mut PathItem, method: &Method) -> Option<&'a mut Oper
 /// Describes the header that carries the key, or the first one if there are several. There is no example, because a
 /// form would fill it in and send the same key every time.
 fn parameter(shared: &Shared) -> Parameter {
-    let config = &shared.config;
+    let rules = &shared.rules;
     let kept = match shared.engine.policy.retention.as_secs() / 3600 {
         hours @ 1..10_000 => format!(" for {hours} hours"),
         _ => String::new(),
@@ -132,7 +128,7 @@ fn parameter(shared: &Shared) -> Parameter {
         "Makes the request safe to retry. Send a unique key, such as a UUID, with each new request, and the same key \
          with every retry. The request is executed once, and retries get the first response{kept}."
     );
-    let syntax = config.key_syntax;
+    let syntax = rules.key_syntax;
     let text = if syntax.uuid_only { "[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}" } else { ".+" };
     let (pattern, quotes) = if syntax.quoted_only {
         (Some(format!("^\"{text}\"$")), 2)
@@ -142,28 +138,28 @@ fn parameter(shared: &Shared) -> Parameter {
     let key =
         ObjectBuilder::new().schema_type(Type::String).max_length(Some(syntax.max_length + quotes)).pattern(pattern);
     ParameterBuilder::new()
-        .name(title_case(&config.key_headers[0]))
+        .name(title_case(&rules.key_headers[0]))
         .parameter_in(ParameterIn::Header)
-        .required(if config.require_key { Required::True } else { Required::False })
+        .required(if rules.require_key { Required::True } else { Required::False })
         .description(Some(description))
         .schema(Some(key))
         .build()
 }
 
 /// Returns whether a parameter is a header for the key. It may be a reference.
-fn carries_key(parameter: &RefOr<Parameter>, config: &Config, components: &Components) -> bool {
+fn carries_key(parameter: &RefOr<Parameter>, rules: &Rules, components: &Components) -> bool {
     resolved(parameter, &components.parameters).is_some_and(|parameter| {
         parameter.parameter_in == ParameterIn::Header
-            && config.key_headers.iter().any(|name| parameter.name.eq_ignore_ascii_case(name.as_str()))
+            && rules.key_headers.iter().any(|name| parameter.name.eq_ignore_ascii_case(name.as_str()))
     })
 }
 
 /// Documents the header that marks a replay on the operation's own responses.
-fn mark_replays(operation: &mut Operation, config: &Config, components: &Components) {
+fn mark_replays(operation: &mut Operation, rules: &Rules, components: &Components) {
     let mut marker = Header::new(Object::with_type(Type::String));
     marker.description = Some("`true` if this response was replayed and the request was not executed again".to_owned());
     for (status, response) in &mut operation.responses.responses {
-        if may_be_replayed(status, config)
+        if may_be_replayed(status, rules)
             && let Some(mut own) = resolved(response, &components.responses).cloned()
         {
             add_header(&mut own, title_case(&REPLAYED), &marker);
@@ -174,20 +170,20 @@ fn mark_replays(operation: &mut Operation, config: &Config, components: &Compone
 
 /// Returns whether a response with this status can be stored and replayed. A range such as `2XX` always can. So can any
 /// status if the user has set a function for outcomes, because it looks at more than the status.
-fn may_be_replayed(status: &str, config: &Config) -> bool {
-    let (Ok(status), None) = (status.parse::<StatusCode>(), &config.outcome) else { return true };
+fn may_be_replayed(status: &str, rules: &Rules) -> bool {
+    let (Ok(status), None) = (status.parse::<StatusCode>(), &rules.outcome) else { return true };
     let mut response = HttpResponse::new(());
     *response.status_mut() = status;
-    Outcome::of(&response.into_parts().0) == Outcome::Done && config.preset.is_final(status)
+    Outcome::of(&response.into_parts().0) == Outcome::Done && rules.protocol.final_statuses.contains(status)
 }
 
 /// Creates the layer's own responses by status, exactly as clients get them.
 fn refusals(shared: &Shared) -> BTreeMap<String, Response> {
-    let config = &shared.config;
+    let rules = &shared.rules;
     let mut refusals = BTreeMap::<_, Response>::new();
-    for rejection in Rejection::examples(config.request_limit) {
+    for rejection in Rejection::examples(rules.request_limit) {
         if may_happen(&rejection, shared) {
-            let response = config.refuse(&rejection, None);
+            let response = rules.refuse(&rejection, None);
             let documented = refusals.entry(response.status().as_str().to_owned()).or_default();
             describe(documented, &response, &rejection);
         }
@@ -229,18 +225,19 @@ fn problem() -> RefOr<Schema> {
 
 /// Returns whether a rejection can occur with this configuration.
 fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
-    let (config, engine) = (&shared.config, &shared.engine);
+    let (rules, engine) = (&shared.rules, &shared.engine);
+    let is_delivery = rules.protocol.deliveries.is_some();
     match rejection {
-        Rejection::KeyMissing => config.require_key,
-        Rejection::BadSignature => config.preset.is_webhook(),
-        Rejection::NotReplayable { .. } | Rejection::Mismatch | Rejection::UnknownCaller if config.preset.is_webhook() => false,
+        Rejection::KeyMissing => rules.require_key,
+        Rejection::BadSignature => is_delivery,
+        Rejection::NotReplayable { .. } | Rejection::Mismatch | Rejection::UnknownCaller if is_delivery => false,
         // Only the application knows its statuses.
         Rejection::Custom { .. } => false,
-        Rejection::UnknownCaller => config.scope.is_some(),
+        Rejection::UnknownCaller => rules.scope.is_some(),
         Rejection::OutcomeUnknown => !matches!(engine.policy.abandoned, OnAbandoned::Rerun),
         Rejection::StoreFull => engine.policy.outage == OnOutage::Refuse,
         Rejection::TooManyRuns => engine.policy.max_runs.is_some(),
-Rejection::TimedOut => engine.policy.run_timeout.is_some(),
+        Rejection::TimedOut => engine.policy.run_timeout.is_some(),
         // Any handler may use steps or receipts.
         Rejection::NotCommitted => true,
         Rejection::KeyMalformed(_)

@@ -91,7 +91,7 @@ impl<S: Store> IdempotencyLayer<S> {
             let data = frame(&mut head, data, false);
             Ok(Response::from_parts(head, data))
         };
-        self.shared.engine.status(id, decode).await
+        self.shared.engine.started().status(id, decode).await
     }
 
     /// Stores a response for an abandoned key, after you have found out what its request did. From now on, retries get
@@ -102,7 +102,7 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Fails if the store does. The key then either has this response, or is still abandoned. In the second case, its
     /// record is kept until you settle it or a retry takes it over.
     pub async fn settle(&self, id: &RecordId, response: &Response<Bytes>) -> Result<Settled, StoreError> {
-        self.shared.engine.settle(id, whole(&self.shared.config, response)).await
+        self.shared.engine.started().settle(id, whole(&self.shared.rules, response)).await
     }
 
     /// Frees an abandoned key, after you have found out that its request did nothing. The next retry runs as attempt 1.
@@ -117,7 +117,7 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// Fails if the store does.
     pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.shared.engine.release(id).await
+        self.shared.engine.started().release(id).await
     }
 
     /// Deletes the response and the receipts of a completed key, and keeps only the status code. The record expires at
@@ -132,7 +132,7 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Fails if the store does, or if the record cannot be read. You can repeat the call. The error [is a
     /// rejection](StoreError::is_rejected) if the store does not implement [`Store::erase`].
     pub async fn erase(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.shared.engine.erase(id).await
+        self.shared.engine.started().erase(id).await
     }
 
     /// [Erases](Self::erase) each completed key of a scope, one after the other, and counts the records that it leaves.
@@ -149,7 +149,7 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// A call that fails or is dropped has erased some of the responses. You can repeat it.
     pub async fn erase_scope(&self, scope: &Scope) -> Result<Erased, StoreError> {
-        self.shared.engine.erase_scope(scope).await
+        self.shared.engine.started().erase_scope(scope).await
     }
 
     /// Removes a completed key, so **its next request runs again**, as attempt 1 and with all its steps.
@@ -166,6 +166,6 @@ impl<S: Store> IdempotencyLayer<S> {
     /// it has not run again before you repeat the call. The error [is a rejection](StoreError::is_rejected) if the
     /// store does not implement [`Store::forget`].
     pub async fn forget(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.shared.engine.forget(id).await
+        self.shared.engine.started().forget(id).await
     }
 }

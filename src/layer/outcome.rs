@@ -1,15 +1,8 @@
-//! What a response says about its request.
+//! The marks with which a handler says what its response means.
 
-use http::{Extensions, HeaderMap, StatusCode, response};
+use http::{Extensions, StatusCode, response};
 
-use crate::{
-    deprecated::names::marked_outcome,
-    layer::{config::Shared, preset::grpc},
-    observe::Event,
-    response::StoredResponse,
-    run::{Ending, Meaning, Progress, Report, Run},
-    store::RecordId,
-};
+use crate::run::Ending;
 
 /// Says whether a response is final, and so decides what a retry gets.
 ///
@@ -97,7 +90,7 @@ impl Outcome {
         }
     }
 
-    fn of_status(status: StatusCode) -> Self {
+    pub(super) fn of_status(status: StatusCode) -> Self {
         match status {
             StatusCode::TEMPORARY_REDIRECT
             | StatusCode::PERMANENT_REDIRECT
@@ -139,143 +132,4 @@ impl StatusOnly {
 
 /// In the extensions of a response while the user's outcome function looks at it.
 #[derive(Clone)]
-struct LayerDefault(Outcome);
-
-impl Shared {
-    /// Returns whether the outcome of a response, or a warning about it, depends on what its key has begun.
-    pub(super) fn depends_on_progress(&self, head: &response::Parts) -> bool {
-        let status = self.config.preset.status(head);
-        status.as_u16() >= 400
-            && stated(head).is_none()
-            && (self.engine.policy.is_recommended || Outcome::of_status(status) == Outcome::Done)
-    }
-
-    /// Returns whether the trailers of a response may change its outcome.
-    pub(super) fn depends_on_trailers(&self, trailers: Option<&HeaderMap>) -> bool {
-        self.config.preset.is_grpc() && trailers.is_some_and(grpc::is_error)
-    }
-
-    /// Returns the report for a response that its trailers keep from being stored, or `None` if it is to be stored.
-    pub(super) async fn unstored_by_trailers(
-        &self,
-        head: &response::Parts,
-        trailers: Option<&HeaderMap>,
-        run: &Run,
-    ) -> Option<Report> {
-        let mut whole = head.clone();
-        whole.headers.extend(trailers?.clone());
-        let progress = run.progress().await;
-        // Only the handler knows what it did before it began to respond, so the default never frees the key.
-        let status = grpc::status(head, trailers);
-        let default = match self.default_outcome(status, progress) {
-            Outcome::NothingDone if is_correctable(status) => Outcome::Done,
-            Outcome::NothingDone => Outcome::Interrupted,
-            outcome => outcome,
-        };
-        let ending = self.outcome_with(&mut whole, default).unstored()?;
-        Some(Report::new(ending, meaning(head, trailers)))
-    }
-
-    /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
-    pub(super) fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
-        let default = self.default_outcome(self.config.preset.status(head), progress);
-        self.outcome_with(head, default)
-    }
-
-    fn outcome_with(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
-        if let Some(outcome) = stated(head) {
-            return outcome;
-        }
-        let Some(function) = &self.config.outcome else { return default };
-        if default == Outcome::of_status(head.status) {
-            return (function.0)(head);
-        }
-        head.extensions.insert(LayerDefault(default));
-        let outcome = (function.0)(head);
-        head.extensions.remove::<LayerDefault>();
-        outcome
-    }
-
-    fn default_outcome(&self, status: StatusCode, progress: Progress) -> Outcome {
-        let is_recommended = self.engine.policy.is_recommended;
-        match Outcome::of_status(status) {
-            _ if is_recommended && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
-            // Only the handler can know that it did nothing.
-            Outcome::Done if !self.config.preset.is_final(status) => Outcome::Interrupted,
-            // Handlers pass on the `UNAVAILABLE` of a call that may have arrived.
-            _ if self.config.preset.is_grpc() && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,
-            // A preset says which errors its senders expect again.
-            Outcome::Done if is_recommended && self.config.preset.allows_corrections() && is_correctable(status) => {
-                if progress.in_this_run {
-                    Outcome::Done
-                } else {
-                    Outcome::NothingDone
-                }
-            }
-            outcome => outcome,
-        }
-    }
-
-    /// Returns the report for a response that is to be stored. An error commits the handler's transaction only if the
-    /// handler itself has added `Outcome::Done`. The outcome function of the layer is not enough.
-    pub(super) fn report(
-        &self,
-        head: &response::Parts,
-        trailers: Option<&HeaderMap>,
-        stored: StoredResponse,
-    ) -> Report {
-        let meaning = meaning(head, trailers);
-        let stored =
-            if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
-        let commits = match &self.config.deprecated.commit_when {
-            Some(commits) => self.engine.transactions.is_some() && (commits.0)(head),
-            None => matches!(meaning, Meaning::Success | Meaning::Verdict),
-        };
-        Report { commits, ..Report::new(Ending::Complete(stored), meaning) }
-    }
-
-    /// Warns of a stored response that its handler probably did not mean to be final.
-    pub(super) fn warn_of_stored(&self, id: &RecordId, head: &response::Parts, progress: Progress) {
-        let status = self.config.preset.status(head);
-        if status.as_u16() < 400 || stated(head).is_some() {
-            return;
-        }
-        if progress.has_finished_steps {
-            self.warnings.error_over_steps.emit(&Event::ErrorStoredOverSteps(id, status));
-        } else if self.engine.policy.is_recommended && is_failure(status) {
-            self.warnings.failure.emit(&Event::FailureStored(id, status));
-        }
-        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            self.warnings.denial.emit(&Event::DenialStored(id, status));
-        }
-    }
-}
-
-/// Returns what a client concludes from a response.
-pub(super) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> Meaning {
-    let status = grpc::status(head, trailers);
-    if status.is_success() || status.is_redirection() {
-        Meaning::Success
-    } else if head.extensions.get() == Some(&Outcome::Done) {
-        Meaning::Verdict
-    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done {
-        Meaning::Failure
-    } else {
-        Meaning::Refusal
-    }
-}
-
-/// Returns the outcome that the handler has added to its response.
-fn stated(head: &response::Parts) -> Option<Outcome> {
-    marked_outcome(&head.extensions).or_else(|| head.extensions.get().copied())
-}
-
-/// Returns whether a status says that the server has failed, so clients send the same request again.
-fn is_failure(status: StatusCode) -> bool {
-    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
-}
-
-/// Returns whether a status is one with which extractors and authentication refuse a request.
-fn is_correctable(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 400 | 401 | 403 | 413 | 415 | 422)
-}
+pub(super) struct LayerDefault(pub(super) Outcome);

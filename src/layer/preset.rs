@@ -1,120 +1,162 @@
-//! The rules of the presets that no other option can express.
+//! What each preset changes.
 
-mod form;
-pub(super) mod grpc;
-pub(super) mod webhook;
+use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts, response};
-use serde_json::json;
+use http::{HeaderName, Method};
 
 use crate::{
-    key::{self, Scope},
-    reject::Rejection,
+    key,
+    layer::{
+        caller::ScopeSource,
+        fingerprinter::Fingerprinter,
+        key_source::{KeySource, Place},
+        refusal::RefusalFormat,
+        rules::{Deliveries, FinalStatuses, OutcomeOf, Protocol},
+    },
+    options::SetUp,
     run::Function,
 };
 
-type Verify = dyn Fn(&Parts, &Bytes) -> bool + Send + Sync;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MIB: usize = 1024 * 1024;
 
-/// It is separate from the other options, so that a later setter cannot remove the check of a signature.
+/// A preset with the arguments of its setter.
 #[derive(Debug, Clone)]
 pub(crate) enum Preset {
-    None,
-    /// The check of the signature, and the scope unless the user sets another.
-    Webhook(Function<Verify>, Scope),
-    AgenticCommerce,
+    Webhook(Deliveries, KeySource),
+    AgenticCommerce(ScopeSource),
     Grpc,
-    Form,
+    Form(KeySource),
 }
 
-/// The key of a request, if its response has to repeat it.
-pub(crate) struct Echo(Option<HeaderValue>);
+/// What a preset changes. The default changes nothing.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// These replace what the user has set before the preset, but not what follows it.
+    pub(super) replaced: Replaceable,
+    /// Whether an earlier outcome function is dropped.
+    pub(super) drops_outcome: bool,
+    /// A shorter retention is raised to this, unless it follows the preset.
+    pub(super) least_retention: Option<Duration>,
+    /// The user's own wait and limit apply in any order.
+    pub(super) wait: Option<Duration>,
+    pub(super) request_limit: Option<usize>,
+    pub(super) set_up: SetUp,
+    pub(super) require_key: bool,
+    /// Whether no set-up may free the key of a refused request.
+    pub(super) forbids_corrections: bool,
+    pub(super) protocol: Protocol,
+}
+
+/// The options for which it matters whether they come before or after a preset. Stored keys depend on that order, because
+/// the scope, the key and the fingerprint do.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Replaceable {
+    pub(crate) methods: Option<Vec<Method>>,
+    /// If this is set, the key is in these headers unless `key_source` is set too.
+    pub(crate) key_headers: Option<Vec<HeaderName>>,
+    pub(crate) key_source: Option<KeySource>,
+    pub(crate) scope: Option<ScopeSource>,
+    pub(crate) fingerprints: Vec<Fingerprinter>,
+    pub(crate) outcome: Option<Function<OutcomeOf>>,
+    pub(crate) retention: Option<Duration>,
+    pub(crate) never_replay: Vec<NeverReplay>,
+}
+
+/// A change to the headers that are not replayed.
+#[derive(Debug, Clone)]
+pub(crate) enum NeverReplay {
+    Also(Vec<HeaderName>),
+    Only(Vec<HeaderName>),
+    ExceptCookies,
+}
 
 impl Preset {
-    pub(crate) fn is_none(&self) -> bool {
-        matches!(self, Self::None)
-    }
-
-    /// Returns whether the sender stops at this status. After any other, its retry has to run.
-    pub(crate) fn is_final(&self, status: StatusCode) -> bool {
-        match self {
-            Self::None | Self::Grpc | Self::Form => true,
-            Self::Webhook(..) => status.is_success(),
-            Self::AgenticCommerce => !status.is_server_error(),
-        }
-    }
-
-    /// Returns whether the sender may correct a refused request and keep its key.
-    pub(crate) fn allows_corrections(&self) -> bool {
-        matches!(self, Self::None | Self::Grpc | Self::Form)
-    }
-
-    /// Returns the HTTP status that says what a response says.
-    pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
-        if self.is_grpc() { grpc::status(head, None) } else { head.status }
-    }
-
-    pub(crate) fn is_grpc(&self) -> bool {
-        matches!(self, Self::Grpc)
-    }
-
-    pub(crate) fn is_webhook(&self) -> bool {
-        matches!(self, Self::Webhook(..))
-    }
-
-    pub(crate) fn verify(&self, head: &Parts, body: &Bytes) -> Result<(), Rejection> {
-        match self {
-            Self::Webhook(verify, _) if !(verify.0)(head, body) => Err(Rejection::BadSignature),
-            _ => Ok(()),
-        }
-    }
-
-    pub(crate) fn echo(&self, request: &HeaderMap) -> Echo {
-        Echo(if matches!(self, Self::AgenticCommerce) { request.get(&key::HEADERS[0]).cloned() } else { None })
-    }
-
-    /// Changes the response for a rejection to what the sender expects.
-    pub(crate) fn edit(&self, rejection: &Rejection, detail: &str, response: &mut Response<Bytes>) {
-        match (self, rejection) {
-            // The event is booked, and its sender reads only the status.
-            (Self::Webhook(..), Rejection::NotReplayable { status }) if status.is_success() => {
-                *response = Response::default();
+    pub(super) fn changes(&self) -> Changes {
+        match self.clone() {
+            Self::Webhook(deliveries, id) => {
+                let endpoint = deliveries.endpoint.clone();
+                Changes {
+                    replaced: Replaceable {
+                        methods: Some(vec![Method::POST, Method::PUT, Method::PATCH, Method::DELETE]),
+                        scope: Some(ScopeSource::Head(Function(Arc::new(move |_| Some(endpoint.clone()))))),
+                        fingerprints: vec![Fingerprinter::nothing()],
+                        ..Replaceable::with_key(id)
+                    },
+                    drops_outcome: true,
+                    least_retention: Some(35 * DAY),
+                    wait: Some(Duration::from_secs(10)),
+                    request_limit: Some(2 * MIB),
+                    forbids_corrections: true,
+                    protocol: Protocol {
+                        deliveries: Some(deliveries),
+                        final_statuses: FinalStatuses::Only2xx,
+                        refusal_format: RefusalFormat::ProblemOrSuccess,
+                        ..Protocol::default()
+                    },
+                    ..Changes::default()
+                }
             }
-            (Self::AgenticCommerce, _) => flat_error(rejection, detail, response),
-            (Self::Grpc, _) => grpc::refuse(rejection, detail, response),
-            (Self::Form, _) => form::refuse(rejection, response),
-            _ => {}
+            Self::AgenticCommerce(caller) => Changes {
+                replaced: Replaceable {
+                    methods: Some(vec![Method::POST]),
+                    scope: Some(caller),
+                    fingerprints: vec![Fingerprinter::new().semantic_body()],
+                    ..Replaceable::with_key(KeySource::header(key::HEADERS[0].clone()))
+                },
+                drops_outcome: true,
+                least_retention: Some(DAY),
+                require_key: true,
+                // Sections 6.2 to 6.5 of its RFC on checkouts: whatever the headers are, an equal body must get the first
+                // response and another body a permanent 422. Only a 5xx is exempt.
+                forbids_corrections: true,
+                protocol: Protocol {
+                    scope_has_path: true,
+                    echoes_key: true,
+                    final_statuses: FinalStatuses::AllBut5xx,
+                    refusal_format: RefusalFormat::FlatJson,
+                    ..Protocol::default()
+                },
+                ..Changes::default()
+            },
+            Self::Grpc => Changes {
+                // Five bytes precede each message.
+                request_limit: Some(4 * MIB + 5),
+                protocol: Protocol {
+                    reads_grpc_status: true,
+                    // Handlers pass on the `UNAVAILABLE` of their own calls.
+                    distrusts_503: true,
+                    refusal_format: RefusalFormat::GrpcStatus,
+                    ..Protocol::default()
+                },
+                ..Changes::default()
+            },
+            Self::Form(field) => Changes {
+                replaced: Replaceable {
+                    never_replay: vec![NeverReplay::ExceptCookies],
+                    ..Replaceable::with_key(field)
+                },
+                request_limit: Some(2 * MIB),
+                set_up: SetUp::Recommended,
+                require_key: true,
+                protocol: Protocol { refusal_format: RefusalFormat::Html, ..Protocol::default() },
+                ..Changes::default()
+            },
         }
     }
 }
 
-impl Echo {
-    pub(crate) fn add_to<B>(&mut self, mut response: Response<B>) -> Response<B> {
-        if let Some(key) = self.0.take() {
-            response.headers_mut().insert(&key::HEADERS[0], key);
+impl Replaceable {
+    pub(crate) fn set_key_source(&mut self, source: KeySource) {
+        if let Place::Header(name) = &source.place {
+            self.key_headers = Some(vec![name.clone()]);
         }
-        response
+        self.key_source = Some(source);
     }
-}
 
-/// Writes an error of the Agentic Commerce Protocol.
-fn flat_error(rejection: &Rejection, mut message: &str, response: &mut Response<Bytes>) {
-    let code = match rejection {
-        Rejection::KeyMissing => "idempotency_key_required",
-        Rejection::InFlight => "idempotency_in_flight",
-        Rejection::Mismatch => {
-            *response.status_mut() = StatusCode::UNPROCESSABLE_ENTITY;
-            message = "This key was sent before with a different body.";
-            "idempotency_conflict"
-        }
-        other => &other.name().replace('-', "_"),
-    };
-    let kind = match response.status() {
-        StatusCode::SERVICE_UNAVAILABLE => "service_unavailable",
-        status if status.is_server_error() => "processing_error",
-        _ => "invalid_request",
-    };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    let message = format!("{rejection}. {message}");
-    *response.body_mut() = json!({ "type": kind, "code": code, "message": message }).to_string().into();
+    fn with_key(source: KeySource) -> Self {
+        let mut options = Self::default();
+        options.set_key_source(source);
+        options
+    }
 }

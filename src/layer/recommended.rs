@@ -1,14 +1,6 @@
-//! The set-up for production, its checks at start-up, and its warnings.
+//! The set-up for production.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use http::{StatusCode, response};
-
-use crate::{
-    layer::{IdempotencyLayer, config::Shared, fingerprinter::Fingerprinter, outcome::StatusOnly},
-    observe::{self, Event},
-    store::RecordId,
-};
+use crate::{layer::IdempotencyLayer, options::SetUp};
 
 impl<S> IdempotencyLayer<S> {
     /// Sets the layer up for production. You also have to set a scope, with [`scope`](Self::scope),
@@ -16,7 +8,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// It changes these defaults:
     ///
-    /// * Retries are compared by their [meaning](Fingerprinter::semantic), so the order of JSON members, for example,
+    /// * Retries are compared by their [meaning](crate::Fingerprinter::semantic), so the order of JSON members, for example,
     ///   does not matter.
     /// * A retry that arrives while the first request is running [waits](Self::wait) for its response. It waits for up
     ///   to 5 s longer than the [lease](Self::lease), so it also gets a response after a crash. At most [1,000
@@ -35,7 +27,9 @@ impl<S> IdempotencyLayer<S> {
     ///   [`skip_step`](crate::Attempt::skip_step).
     /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
     ///   work](crate::guide::recovery) that nobody retries, whose records are kept for at least seven days. Both tasks
-    ///   end when the layer, its clones and its services are dropped.
+    ///   begin when the layer wraps a service or is first used within a Tokio runtime. They end when the layer, its
+    ///   clones and its services are dropped. [`without_purge`](Self::without_purge) and
+    ///   [`without_search`](Self::without_search) turn them off.
     /// * The layer [logs a warning](crate::guide::observability) if it notices a remaining risk of a lost response or a
     ///   second run, such as a store in memory or a request without a key.
     ///
@@ -66,54 +60,7 @@ impl<S> IdempotencyLayer<S> {
     /// Without a scope, the layer panics when it wraps a service. With an axum router, that happens when you add the
     /// layer. If you add it to a single method, it happens when the router gets its state or its first connection.
     #[must_use]
-    pub fn recommended(mut self) -> Self {
-        self.engine_mut().recommend();
-        self.set(|config| {
-            if !config.has_own_fingerprint {
-                config.fingerprint = Fingerprinter::new().semantic();
-            }
-        })
-    }
-}
-
-impl Shared {
-    #[track_caller]
-    pub(super) fn check_scope(&self) {
-        assert!(
-            self.config.scope.is_some() || !self.engine.policy.is_recommended,
-            "`IdempotencyLayer::recommended` needs a scope, which keeps the keys of your callers apart. Set it with \
-             `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`, and for a `form` with `scope_cookie`. \
-             If all callers share their keys, say so \
-             with `.scope(|_| Some(\"everyone\".into()))`"
-        );
-    }
-
-    /// Logs once that a request passes only because it has no key.
-    pub(super) fn warn_of_keyless(&self, method: &str) {
-        // With `guard_keyless`, only requests whose key another layer reads pass.
-        if self.engine.policy.is_recommended
-            && !self.config.guard_keyless
-            && !self.warnings.keyless.load(Relaxed)
-            && self.config.methods.iter().any(|guarded| guarded == method)
-            && !self.warnings.keyless.swap(true, Relaxed)
-        {
-            observe::emit(&Event::KeylessPassed);
-        }
-    }
-
-    /// Warns of a duplicate that gets 409, unless none is meant to wait.
-    pub(super) fn warn_of_in_flight(&self, id: &RecordId) {
-        if self.engine.policy.is_recommended && self.engine.policy.max_waiters() > 0 {
-            self.warnings.in_flight.emit(&Event::WaitedInVain(id));
-        }
-    }
-
-    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked
-    /// response.
-    pub(super) fn warn_of_only_status(&self, id: &RecordId, head: &response::Parts) {
-        let is_expected = head.status == StatusCode::SWITCHING_PROTOCOLS || StatusOnly::is_in(&head.extensions);
-        if self.engine.policy.is_recommended && !is_expected {
-            self.warnings.only_status.emit(&Event::OnlyStatusStored(id));
-        }
+    pub fn recommended(self) -> Self {
+        self.change(|options| options.run.set_up = options.run.set_up.max(SetUp::Recommended))
     }
 }

@@ -7,12 +7,9 @@ use http::Response;
 use tower::BoxError;
 
 use crate::{
-    layer::{
-        IdempotencyLayer,
-        capture::whole,
-        outcome::{Outcome, meaning},
-    },
-    run::{Attempt, Meaning, Recovery},
+    layer::{IdempotencyLayer, capture::whole, finality::meaning, outcome::Outcome, rules::Rules},
+    options::checked,
+    run::{Attempt, Function, Meaning, Recovery},
 };
 
 /// What happens to half-done requests that nobody retries.
@@ -22,7 +19,9 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// A request is half done if it was interrupted after it had begun a [step](Attempt::step) or committed a
     /// [receipt](Attempt::commit_once). A background task finds it, [waits for a retry](Self::recover_after), and then
-    /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says.
+    /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says. The task begins when the layer wraps
+    /// a service or is first used. If you create the layer within a Tokio runtime and only keep it, the task begins
+    /// within a minute.
     ///
     /// The function gets an [`Attempt`] with the same steps, the same keys for gateways and the same kind of
     /// transaction that a retry would get. The request itself is not stored, so save what the function needs in a step.
@@ -62,23 +61,26 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the name is blank.
     #[must_use]
     #[track_caller]
-    pub fn recover<F>(mut self, name: &str, function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static) -> Self
+    pub fn recover<F>(self, name: &str, function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<Response<Bytes>, BoxError>> + Send + 'static,
     {
-        let config = Arc::new(self.shared.config.clone());
-        self.engine_mut().set_recovery(Recovery::new(name, move |attempt| {
-            let (response, config) = (function.clone()(attempt), Arc::clone(&config));
-            async move {
-                let (head, body) = response.await?.into_parts();
-                let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
-                if !is_done || meaning(&head, None) == Meaning::Failure {
-                    return Err(format!("its response with the status {} is not final", head.status).into());
+        let name = checked::recover(name).to_owned();
+        let recover_by = move |rules: Rules| {
+            let (function, rules) = (function.clone(), Arc::new(rules));
+            Recovery::new(&name, move |attempt| {
+                let (response, rules) = (function.clone()(attempt), Arc::clone(&rules));
+                async move {
+                    let (head, body) = response.await?.into_parts();
+                    let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
+                    if !is_done || meaning(&head, None) == Meaning::Failure {
+                        return Err(format!("its response with the status {} is not final", head.status).into());
+                    }
+                    Ok(whole(&rules, &Response::from_parts(head, body)))
                 }
-                Ok(whole(&config, &Response::from_parts(head, body)))
-            }
-        }));
-        self
+            })
+        };
+        self.change(|options| options.recover = Some(Function(Arc::new(recover_by))))
     }
 
     /// Sets how long a half-done request waits for a retry, before it is [recovered](Self::recover) or a warning is
@@ -92,8 +94,18 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the time is below 100 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn recover_after(mut self, pause: Duration) -> Self {
-        self.engine_mut().policy.set_recover_after(pause);
-        self
+    pub fn recover_after(self, pause: Duration) -> Self {
+        self.set(|options| &mut options.run.recover_after, checked::recover_after(pause))
+    }
+
+    /// Turns off the search for half-done work, so this layer neither reports nor [recovers](Self::recover) it. Default:
+    /// not set.
+    ///
+    /// The search reads every record, so if you have many instances, leave it to a few of them. Call
+    /// [`recommended`](Self::recommended) and `recover` on the others all the same, because they keep and mark the
+    /// records that a search needs. If no instance searches, only `idempotency list --half-done` shows such work.
+    #[must_use]
+    pub fn without_search(self) -> Self {
+        self.change(|options| options.run.without_search = true)
     }
 }

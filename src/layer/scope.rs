@@ -1,43 +1,21 @@
-//! Finds out whose key a request carries.
+//! The options that say whose key a request carries.
 
-use std::{
-    pin::{Pin, pin},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Extensions, Method, Response, header, request::Parts};
+use http::{Extensions, Response, header, request::Parts};
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt;
 
 use crate::{
     fingerprint::Digest,
     key::Scope,
-    layer::{IdempotencyLayer, config::Config, framing::frame, outcome::Outcome, preset::grpc, upload::discard},
-    observe,
-    reject::Rejection,
+    layer::{
+        IdempotencyLayer,
+        caller::{Caller, ScopeSource},
+    },
     run::Function,
 };
-
-/// The scope function of a layer.
-#[derive(Debug, Clone)]
-pub(crate) enum ScopeSource {
-    Head(Function<OfHead>),
-    Async(Function<Authenticate>),
-    #[cfg(feature = "actix-web")]
-    Actix(super::actix::ActixScope),
-}
-
-type OfHead = dyn Fn(&Parts) -> Option<Scope> + Send + Sync;
-
-/// Gets a copy of the head. Returns the extensions that the request gets, with a [`Caller`], or the application's
-/// refusal.
-type Authenticate =
-    dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Extensions, Response<Bytes>>> + Send>> + Send + Sync;
-
-/// In the extensions of a request, what a scope function has returned before the body was read.
-#[derive(Clone)]
-pub(super) struct Caller(pub(super) Scope);
 
 /// Whose key a request carries. If you call several setters for the scope, the last one applies. See the
 /// [guide](crate::guide::tenants).
@@ -140,45 +118,6 @@ impl<S> IdempotencyLayer<S> {
     }
 
     pub(super) fn scope_source(self, source: ScopeSource) -> Self {
-        self.set(|config| (config.scope, config.has_replaced_scope) = (Some(source), false))
+        self.set(|options| &mut options.own.scope, source)
     }
-}
-
-impl ScopeSource {
-    /// Returns the scope of a request. An async function has run before.
-    pub(super) fn of(&self, head: &Parts) -> Result<Scope, Rejection> {
-        let scope = match self {
-            Self::Head(scope) => (scope.0)(head),
-            _ => head.extensions.get::<Caller>().map(|caller| caller.0.clone()),
-        };
-        // An empty scope identifies no caller.
-        scope.filter(|scope| !scope.is_empty()).ok_or(Rejection::UnknownCaller)
-    }
-}
-
-/// Runs an async scope function. Returns the body, which is still unread, or the application's refusal.
-pub(super) async fn authenticate<B: HttpBody<Data = Bytes>>(
-    config: &Config,
-    head: &mut Parts,
-    body: B,
-) -> Result<B, Response<Bytes>> {
-    let Some(ScopeSource::Async(scope)) = &config.scope else { return Ok(body) };
-    let (mut refusal, data) = match (scope.0)(head.clone()).await {
-        Ok(extensions) => {
-            head.extensions.extend(extensions);
-            return Ok(body);
-        }
-        Err(mut refusal) => {
-            if config.preset.is_grpc() {
-                grpc::refuse_caller(&mut refusal);
-            }
-            refusal.into_parts()
-        }
-    };
-    observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
-    discard(head, pin!(body), config.request_limit).await;
-    // Another idempotency layer around this one must not store it.
-    refusal.extensions.insert(Outcome::NothingDone);
-    let data = frame(&mut refusal, data, head.method == Method::HEAD);
-    Err(Response::from_parts(refusal, data))
 }

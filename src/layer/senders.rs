@@ -1,25 +1,16 @@
 //! The options for senders with rules of their own: keys in the body, webhooks, forms and other protocols.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Method, header, request};
+use http::request;
 
 use crate::{
-    key::{self, Scope},
-    layer::{
-        IdempotencyLayer,
-        config::REQUEST_LIMIT,
-        fingerprinter::Fingerprinter,
-        key_source::{KeySource, Place},
-        preset::Preset,
-    },
+    key::Scope,
+    layer::{IdempotencyLayer, caller::ScopeSource, key_source::KeySource, preset::Preset, rules::Deliveries},
     observe,
     run::Function,
 };
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-const MIB: usize = 1024 * 1024;
 
 /// Keys in the body, and presets for senders with rules of their own. The [guide](crate::guide::senders) has more
 /// examples.
@@ -36,11 +27,9 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the source is a header that `key_headers` would refuse.
     #[must_use]
     #[track_caller]
-    pub fn key_source(mut self, source: KeySource) -> Self {
-        if let Place::Header(name) = &source.place {
-            self = self.key_headers([name.clone()]);
-        }
-        self.set(|config| config.key_source = Some(source))
+    pub fn key_source(self, source: KeySource) -> Self {
+        source.check();
+        self.change(|options| options.own.set_key_source(source))
     }
 
     /// Sets the layer up to receive webhooks. Default: no preset.
@@ -84,7 +73,7 @@ impl<S> IdempotencyLayer<S> {
     ///   [`request_limit`](Self::request_limit) to 2 MiB.
     ///
     /// Options that you set afterwards take precedence. The exception is a fingerprinter that sets only
-    /// [`semantic`](Fingerprinter::semantic), which is ignored, because it would refuse redeliveries that the preset
+    /// [`semantic`](crate::Fingerprinter::semantic), which is ignored, because it would refuse redeliveries that the preset
     /// accepts.
     ///
     /// # Panics
@@ -94,20 +83,15 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn webhook(
-        mut self,
+        self,
         scope: impl Into<Scope>,
         id: KeySource,
         verify: impl Fn(&request::Parts, &Bytes) -> bool + Send + Sync + 'static,
     ) -> Self {
         let scope = scope.into();
         assert!(!scope.is_empty(), "a webhook needs a scope that names its sender and endpoint");
-        self.engine_mut().policy.wait.get_or_insert(Duration::from_secs(10));
-        self.preset(Preset::Webhook(Function(Arc::new(verify)), scope.clone()))
-            .own_records(35 * DAY, move |_| Some(scope.clone()))
-            .default_request_limit(2 * MIB)
-            .methods([Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
-            .key_source(id)
-            .fingerprint(Fingerprinter::nothing())
+        id.check();
+        self.preset(Preset::Webhook(Deliveries { verify: Function(Arc::new(verify)), endpoint: scope }, id))
     }
 
     /// Sets the layer up for the Agentic Commerce Protocol. `caller` is a [`scope`](Self::scope) function. Default: no
@@ -115,15 +99,17 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// * Each POST needs an `Idempotency-Key`, which is taken as it is and repeated in the response.
     /// * A key belongs to a caller and a path. Its scope is the path, a space and the caller.
-    /// * Only the [meaning of the body](Fingerprinter::semantic_body) is compared. A mismatch gets 422.
+    /// * Only the [meaning of the body](crate::Fingerprinter::semantic_body) is compared. A mismatch gets 422.
     /// * Refusals are the protocol's flat JSON errors.
+    /// * A 400, 415 or 422 is stored even with [`recommended`](Self::recommended), because the protocol requires the
+    ///   first response for an equal body. So a corrected request needs a new key.
     /// * No 5xx is stored, so a retry runs. Except after a 503, the retry sees that it is attempt 2 and needs the same
     ///   body, because the first run may have charged. Respond with
     ///   [`Outcome::NothingDone`](crate::Outcome::NothingDone) to free the key for any body.
     /// * The [`retention`](Self::retention) is raised to 24 h.
     ///
     /// Options that you set afterwards take precedence. The exception is a fingerprinter that sets only
-    /// [`semantic`](Fingerprinter::semantic), which is ignored, because it would refuse retries that the preset
+    /// [`semantic`](crate::Fingerprinter::semantic), which is ignored, because it would refuse retries that the preset
     /// accepts.
     ///
     /// # Panics
@@ -132,12 +118,7 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn agentic_commerce(self, caller: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
-        self.preset(Preset::AgenticCommerce)
-            .own_records(DAY, caller)
-            .require_key()
-            .methods([Method::POST])
-            .key_source(KeySource::header(key::HEADERS[0].clone()))
-            .fingerprint(Fingerprinter::new().semantic_body())
+        self.preset(Preset::AgenticCommerce(ScopeSource::Head(Function(Arc::new(caller)))))
     }
 
     /// Sets the layer up for a gRPC server, such as tonic. The key is the metadata entry `idempotency-key`. Default: no
@@ -157,8 +138,7 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn grpc(self) -> Self {
-        // Five bytes precede each message.
-        self.preset(Preset::Grpc).default_request_limit(4 * MIB + 5)
+        self.preset(Preset::Grpc)
     }
 
     /// Sets the layer up for HTML forms that have their key in the hidden field with this name. It includes
@@ -182,38 +162,16 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn form(self, field: &str) -> Self {
-        self.preset(Preset::Form)
-            .recommended()
-            .key_source(KeySource::form(field))
-            .require_key()
-            .default_request_limit(2 * MIB)
-            .set(|config| config.not_replayed.retain(|name| name != header::SET_COOKIE))
+        self.preset(Preset::Form(KeySource::form(field)))
     }
 
     #[track_caller]
     fn preset(self, preset: Preset) -> Self {
-        assert!(self.shared.config.preset.is_none(), "a layer can have only one preset");
-        self.set(|config| config.preset = preset)
-    }
-
-    /// Changes the limit unless the user has.
-    fn default_request_limit(self, bytes: usize) -> Self {
-        if self.shared.config.request_limit == REQUEST_LIMIT { self.request_limit(bytes) } else { self }
-    }
-
-    /// For a preset that says whose keys these are, which responses are stored, and for how long.
-    fn own_records(
-        self,
-        least_retention: Duration,
-        scope: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static,
-    ) -> Self {
-        let retention = self.shared.engine.policy.retention.max(least_retention);
-        let has_scope = self.shared.config.scope.is_some();
-        let layer = self.scope(scope).retention(retention);
-        let layer = layer.set(|config| (config.outcome, config.has_replaced_scope) = (None, has_scope));
+        assert!(self.shared.options.preset.is_none(), "a layer can have only one preset");
+        let layer = self.change(|options| options.set_preset(preset));
         // If the subscriber is installed later, the first request warns.
-        if has_scope && observe::is_heard() {
-            layer.shared.warn_of_replaced_scope();
+        if observe::is_heard() {
+            layer.shared.warnings.of_replaced_scope(&layer.shared.rules);
         }
         layer
     }

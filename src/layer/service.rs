@@ -15,7 +15,7 @@ use pin_project_lite::pin_project;
 use tower::{BoxError, Service};
 
 use crate::{
-    layer::{body::Body, config::Shared, framing::has, guard::guard, preset::Echo},
+    layer::{body::Body, framing::has, guard::guard, rules::Echo, shared::Shared},
     observe,
     task::{MustFinish, RunToEndFuture},
 };
@@ -73,9 +73,9 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let config = &self.shared.config;
-        if !config.guards(request.method().as_str(), |name| has(request.headers(), name)) {
-            self.shared.warn_of_keyless(request.method().as_str());
+        let rules = &self.shared.rules;
+        if !rules.guards(request.method().as_str(), |name| has(request.headers(), name)) {
+            self.shared.warnings.of_keyless(&self.shared.rules, request.method().as_str());
             return ResponseFuture { kind: Kind::Bypassed { future: self.inner.call(request.map(Body::passed)) } };
         }
         // The service that is ready handles this request, and its clone, which is not ready, stays.
@@ -84,7 +84,7 @@ where
         let (mut head, body) = request.into_parts();
         // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
         let must_finish = head.extensions.remove::<MustFinish>().unwrap_or(MustFinish::OWN);
-        let echo = config.preset.echo(&head.headers);
+        let echo = rules.echo(&head.headers);
         let guarded = guard(Arc::clone(&self.shared), ready, Box::new(head), body, must_finish.clone());
         ResponseFuture {
             kind: Kind::Guarded { future: RunToEndFuture::new(observe::request(guarded), must_finish), echo },

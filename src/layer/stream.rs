@@ -26,8 +26,9 @@ use crate::{
     layer::{
         body::{Body, Piece, without_marker},
         capture::{Flow, SHORT},
-        config::Shared,
-        outcome::{StatusOnly, meaning},
+        finality::meaning,
+        outcome::StatusOnly,
+        shared::Shared,
     },
     observe,
     response::StoredResponse,
@@ -42,7 +43,7 @@ where
     B::Error: Into<BoxError>,
 {
     if run.has_ended() {
-        shared.warn_of_only_status(run.id(), head);
+        shared.warnings.of_only_status(&shared.rules, run.id(), head);
     } else {
         observe::set_outcome(observe::Outcome::Streaming);
     }
@@ -62,7 +63,7 @@ where
             if !is_all && let Some(data) = last.take() {
                 client.give(data, &mut run, patience(&flow, &shared)).await;
             }
-            let frame = next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.config.stream_grace_period);
+            let frame = next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.rules.stream_grace_period);
             let frame = match run.supervise(frame).await.unwrap_or_else(|| Err("the run took too long".into())) {
                 Ok(Some(frame)) => without_marker(frame),
                 Ok(None) => break Ok(()),
@@ -92,15 +93,15 @@ where
         match end {
             _ if run.has_ended() => {}
             Ok(()) => {
-                let unstored = match shared.depends_on_trailers(flow.trailers.as_deref()) {
-                    true => shared.unstored_by_trailers(&head, flow.trailers.as_deref(), &run).await,
+                let unstored = match shared.rules.depends_on_trailers(flow.trailers.as_deref()) {
+                    true => shared.rules.unstored_by_trailers(&head, flow.trailers.as_deref(), &run).await,
                     false => None,
                 };
-                let keep = shared.config.is_replayed(&head.headers);
+                let keep = shared.rules.is_replayed(&head.headers);
                 let record = flow.record.filter(|_| !StatusOnly::is_in(&head.extensions));
                 let whole = record.map(|record| record.finish(flow.trailers.as_deref(), &keep));
                 if whole.is_none() {
-                    shared.warn_of_only_status(run.id(), &head);
+                    shared.warnings.of_only_status(&shared.rules, run.id(), &head);
                 }
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
                 let report = Report::new(Ending::Complete(stored), meaning(&head, flow.trailers.as_deref()));
@@ -112,7 +113,7 @@ where
             // Only the client's leaving has ended this run, and that must not make the handler run twice. The other
             // policies rerun nothing unasked.
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
-                shared.warn_of_only_status(run.id(), &head);
+                shared.warnings.of_only_status(&shared.rules, run.id(), &head);
                 let cut_off = Ending::Complete(StoredResponse::not_replayable(status));
                 let _ = run.end(Report::new(cut_off, Meaning::Success)).await;
             }
@@ -136,7 +137,7 @@ where
 /// Returns how long the work waits for a client that has stopped reading. What is not recorded may fill no memory, so it
 /// waits without a limit.
 fn patience<B>(flow: &Flow<B>, shared: &Shared) -> Duration {
-    if flow.record.is_some() { shared.default_response_time() } else { Duration::MAX }
+    if flow.record.is_some() { shared.rules.stream_patience } else { Duration::MAX }
 }
 
 /// The end of a stream that has outlived its client by the grace period.

@@ -127,6 +127,11 @@ pub(super) fn emit(event: &Event<'_>) {
             "a preset (`webhook` or `agentic_commerce`) has replaced the scope function that was set before it, so that \
              function neither separates nor checks callers. Set it after the preset, or give this route a layer of its own"
         ),
+        Event::CookiesReplayed => warn!(
+            target: TARGET,
+            "the list passed to `never_replay` lacks `Set-Cookie`, so cookies are stored and replayed, including those of \
+             a session. Unless you want that, add `Set-Cookie` to the list, or pass each name on its own"
+        ),
         Event::DeliveryRefused(name, detail) => warn!(
             target: TARGET,
             { idempotency.outcome = name, reason = detail },

@@ -97,6 +97,7 @@ pub(crate) fn emit(event: &Event<'_>) {
         | Event::StepLeftOut(..)
         | Event::TransactionMisused(_)
         | Event::ScopeReplaced
+        | Event::CookiesReplayed
         | Event::DeliveryRefused(..)
         | Event::DeliveryWithoutId
         | Event::EndpointsShareScope

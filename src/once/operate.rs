@@ -20,7 +20,10 @@ impl Once {
     /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the work is done, but its result
     /// is not a `T`.
     pub async fn status<T: DeserializeOwned>(&self, id: &RecordId) -> Result<KeyStatus<T>, StoreError> {
-        self.engine.status(id, |stored| serde_json::from_slice(&stored.body()).map_err(StoreError::rejected)).await
+        self.engine
+            .started()
+            .status(id, |stored| serde_json::from_slice(&stored.body()).map_err(StoreError::rejected))
+            .await
     }
 
     /// Stores a result for an abandoned key, after you have found out what its work did. Later calls get this result,
@@ -31,7 +34,7 @@ impl Once {
     /// Fails if the store does, or if the result cannot be written as JSON.
     pub async fn settle<T: Serialize + ?Sized>(&self, id: &RecordId, result: &T) -> Result<Settled, StoreError> {
         let json = serde_json::to_string(result).map_err(StoreError::rejected)?;
-        self.engine.settle(id, future::stored_result(json)).await
+        self.engine.started().settle(id, future::stored_result(json)).await
     }
 
     /// Frees an abandoned key, after you have found out that its work did nothing. The next call runs as attempt 1,
@@ -41,7 +44,7 @@ impl Once {
     ///
     /// Fails if the store does.
     pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.engine.release(id).await
+        self.engine.started().release(id).await
     }
 
     /// Waits until all work has ended and its results are stored, for at most `deadline`. Returns how many runs are
@@ -59,7 +62,7 @@ impl Once {
     ///
     /// See [`IdempotencyLayer::erase`](crate::IdempotencyLayer::erase).
     pub async fn erase(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.engine.erase(id).await
+        self.engine.started().erase(id).await
     }
 
     /// [Erases](Self::erase) each result of a scope, and counts the records that it leaves.
@@ -68,7 +71,7 @@ impl Once {
     ///
     /// See [`IdempotencyLayer::erase_scope`](crate::IdempotencyLayer::erase_scope).
     pub async fn erase_scope(&self, scope: &Scope) -> Result<Erased, StoreError> {
-        self.engine.erase_scope(scope).await
+        self.engine.started().erase_scope(scope).await
     }
 
     /// Removes the key of finished work, so **the next call runs it again**, as attempt 1 and with all its steps.
@@ -77,6 +80,6 @@ impl Once {
     ///
     /// See [`IdempotencyLayer::forget`](crate::IdempotencyLayer::forget).
     pub async fn forget(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.engine.forget(id).await
+        self.engine.started().forget(id).await
     }
 }

@@ -6,7 +6,10 @@ use serde_core::Serialize;
 use tower::BoxError;
 
 use super::{Once, future::stored_result};
-use crate::run::{Attempt, EngineMut, OnAbandoned, OnOutage, Recovery};
+use crate::{
+    options::{SetUp, checked},
+    run::{Attempt, OnAbandoned, OnOutage, Recovery},
+};
 
 /// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
 impl Once {
@@ -19,11 +22,23 @@ impl Once {
     ///   same time.
     /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
     ///   work](crate::guide::recovery) that nobody repeats, whose records are kept for at least seven days. Both tasks
-    ///   end when this `Once` and its clones are dropped.
+    ///   begin with the first call, and end when this `Once` and its clones are dropped. If no call comes, the search
+    ///   begins by itself within a minute.
     #[must_use]
-    pub fn recommended(mut self) -> Self {
-        EngineMut(&mut self.engine).recommend();
-        self
+    pub fn recommended(self) -> Self {
+        self.change(|options| options.set_up = options.set_up.max(SetUp::Recommended))
+    }
+
+    /// Turns off the purge that [`recommended`](Self::recommended) runs in the background.
+    #[must_use]
+    pub fn without_purge(self) -> Self {
+        self.change(|options| options.without_purge = true)
+    }
+
+    /// Turns off the search for half-done work, so this `Once` neither reports nor [recovers](Self::recover) it.
+    #[must_use]
+    pub fn without_search(self) -> Self {
+        self.change(|options| options.without_search = true)
     }
 
     /// Sets a function that finishes or undoes half-done work if nobody repeats it. Default: none. See
@@ -37,20 +52,16 @@ impl Once {
     /// Panics if the name is blank.
     #[must_use]
     #[track_caller]
-    pub fn recover<T, F>(
-        mut self,
-        name: &str,
-        function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
-    ) -> Self
+    pub fn recover<T, F>(self, name: &str, function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static) -> Self
     where
         T: Serialize,
         F: Future<Output = Result<T, BoxError>> + Send + 'static,
     {
-        EngineMut(&mut self.engine).set_recovery(Recovery::new(name, move |attempt| {
+        let recovery = Recovery::new(checked::recover(name), move |attempt| {
             let result = function.clone()(attempt);
             async move { Ok(stored_result(serde_json::to_string(&result.await?)?)) }
-        }));
-        self
+        });
+        self.set(|options| &mut options.recover, recovery)
     }
 
     /// Sets how long half-done work waits to be repeated, before it is [recovered](Self::recover) or a warning is
@@ -61,17 +72,15 @@ impl Once {
     /// Panics if the time is below 100 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn recover_after(mut self, pause: Duration) -> Self {
-        EngineMut(&mut self.engine).policy.set_recover_after(pause);
-        self
+    pub fn recover_after(self, pause: Duration) -> Self {
+        self.set(|options| &mut options.recover_after, checked::recover_after(pause))
     }
 
     /// Limits how many calls [wait](Self::wait) at the same time. Further ones are refused at once. Default: no limit,
     /// or 1,000 with [`recommended`](Self::recommended).
     #[must_use]
-    pub fn max_waiters(mut self, waiters: usize) -> Self {
-        EngineMut(&mut self.engine).policy.max_waiters = Some(waiters);
-        self
+    pub fn max_waiters(self, waiters: usize) -> Self {
+        self.set(|options| &mut options.max_waiters, waiters)
     }
 
     /// Sets how long a crash can block a key. Default: 30 s.
@@ -81,9 +90,8 @@ impl Once {
     /// Panics if the lease is below 100 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn lease(mut self, term: Duration) -> Self {
-        EngineMut(&mut self.engine).policy.set_lease(term);
-        self
+    pub fn lease(self, term: Duration) -> Self {
+        self.set(|options| &mut options.lease, checked::lease(term))
     }
 
     /// Sets how long a result is kept. Make it longer than the time within which a message or job can come again.
@@ -94,9 +102,8 @@ impl Once {
     /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
     #[must_use]
     #[track_caller]
-    pub fn retention(mut self, retention: Duration) -> Self {
-        EngineMut(&mut self.engine).policy.set_retention(retention);
-        self
+    pub fn retention(self, retention: Duration) -> Self {
+        self.set(|options| &mut options.retention, checked::retention(retention))
     }
 
     /// Sets how long a call waits for the result while its work is running elsewhere.
@@ -109,9 +116,8 @@ impl Once {
     /// Panics if the wait is below 1 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn wait(mut self, longest: Duration) -> Self {
-        EngineMut(&mut self.engine).policy.set_wait(longest);
-        self
+    pub fn wait(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.wait, checked::wait(longest))
     }
 
     /// Drops work that runs for longer than this. Its run counts as interrupted. Default: no limit.
@@ -121,9 +127,8 @@ impl Once {
     /// Panics if the time is zero.
     #[must_use]
     #[track_caller]
-    pub fn run_timeout(mut self, longest: Duration) -> Self {
-        EngineMut(&mut self.engine).policy.set_run_timeout(longest);
-        self
+    pub fn run_timeout(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.run_timeout, checked::run_timeout(longest))
     }
 
     /// Sets the time limit for a single store call. Default: 5 s.
@@ -133,9 +138,8 @@ impl Once {
     /// Panics if the time is zero.
     #[must_use]
     #[track_caller]
-    pub fn store_timeout(mut self, longest: Duration) -> Self {
-        EngineMut(&mut self.engine).policy.set_store_timeout(longest);
-        self
+    pub fn store_timeout(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.store_timeout, checked::store_timeout(longest))
     }
 
     /// Limits how much work runs at the same time. Further calls are refused. Default: no limit.
@@ -145,9 +149,8 @@ impl Once {
     /// Panics if the number is 0 or above Tokio's `Semaphore::MAX_PERMITS`.
     #[must_use]
     #[track_caller]
-    pub fn max_runs(mut self, runs: usize) -> Self {
-        EngineMut(&mut self.engine).policy.set_max_runs(runs);
-        self
+    pub fn max_runs(self, runs: usize) -> Self {
+        self.set(|options| &mut options.max_runs, checked::max_runs(runs))
     }
 
     /// Limits the [steps](crate::Attempt::step) of one key. Default: 1000.
@@ -157,9 +160,8 @@ impl Once {
     /// Panics if the number is 0.
     #[must_use]
     #[track_caller]
-    pub fn max_steps(mut self, steps: usize) -> Self {
-        EngineMut(&mut self.engine).policy.set_max_steps(steps);
-        self
+    pub fn max_steps(self, steps: usize) -> Self {
+        self.set(|options| &mut options.max_steps, checked::max_steps(steps))
     }
 
     /// Sets the maximum size of a stored result, in bytes of JSON. Default: 1 MiB (1,048,576).
@@ -169,29 +171,25 @@ impl Once {
     /// Panics if the limit is above 1 GiB.
     #[must_use]
     #[track_caller]
-    pub fn response_limit(mut self, bytes: usize) -> Self {
-        EngineMut(&mut self.engine).policy.set_response_limit(bytes);
-        self
+    pub fn response_limit(self, bytes: usize) -> Self {
+        self.set(|options| &mut options.response_limit, checked::response_limit(bytes))
     }
 
     /// Refuses a call at once while its work is running elsewhere, instead of [waiting](Self::wait).
     #[must_use]
-    pub fn no_wait(mut self) -> Self {
-        EngineMut(&mut self.engine).policy.wait = Some(Duration::ZERO);
-        self
+    pub fn no_wait(self) -> Self {
+        self.set(|options| &mut options.wait, Duration::ZERO)
     }
 
     /// Sets what happens to a key after an interrupted run. Default: [`OnAbandoned::Rerun`].
     #[must_use]
-    pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
-        EngineMut(&mut self.engine).policy.abandoned = decision;
-        self
+    pub fn on_abandoned(self, decision: OnAbandoned) -> Self {
+        self.set(|options| &mut options.on_abandoned, decision)
     }
 
     /// Sets what happens to a call if the store is unavailable. Default: [`OnOutage::Refuse`].
     #[must_use]
-    pub fn on_outage(mut self, decision: OnOutage) -> Self {
-        EngineMut(&mut self.engine).policy.outage = decision;
-        self
+    pub fn on_outage(self, decision: OnOutage) -> Self {
+        self.set(|options| &mut options.on_outage, decision)
     }
 }

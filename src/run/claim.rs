@@ -147,7 +147,7 @@ impl Claimant {
 
     fn longest_wait(&self, contender: &Contender) -> Duration {
         let is_local = |owner| self.engine.executions.find(&self.id, owner).is_some_and(|run| run.is_running());
-        match (self.engine.policy.wait(), contender) {
+        match (self.engine.policy.wait, contender) {
             (Some(wait), _) => wait,
             (None, Contender::Owner(owner)) if self.waits_for_lease && !is_local(*owner) => {
                 self.owner_lease().min(LONGEST_LEASE_WAIT)

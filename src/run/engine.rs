@@ -1,19 +1,19 @@
 //! What the runs of one layer share in this process: the store, the policy and the list of executions.
 
 use std::{
-    ops::{Deref, DerefMut},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::sleep};
 
-use super::{Executions, OnAbandoned, Policy, Recovery, recovery::Search};
+use super::{Executions, OnAbandoned, Policy, recovery::Search};
 use crate::{
     observe,
-    purge::OwnedPurge,
+    purge::Purge,
     response::StoredResponse,
     store::{Store, StoreError, TransactionalStore},
+    task::Background,
     timeout::with_timeout,
 };
 
@@ -23,6 +23,9 @@ pub(super) const BACKLOG: usize = 1024;
 
 /// How many failed claims may wait to be freed. Each takes a task, but does not keep its request.
 const FAILED_CLAIMS: usize = 64 * BACKLOG;
+
+/// How long the search of an unused engine waits at most.
+const LONGEST_STANDBY: Duration = Duration::from_secs(60);
 
 /// What the runs of one layer and its clones share.
 #[derive(Debug, Clone)]
@@ -35,12 +38,13 @@ pub(crate) struct Engine {
     pub(super) backlog: Arc<Semaphore>,
     pub(super) failed_claims: Arc<Semaphore>,
     pub(super) freeing: Arc<Semaphore>,
-    purge: Option<Arc<OwnedPurge>>,
+    purge: Option<Arc<Background>>,
     search: Option<Arc<Search>>,
+    /// Set once the search knows this engine. A copy for a single run inherits that, so it is never added.
+    joined_search: OnceLock<()>,
+    /// The timer that starts the search if nothing uses this engine.
+    standby: Arc<Background>,
 }
-
-/// Changes the options of an engine. Its clones keep theirs.
-pub(crate) struct EngineMut<'a>(pub(crate) &'a mut Arc<Engine>);
 
 impl Engine {
     pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
@@ -56,30 +60,46 @@ impl Engine {
             freeing: room(BACKLOG),
             purge: None,
             search: None,
+            joined_search: OnceLock::new(),
+            standby: Arc::default(),
         }
     }
 
-    /// Applies the recommended set-up.
-    pub(crate) fn recommend(&mut self) {
-        if !self.policy.is_recommended && self.store.is_in_memory() {
-            observe::emit(&observe::Event::ForgetfulStore);
-        }
-        self.policy.is_recommended = true;
-        self.purge.get_or_insert_with(|| Arc::new(OwnedPurge::new(Arc::clone(&self.store))));
-        self.add_search();
-    }
-
-    pub(crate) fn set_recovery(&mut self, recovery: Recovery) {
-        self.policy.recovery = Some(recovery);
-        self.add_search();
-    }
-
-    fn add_search(&mut self) {
-        if self.store.as_inspect().is_some() {
-            self.search.get_or_insert_default();
-        } else {
+    /// Returns an engine with these rules. It shares the store and the runs with this one, and each background task that
+    /// both have.
+    pub(crate) fn with_policy(&self, policy: Policy) -> Arc<Self> {
+        let can_search = self.store.as_inspect().is_some();
+        if policy.searches && !self.policy.searches && !can_search {
             observe::emit(&observe::Event::UnlistedStore);
         }
+        if policy.expects_durable_store && !self.policy.expects_durable_store && self.store.is_in_memory() {
+            observe::emit(&observe::Event::ForgetfulStore);
+        }
+        let engine = Arc::new(Self {
+            purge: policy.purges.then(|| self.purge.clone().unwrap_or_default()),
+            search: (policy.searches && can_search).then(|| self.search.clone().unwrap_or_default()),
+            joined_search: OnceLock::new(),
+            standby: Arc::default(),
+            policy,
+            ..self.clone()
+        });
+        if engine.search.is_some() && engine.policy.searches_unused {
+            engine.stand_by();
+        }
+        engine
+    }
+
+    /// Starts the search after a while, because no work may come after a crash. What that crash has left is not due any
+    /// sooner. An engine that the next setter replaces drops its timer, so no recovery runs under unfinished options.
+    fn stand_by(self: &Arc<Self>) {
+        let pause = self.policy.lease.min(self.policy.recover_after).min(LONGEST_STANDBY);
+        let engine = Arc::downgrade(self);
+        self.standby.keep_running(|| async move {
+            sleep(pause).await;
+            if let Some(engine) = engine.upgrade() {
+                engine.keep_searching();
+            }
+        });
     }
 
     /// Returns an engine for runs that are not retries, so no rule for retries applies. It keeps half-done records as long
@@ -91,11 +111,22 @@ impl Engine {
     }
 
     /// Starts the purge and the search for half-done work, if there are any and they are not running.
-    pub(crate) fn keep_tasks_running(&self) {
+    pub(crate) fn keep_tasks_running(self: &Arc<Self>) {
         if let Some(purge) = &self.purge {
-            purge.keep_running();
+            purge.keep_running(|| Purge::new(Arc::clone(&self.store)).forever());
         }
+        self.keep_searching();
+    }
+
+    /// Does the same for an operator's command, which may be the only use of this engine.
+    pub(crate) fn started(self: &Arc<Self>) -> &Self {
+        self.keep_tasks_running();
+        self
+    }
+
+    fn keep_searching(self: &Arc<Self>) {
         if let Some(search) = &self.search {
+            self.joined_search.get_or_init(|| search.add(self));
             search.keep_running();
         }
     }
@@ -128,29 +159,5 @@ impl Engine {
             self.policy.store_timeout.saturating_add(Duration::from_secs(bytes >> 20))
         };
         with_timeout(longest, operation, call)
-    }
-}
-
-impl Deref for EngineMut<'_> {
-    type Target = Engine;
-
-    fn deref(&self) -> &Engine {
-        self.0
-    }
-}
-
-impl DerefMut for EngineMut<'_> {
-    fn deref_mut(&mut self) -> &mut Engine {
-        Arc::make_mut(self.0)
-    }
-}
-
-/// The search has to know the final options, and has to begin without a request, because none may come after a crash.
-impl Drop for EngineMut<'_> {
-    fn drop(&mut self) {
-        if let Some(search) = &self.0.search {
-            search.add(self.0);
-        }
-        self.0.keep_tasks_running();
     }
 }

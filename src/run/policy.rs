@@ -1,6 +1,6 @@
-//! The options of runs, with their defaults and limits.
+//! The rules that the engine follows, and the choices among them that users can name.
 
-use std::{fmt, ops::RangeInclusive, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::Response;
@@ -12,28 +12,13 @@ use crate::{
     store::{Lease, RecordId},
 };
 
-/// The limits for a lease. A shorter one could not be renewed in time on a busy machine.
-const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=DAY;
-
-/// The limits for a wait.
-const WAITS: RangeInclusive<Duration> = Duration::from_millis(1)..=DAY;
-
-/// The shortest retention.
-const SHORTEST_RETENTION: Duration = Duration::from_secs(1);
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// The minimum time for which an abandoned record is kept.
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
 
 /// The minimum time for which a half-done record is kept, if a task searches for such records.
 pub(super) const SHORTEST_HALF_DONE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
-const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
-const RECOMMENDED_WAITERS: usize = 1000;
-
-/// The options that control runs.
+/// The rules for runs. The setters of the layer with the same names explain most of them.
 #[derive(Debug, Clone)]
 pub(crate) struct Policy {
     pub(crate) lease: Duration,
@@ -47,14 +32,22 @@ pub(crate) struct Policy {
     pub(crate) response_limit: usize,
     pub(crate) max_steps: usize,
     pub(crate) run_timeout: Option<Duration>,
-    /// Changes the defaults of the other options, so the order of the setters does not matter.
-    pub(crate) is_recommended: bool,
+    /// Whether a record has to show that its work has begun a step, also after a crash within that step.
+    pub(crate) tracks_half_done: bool,
+    /// Whether a store in memory is worth a warning.
+    pub(crate) expects_durable_store: bool,
+    /// Whether a background task removes expired records.
+    pub(crate) purges: bool,
+    /// Whether a background task searches for half-done work.
+    pub(crate) searches: bool,
+    /// Whether that search begins even if the engine is never used.
+    pub(crate) searches_unused: bool,
     pub(crate) recovery: Option<Recovery>,
     pub(crate) recover_after: Duration,
     /// Whether the runs under this policy are those of the recovery function.
-    pub(super) is_recovering: bool,
+    pub(crate) is_recovering: bool,
     /// How long a half-done record is kept, if that does not follow from the other options.
-    pub(super) unsettled: Option<Duration>,
+    pub(crate) unsettled: Option<Duration>,
 }
 
 impl Default for Policy {
@@ -71,7 +64,11 @@ impl Default for Policy {
             max_steps: 1000,
             run_timeout: None,
             response_limit: 1024 * 1024,
-            is_recommended: false,
+            tracks_half_done: false,
+            expects_durable_store: false,
+            purges: false,
+            searches: false,
+            searches_unused: false,
             recovery: None,
             recover_after: Duration::from_secs(5 * 60),
             is_recovering: false,
@@ -81,75 +78,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    #[track_caller]
-    pub(crate) fn set_lease(&mut self, term: Duration) {
-        assert!(LEASES.contains(&term), "a lease must be from 100 ms to 24 h, not {term:?}");
-        self.lease = term;
-    }
-
-    #[track_caller]
-    pub(crate) fn set_retention(&mut self, retention: Duration) {
-        assert!(retention >= SHORTEST_RETENTION, "a retention must be at least 1 s, not {retention:?}");
-        self.retention = retention;
-    }
-
-    #[track_caller]
-    pub(crate) fn set_wait(&mut self, longest: Duration) {
-        assert!(WAITS.contains(&longest), "a wait must be from 1 ms to 24 h, not {longest:?}");
-        self.wait = Some(longest);
-    }
-
-    #[track_caller]
-    pub(crate) fn set_response_limit(&mut self, bytes: usize) {
-        assert!(bytes <= 1 << 30, "a response limit must be at most 1 GiB, not {bytes} bytes");
-        self.response_limit = bytes;
-    }
-
-    #[track_caller]
-    pub(crate) fn set_store_timeout(&mut self, longest: Duration) {
-        assert!(!longest.is_zero(), "the store timeout must be above zero");
-        self.store_timeout = longest;
-    }
-
-    #[track_caller]
-    pub(crate) fn set_max_runs(&mut self, runs: usize) {
-        assert!(
-            (1..=Semaphore::MAX_PERMITS).contains(&runs),
-            "max_runs must be from 1 to Semaphore::MAX_PERMITS, not {runs}"
-        );
-        self.max_runs = Some(Arc::new(Semaphore::new(runs)));
-    }
-
-    #[track_caller]
-    pub(crate) fn set_max_steps(&mut self, steps: usize) {
-        assert!(steps > 0, "max_steps must be at least 1");
-        self.max_steps = steps;
-    }
-
-    #[track_caller]
-    pub(crate) fn set_run_timeout(&mut self, longest: Duration) {
-        assert!(!longest.is_zero(), "the run timeout must be above zero");
-        self.run_timeout = Some(longest);
-    }
-
-    #[track_caller]
-    pub(crate) fn set_recover_after(&mut self, pause: Duration) {
-        assert!(LEASES.contains(&pause), "recover_after must be from 100 ms to 24 h, not {pause:?}");
-        self.recover_after = pause;
-    }
-
-    /// Returns whether a record has to show that its work has begun a step, also after a crash within that step.
     pub(super) fn tracks_half_done(&self) -> bool {
-        self.is_recommended || self.recovery.is_some()
-    }
-
-    /// Returns how long a retry waits for the first response.
-    pub(crate) fn wait(&self) -> Option<Duration> {
-        self.wait.or_else(|| self.is_recommended.then(|| self.lease + RECOMMENDED_MARGIN))
-    }
-
-    pub(crate) fn max_waiters(&self) -> usize {
-        self.max_waiters.unwrap_or(if self.is_recommended { RECOMMENDED_WAITERS } else { usize::MAX })
+        self.tracks_half_done
     }
 
     /// Returns the lease of a claim. It allows for a crash after a receipt, which changes no lease.

@@ -40,12 +40,10 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    #[track_caller]
     pub(crate) fn new<F>(name: &str, function: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<StoredResponse, BoxError>> + Send + 'static,
     {
-        assert!(!name.trim().is_empty(), "`recover` needs a name for the kind of work, such as \"payments\"");
         let owner = Digest::of(name.as_bytes()).digits(16).into();
         Self { owner, function: Function(Arc::new(move |attempt| Box::pin(function(attempt)))) }
     }

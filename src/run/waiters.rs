@@ -61,7 +61,7 @@ impl Waiters {
 impl Place {
     /// Counts this retry as waiting. Returns `false` if there is no room for it.
     pub(super) fn enter(&mut self, engine: &Engine) -> bool {
-        let (count, most) = (&engine.executions.waiters.count, engine.policy.max_waiters());
+        let (count, most) = (&engine.executions.waiters.count, engine.policy.max_waiters.unwrap_or(usize::MAX));
         if self.count.is_none() && count.fetch_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok() {
             self.count = Some(Arc::clone(count));
         }

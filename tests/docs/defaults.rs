@@ -31,9 +31,9 @@ fn setters() -> BTreeMap<String, String> {
         Some((name.split('<').next()?.to_owned(), default.to_owned()))
     };
     [
-        "src/layer/options/requests.rs",
-        "src/layer/options/responses.rs",
-        "src/layer/options/runs.rs",
+        "src/layer/setters/requests.rs",
+        "src/layer/setters/responses.rs",
+        "src/layer/setters/runs.rs",
         "src/layer/recovery.rs",
         "src/layer/scope.rs",
         "src/layer/senders.rs",
@@ -81,12 +81,11 @@ fn the_guide_lists_every_option_and_no_other() {
 #[test]
 fn every_documented_default_is_the_real_one() {
     let (layer, setters) = (Layer::new(MemoryStore::new()), setters());
-    let defaults = format!("{layer:?}");
+    let (defaults, recommended) = (format!("{layer:?}"), format!("{:?}", layer.clone().recommended()));
     assert_ne!(format!("{:?}", layer.clone().lease(Duration::from_secs(7))), defaults, "`Debug` shows the options");
     for (option, value) in table() {
         if let Some(explicit) = set(layer.clone(), &option, &value) {
-            // The layer also notes that the fingerprint was chosen, so `recommended` keeps it.
-            let explicit = format!("{explicit:?}").replace("has_own_fingerprint: true", "has_own_fingerprint: false");
+            let explicit = format!("{explicit:?}");
             assert_eq!(explicit, defaults, "the default of {option} is not {value}");
             // The setter of `fingerprint` spells out what its default covers.
             let agrees = option == "fingerprint" || setters[&option].starts_with(&value);
@@ -101,10 +100,11 @@ fn every_documented_default_is_the_real_one() {
             ("recover", "none") if defaults.contains(" recovery: None") => continue,
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
-            // `http::stream_ends` measures it.
-            ("response_time", "30 s, or a shorter lease") => "None",
-            // `Debug` cannot show a function. The tests of each refusal check this default.
-            ("rejection_response", "problem documents") => continue,
+            ("response_time", "30 s, or a shorter lease") => "30s",
+            ("rejection_response", "problem documents") => "None",
+            ("without_purge" | "without_search", "not set") if recommended.contains("purges: true, searches: true") => {
+                continue;
+            }
             _ => panic!("`set` cannot check that the default of {option} is {value}"),
         };
         assert!(defaults.contains(&format!(" {option}: {field}")), "the default of {option} is not {value}");

@@ -41,7 +41,7 @@ async fn the_gauges_show_the_number_of_half_done_records_and_the_age_of_the_olde
     for key in 1..RECORDS {
         send(&key.to_string()).await;
     }
-    let _searching = layer().recommended();
+    let _searching = tower::Layer::layer(&layer().recommended(), ());
     let (records, oldest) = gauges().await;
     assert_eq!(records, RECORDS);
     assert!((AGE..AGE + Duration::from_secs(121)).contains(&oldest), "{oldest:?}");

@@ -8,6 +8,7 @@ use crate::support::log::Log;
 const OVER_STEPS: [&str; 3] = ["WARN", "stored over finished steps", "Outcome::Interrupted"];
 const DENIAL: [&str; 3] = ["WARN", "401 or 403 was stored", "scope_from"];
 const REPLACED: [&str; 3] = ["WARN", "replaced the scope function", "after the preset"];
+const COOKIES: [&str; 3] = ["WARN", "`never_replay`", "`Set-Cookie`"];
 
 fn plain() -> IdempotencyLayer<MemoryStore> {
     IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("anna".into()))
@@ -80,4 +81,34 @@ async fn a_scope_function_that_a_webhook_has_replaced_is_logged_once() {
     }
     let _at_start_up = in_memory().webhook("anna", id(), |_, _| true);
     assert_eq!(log.lines(&REPLACED).len(), 2);
+}
+
+#[tokio::test]
+async fn a_list_that_replays_cookies_is_logged_once() {
+    use http::header::{ETAG, SET_COOKIE};
+
+    for (layer, expected) in [
+        (plain().never_replay([ETAG]), 1),
+        (plain().never_replay([ETAG, SET_COOKIE]), 0),
+        (plain().never_replay([ETAG]).never_replay(SET_COOKIE), 0),
+        (plain().never_replay(ETAG), 0),
+        // A form replays its cookies on purpose.
+        (plain().form("key").never_replay([ETAG]), 0),
+    ] {
+        let (log, _guard) = Log::start();
+        let apps = [responding(layer.clone(), false), responding(layer, false)];
+        assert_eq!(log.lines(&COOKIES).len(), expected, "at start-up");
+        for app in &apps {
+            pay(app, "201").await;
+        }
+        assert_eq!(log.lines(&COOKIES).len(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_subscriber_that_comes_late_hears_of_replayed_cookies_with_the_first_request() {
+    let app = responding(plain().never_replay([]), false);
+    let (log, _guard) = Log::start();
+    pay(&app, "201").await;
+    assert_eq!(log.lines(&COOKIES).len(), 1);
 }

@@ -151,3 +151,18 @@ async fn a_result_of_another_type_is_an_error_and_not_a_missing_step() {
     sleep(10 * MINUTE).await;
     assert_eq!(pay(&layer, "k").await, (200, "true None".to_owned()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn never_replay_applies_to_the_response_of_the_function_in_either_order() {
+    let recovering = |layer: IdempotencyLayer<MemoryStore>| {
+        let response = || Response::builder().header("etag", "1").header("location", "/orders/7");
+        layer.recover("payments", async move |_| Ok(response().body("".into())?))
+    };
+    let (new, etag) = (|| layer(MemoryStore::new()), || http::header::ETAG);
+    for layer in [recovering(new().never_replay(etag())), recovering(new()).never_replay(etag())] {
+        pay(&layer, "k").await;
+        sleep(10 * MINUTE).await;
+        let KeyStatus::Completed(stored) = layer.status(&id("k")).await.unwrap() else { panic!("not recovered") };
+        assert_eq!(["etag", "location"].map(|name| stored.headers().contains_key(name)), [false, true]);
+    }
+}

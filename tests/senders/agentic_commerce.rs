@@ -138,3 +138,13 @@ async fn a11_writes_commit_with_the_record_and_a_retry_resumes_after_its_steps()
         assert_eq!((charges.total(), sqlite::number(&pool, "select count(*) from orders").await), (1, orders));
     }
 }
+
+/// Sections 6.2 and 6.3 leave no room for a correction: headers do not count, and an equal body gets the first response.
+#[tokio::test]
+async fn a12_a_refusal_is_replayed_also_in_the_recommended_set_up() {
+    let shop = Shop::open(layer().agentic_commerce(caller).recommended()).await;
+    assert_eq!(shop.post(&[KEY, (JSON.0, "text/plain"), ("x-status", "415")], "{}").await.status, 415);
+    let corrected = shop.post(&[KEY, JSON], "{}").await;
+    assert!(corrected.is_replay() && corrected.status == 415, "{corrected:?}");
+    assert_error(&shop.post(&[KEY, JSON], "[]").await, 422, "idempotency_conflict");
+}

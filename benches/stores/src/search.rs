@@ -24,7 +24,7 @@ use crate::{
     store,
 };
 
-/// A search begins a second after its layer was created.
+/// The time in which the connections open and the search gets under way.
 const WARM_UP: Duration = Duration::from_millis(1100);
 
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
@@ -40,7 +40,11 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
     for round in 0..options.rounds {
         // The store grows, so the two take turns at being first.
         for case in [round % 2, 1 - round % 2] {
-            let _search = (case == 1).then(|| Once::new(Arc::clone(&store)).recover("bench", async |_| Ok(())));
+            let search = (case == 1).then(|| Once::new(Arc::clone(&store)).recover("bench", async |_| Ok(())));
+            if let Some(search) = &search {
+                // The first call starts the search.
+                let _ = search.status::<()>(&search.key("bench", "none").id()?).await?;
+            }
             send(&app, options.connections, WARM_UP).await?;
             cases[case].1.push(Measured::of(process::id(), send(&app, options.connections, options.time())).await?);
         }

@@ -25,7 +25,7 @@ use super::{
     errors::{self, Origin},
 };
 use crate::{
-    layer::{body::Body, config::Shared, guard::guard, outcome::Outcome, scope::Caller, upload::discard},
+    layer::{body::Body, caller::Caller, guard::guard, outcome::Outcome, shared::Shared, upload::discard},
     observe,
     reject::Rejection,
     run::Attempt,
@@ -64,14 +64,14 @@ where
         Ok(head) => head,
         Err(error) => return Ok(request.error_response(ErrorBadRequest(error))),
     };
-    let mut echo = shared.config.preset.echo(&head.headers);
+    let mut echo = shared.rules.echo(&head.headers);
     let upload = Upload::take(&mut request);
     match shared.actix_caller(request.request()).await {
         Ok(None) => {}
         Ok(Some(scope)) => drop(head.extensions.insert(Caller(scope))),
         Err(error) => {
             observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
-            discard(&head, pin!(upload), shared.config.request_limit).await;
+            discard(&head, pin!(upload), shared.rules.request_limit).await;
             let mut refusal = request.error_response(error);
             convert::insert_headers(refusal.response_mut(), echo.add_to(Response::new(())).headers());
             // Another idempotency layer around this one must not store it.
@@ -114,7 +114,7 @@ where
 fn refusal_at_shutdown(shared: &Shared) -> Option<Response<Bytes>> {
     shared.is_stopping.load(Ordering::SeqCst).then(|| {
         observe::set_outcome(observe::Outcome::Refused(Rejection::TooManyRuns.name()));
-        let mut response = shared.config.refuse(&Rejection::TooManyRuns, None);
+        let mut response = shared.rules.refuse(&Rejection::TooManyRuns, None);
         response.extensions_mut().insert(Outcome::NothingDone);
         response
     })
@@ -155,7 +155,7 @@ where
                     }
                     (response, Ok(ServiceResponse::new(request, head)))
                 }
-                Err(error) if handler.shared.engine.policy.is_recommended => {
+                Err(error) if handler.shared.rules.stores_service_errors => {
                     let (response, error) = errors::as_response(error)?;
                     (response.map(Produced::Whole), Err(error))
                 }

@@ -3,24 +3,14 @@
 use std::{fmt::Display, sync::Arc};
 
 use actix_web::{Error, FromRequest, HttpRequest};
-use futures_util::future::{FutureExt, LocalBoxFuture};
+use futures_util::future::FutureExt;
 
 use crate::{
     key::Scope,
-    layer::{IdempotencyLayer, config::Shared, scope::ScopeSource},
+    layer::{IdempotencyLayer, caller::ScopeSource, shared::Shared},
     run::Function,
     store::Store,
 };
-
-/// A scope function that needs actix-web.
-#[derive(Debug, Clone)]
-pub(crate) enum ActixScope {
-    Request(Function<OfRequest>),
-    Extractor(Function<Extract>),
-}
-
-type OfRequest = dyn Fn(&HttpRequest) -> Option<Scope> + Send + Sync;
-type Extract = dyn Fn(&HttpRequest) -> LocalBoxFuture<'static, Result<Scope, Error>> + Send + Sync;
 
 /// The scope in [actix-web](crate::guide::actix).
 impl<S: Store> IdempotencyLayer<S> {
@@ -57,10 +47,10 @@ impl<S: Store> IdempotencyLayer<S> {
         Id: Display,
     {
         let scope = Arc::new(scope);
-        self.scope_source(ScopeSource::Actix(ActixScope::Extractor(Function(Arc::new(move |request| {
+        self.scope_source(ScopeSource::ActixExtractor(Function(Arc::new(move |request| {
             let (caller, scope) = (E::extract(request), Arc::clone(&scope));
             async move { Ok(Scope::new(scope(caller.await.map_err(Into::into)?).to_string())) }.boxed_local()
-        })))))
+        }))))
     }
 
     /// Sets the owner of a key as [`scope`](Self::scope) does, from actix-web's own request and its extensions.
@@ -69,27 +59,17 @@ impl<S: Store> IdempotencyLayer<S> {
     /// with 401.
     #[must_use]
     pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
-        self.scope_source(ScopeSource::Actix(ActixScope::Request(Function(Arc::new(scope)))))
+        self.scope_source(ScopeSource::ActixRequest(Function(Arc::new(scope))))
     }
 }
 
 impl Shared {
     /// Returns what a scope function for actix-web says about a request, or the application's refusal.
     pub(super) async fn actix_caller(&self, request: &HttpRequest) -> Result<Option<Scope>, Error> {
-        match &self.config.scope {
-            Some(ScopeSource::Actix(ActixScope::Request(scope))) => Ok((scope.0)(request)),
-            Some(ScopeSource::Actix(ActixScope::Extractor(scope))) => (scope.0)(request).await.map(Some),
+        match &self.rules.scope {
+            Some(ScopeSource::ActixRequest(scope)) => Ok((scope.0)(request)),
+            Some(ScopeSource::ActixExtractor(scope)) => (scope.0)(request).await.map(Some),
             _ => Ok(None),
         }
-    }
-
-    #[track_caller]
-    pub(in crate::layer) fn check_without_actix(&self) {
-        let Some(ScopeSource::Actix(scope)) = &self.config.scope else { return };
-        assert!(
-            matches!(scope, ActixScope::Request(_)) && !self.engine.policy.is_recommended,
-            "the scope of this layer needs a request of actix-web, so it would refuse every request here. Use \
-             `scope_from` (axum), `scope_async` or `scope`"
-        );
     }
 }

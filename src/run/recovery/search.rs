@@ -6,7 +6,7 @@ use std::{
 };
 
 use tokio::{
-    sync::Semaphore,
+    sync::{Notify, Semaphore},
     time::{Instant, sleep, timeout},
 };
 
@@ -29,8 +29,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const REST: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(5);
 
-/// The pause before the first search. The last options of a layer are set in the meantime.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// The longest pause between two searches.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// How many recoveries of one search run at the same time.
@@ -42,17 +41,21 @@ const REMINDER: Duration = Duration::from_secs(60 * 60);
 /// One search for a layer and all that were made from it. It ends when this is dropped.
 #[derive(Debug, Default)]
 pub(in crate::run) struct Search {
-    engines: Engines,
+    engines: Arc<Engines>,
     task: Background,
 }
 
 /// The engines that share a search. Each can have options and a function of its own.
-#[derive(Debug, Default, Clone)]
-struct Engines(Arc<Mutex<Vec<Weak<Engine>>>>);
+#[derive(Debug, Default)]
+struct Engines {
+    list: Mutex<Vec<Weak<Engine>>>,
+    /// Ends the pause of the search, which may have passed over the records of that owner.
+    has_new_owner: Notify,
+}
 
 /// The state of the task.
 struct Searcher {
-    engines: Engines,
+    engines: Arc<Engines>,
     turns: Arc<Semaphore>,
     /// Whether all turns were taken for so long that this search no longer waits for one.
     is_stuck: bool,
@@ -63,14 +66,18 @@ struct Searcher {
 
 impl Search {
     pub(in crate::run) fn add(&self, engine: &Arc<Engine>) {
+        let is_new = engine.policy.recovery.as_ref().is_some_and(|own| self.engines.owning(&own.owner).is_none());
         let mut engines = self.engines.lock();
         engines.retain(|other| other.strong_count() > 0);
         engines.push(Arc::downgrade(engine));
+        if is_new {
+            self.engines.has_new_owner.notify_waiters();
+        }
     }
 
     pub(in crate::run) fn keep_running(&self) {
         self.task.keep_running(|| {
-            let (engines, turns) = (self.engines.clone(), Arc::new(Semaphore::new(RECOVERIES)));
+            let (engines, turns) = (Arc::clone(&self.engines), Arc::new(Semaphore::new(RECOVERIES)));
             Searcher { engines, turns, is_stuck: false, found: HalfDone::default(), overdue: 0 }.go_on()
         });
     }
@@ -79,7 +86,7 @@ impl Search {
 impl Engines {
     // No code of the user runs under the lock.
     fn lock(&self) -> MutexGuard<'_, Vec<Weak<Engine>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn all(&self) -> Vec<Arc<Engine>> {
@@ -101,8 +108,9 @@ impl Engines {
 impl Searcher {
     async fn go_on(mut self) {
         let (gauges, mut warned) = (HalfDoneGauges::new(), None::<(u64, Instant)>);
-        sleep(FIRST_PAUSE).await;
+        let engines = Arc::clone(&self.engines);
         loop {
+            let has_new_owner = engines.has_new_owner.notified();
             // A failed call of the store is logged, and the gauges keep their values.
             if self.search().await.is_ok() {
                 gauges.set(self.found);
@@ -113,7 +121,7 @@ impl Searcher {
                     observe::emit(&Event::HalfDoneOverdue(HalfDone { records: self.overdue, ..self.found }));
                 }
             }
-            sleep(self.engines.pause()).await;
+            let _ = timeout(engines.pause(), has_new_owner).await;
         }
     }
 

@@ -9,6 +9,7 @@ pub fn for_lambda(
     timeout: Duration,
 ) -> Router {
     let layer = layer.lease(timeout).fingerprint(Fingerprinter::new().semantic());
+    let layer = layer.without_purge().without_search();
     routes.route_layer(layer.clone()).layer(map_response(move |response: Response| {
         let layer = layer.clone();
         async move {

@@ -1,23 +1,11 @@
 //! Options for which requests are guarded, and how a retry is recognized.
 
-use http::{HeaderName, Method, header};
+use http::{HeaderName, Method};
 
 use crate::{
     key::KeySyntax,
-    layer::{IdempotencyLayer, fingerprinter::Fingerprinter},
+    layer::{IdempotencyLayer, fingerprinter::Fingerprinter, key_source::check_key_header},
 };
-
-/// Headers that cannot carry the key, because they have another meaning.
-const TAKEN: [HeaderName; 8] = [
-    header::AUTHORIZATION,
-    header::CONNECTION,
-    header::CONTENT_LENGTH,
-    header::CONTENT_TYPE,
-    header::COOKIE,
-    header::HOST,
-    header::TE,
-    header::TRANSFER_ENCODING,
-];
 
 /// Which requests are guarded, and how the layer recognizes a retry.
 ///
@@ -59,7 +47,7 @@ impl<S> IdempotencyLayer<S> {
     pub fn methods(self, methods: impl IntoIterator<Item = Method>) -> Self {
         let methods: Vec<_> = methods.into_iter().collect();
         assert!(!methods.is_empty(), "an idempotency layer needs at least one method to guard");
-        self.set(|config| config.methods = methods)
+        self.set(|options| &mut options.own.methods, methods)
     }
 
     /// Sets the request headers that can carry the key. Default: `Idempotency-Key` and `X-Idempotency-Key`, because
@@ -74,19 +62,18 @@ impl<S> IdempotencyLayer<S> {
     #[must_use]
     #[track_caller]
     pub fn key_headers(self, names: impl IntoIterator<Item = HeaderName>) -> Self {
-        let mut headers = Vec::new();
-        for name in names {
-            assert!(!TAKEN.contains(&name), "{name} cannot carry an idempotency key");
-            headers.push(name);
+        let headers = Vec::from_iter(names);
+        for name in &headers {
+            check_key_header(name);
         }
         assert!(!headers.is_empty(), "an idempotency layer needs at least one header for the key");
-        self.set(|config| (config.key_headers, config.key_source) = (headers, None))
+        self.change(|options| (options.own.key_headers, options.own.key_source) = (Some(headers), None))
     }
 
     /// Sets which keys are accepted. Default: [`KeySyntax::new()`]: quoted or bare, at most 255 characters.
     #[must_use]
     pub fn key_syntax(self, syntax: KeySyntax) -> Self {
-        self.set(|config| config.key_syntax = syntax)
+        self.set(|options| &mut options.key_syntax, syntax)
     }
 
     /// Requires a key on each request with a guarded method, and refuses the others with 400. Default: a request
@@ -109,7 +96,7 @@ impl<S> IdempotencyLayer<S> {
     /// ```
     #[must_use]
     pub fn require_key(self) -> Self {
-        self.set(|config| config.require_key = true)
+        self.change(|options| options.require_key = true)
     }
 
     /// Gives each request without a key a random one, so a handler that needs an [`Attempt`](crate::Attempt) or a
@@ -121,19 +108,14 @@ impl<S> IdempotencyLayer<S> {
     /// long as that of a request with a key.
     #[must_use]
     pub fn guard_keyless(self) -> Self {
-        self.set(|config| config.guard_keyless = true)
+        self.change(|options| options.guard_keyless = true)
     }
 
     /// Sets which parts of a request must be equal in a retry. Default: method, path and query, `Content-Type` and
     /// body, and the credentials while no scope is set; see [`Fingerprinter`].
     #[must_use]
     pub fn fingerprint(self, fingerprinter: Fingerprinter) -> Self {
-        // Code that asks for equal retries, such as the recipe for Lambda, must not make a preset refuse them.
-        let config = &self.shared.config;
-        if !config.preset.is_none() && fingerprinter.adds_no_leniency_to(&config.fingerprint) {
-            return self;
-        }
-        self.set(|config| (config.fingerprint, config.has_own_fingerprint) = (fingerprinter, true))
+        self.change(|options| options.own.fingerprints.push(fingerprinter))
     }
 
     /// Sets the maximum size of a request body in bytes. A larger request with a key is refused with 413. Default:
@@ -143,6 +125,6 @@ impl<S> IdempotencyLayer<S> {
     /// still sending would see a reset instead of the response.
     #[must_use]
     pub fn request_limit(self, bytes: usize) -> Self {
-        self.set(|config| config.request_limit = bytes)
+        self.set(|options| &mut options.request_limit, bytes)
     }
 }

@@ -7,7 +7,8 @@ use http::{HeaderName, Response, response};
 
 use crate::{
     key::Profile,
-    layer::{IdempotencyLayer, outcome::Outcome},
+    layer::{IdempotencyLayer, outcome::Outcome, preset::NeverReplay},
+    options::checked,
     reject::Rejection,
     run::Function,
 };
@@ -66,9 +67,8 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the limit is above 1 GiB.
     #[must_use]
     #[track_caller]
-    pub fn response_limit(mut self, bytes: usize) -> Self {
-        self.engine_mut().policy.set_response_limit(bytes);
-        self
+    pub fn response_limit(self, bytes: usize) -> Self {
+        self.set(|options| &mut options.run.response_limit, checked::response_limit(bytes))
     }
 
     /// Sets how long a response is held back until it is complete, counted from the first pause of its body. After
@@ -86,7 +86,7 @@ impl<S> IdempotencyLayer<S> {
     #[track_caller]
     pub fn response_time(self, longest: Duration) -> Self {
         assert!(!longest.is_zero(), "the response time must be above zero");
-        self.set(|config| config.response_time = Some(longest))
+        self.set(|options| &mut options.response_time, longest)
     }
 
     /// Sets how long a streamed response continues after its client has disconnected. Default: 10 min.
@@ -99,7 +99,7 @@ impl<S> IdempotencyLayer<S> {
     /// Use a short time if you have endless streams, or [`Duration::MAX`] if every stream ends.
     #[must_use]
     pub fn stream_grace_period(self, longest: Duration) -> Self {
-        self.set(|config| config.stream_grace_period = longest)
+        self.set(|options| &mut options.stream_grace_period, longest)
     }
 
     /// Sets what a response says about its request, which decides what a retry gets. See [`Outcome`]. Default:
@@ -128,7 +128,7 @@ impl<S> IdempotencyLayer<S> {
     /// ```
     #[must_use]
     pub fn outcome(self, function: impl Fn(&response::Parts) -> Outcome + Send + Sync + 'static) -> Self {
-        self.set(|config| config.outcome = Some(Function(Arc::new(function))))
+        self.change(|options| options.own.outcome = Some(Function(Arc::new(function))))
     }
 
     /// Sets the response headers that are neither stored nor replayed. Default: `Set-Cookie`.
@@ -137,31 +137,32 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// * A single `HeaderName` is added to the headers that are left out.
     /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces them. So **`Set-Cookie` is replayed unless
-    ///   your list contains it**.
+    ///   your list contains it**. The layer logs a warning about such a list once.
     ///
     /// `Date` and the connection-specific headers of RFC 9110 section 7.6.1 are never replayed, whatever this list
     /// contains.
     #[must_use]
     pub fn never_replay<const IS_LIST: bool>(self, names: impl HeaderNames<IS_LIST>) -> Self {
-        self.set(|config| names.apply_to(&mut config.not_replayed))
+        let change = if IS_LIST { NeverReplay::Only } else { NeverReplay::Also };
+        self.change(|options| options.own.never_replay.push(change(names.into_names())))
     }
 }
 
 /// One header name, or a list of them. Without the parameter, the two implementations would overlap.
 #[diagnostic::on_unimplemented(message = "expected a `HeaderName` or a list of them, found `{Self}`")]
 pub trait HeaderNames<const IS_LIST: bool> {
-    fn apply_to(self, names: &mut Vec<HeaderName>);
+    fn into_names(self) -> Vec<HeaderName>;
 }
 
 impl HeaderNames<false> for HeaderName {
-    fn apply_to(self, names: &mut Vec<HeaderName>) {
-        names.push(self);
+    fn into_names(self) -> Vec<HeaderName> {
+        vec![self]
     }
 }
 
 impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
-    fn apply_to(self, names: &mut Vec<HeaderName>) {
-        *names = self.into_iter().collect();
+    fn into_names(self) -> Vec<HeaderName> {
+        self.into_iter().collect()
     }
 }
 
@@ -218,7 +219,7 @@ impl<S> IdempotencyLayer<S> {
     /// Sets the conventions for keys and for the layer's own responses. Default: [`Profile::Default`].
     #[must_use]
     pub fn profile(self, profile: Profile) -> Self {
-        self.set(|config| config.profile = profile)
+        self.set(|options| &mut options.profile, profile)
     }
 
     /// Changes the layer's own responses. The function gets the reason and the response that would be sent. Default:
@@ -228,6 +229,6 @@ impl<S> IdempotencyLayer<S> {
         self,
         customize: impl Fn(&Rejection, &mut Response<Bytes>) + Send + Sync + 'static,
     ) -> Self {
-        self.set(|config| config.rejection_response = Function(Arc::new(customize)))
+        self.change(|options| options.rejection_response = Some(Function(Arc::new(customize))))
     }
 }

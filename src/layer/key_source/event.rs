@@ -1,35 +1,16 @@
-//! The IDs of deliveries, and the warnings about them. A sender cannot correct what it has signed.
-
-use std::sync::OnceLock;
+//! The IDs of events, which need not be valid keys, because a sender cannot correct what it has signed.
 
 use bytes::Bytes;
 use http::request::Parts;
 use sha2::{Digest, Sha256};
 
-use super::Preset;
+use super::{Fields, KeySource, Place};
 use crate::{
     fingerprint::hex,
     key::{IdempotencyKey, KeyError, KeySyntax, json},
-    layer::{
-        config::Shared,
-        fingerprinter::{form_values, sent_uri},
-        key_source::{Fields, KeySource, Place},
-    },
-    observe::{Event, Throttle},
+    layer::fingerprinter::form_values,
     reject::Rejection,
-    store::RecordId,
 };
-
-/// What a layer has logged about deliveries.
-#[derive(Debug, Default)]
-pub(crate) struct Warnings {
-    refused: Throttle,
-    /// Anyone can cause this warning, so it must not hide the others.
-    too_large: Throttle,
-    without_id: Throttle,
-    second_path: Throttle,
-    first_path: OnceLock<String>,
-}
 
 impl KeySource {
     /// Returns the key of a verified delivery. An ID that is not a valid key is replaced by its digest.
@@ -67,34 +48,6 @@ impl KeySource {
             }
             Place::Unknown => vec![(self.read.0)(head, body)?.map(|key| key.as_str().into())],
         })
-    }
-}
-
-impl Shared {
-    /// Warns if a verified delivery suggests a mistake in the set-up.
-    pub(crate) fn check_delivery(&self, head: &Parts, id: Option<&RecordId>) {
-        let (Preset::Webhook(_, own), warnings) = (&self.config.preset, &self.warnings.webhook) else { return };
-        let Some(id) = id else { return warnings.without_id.emit(&Event::DeliveryWithoutId) };
-        let path = sent_uri(head).path();
-        if id.scope() == own && warnings.first_path.get_or_init(|| path.to_owned()) != path {
-            warnings.second_path.emit(&Event::EndpointsShareScope);
-        }
-    }
-
-    /// Warns if a delivery is refused for a reason that its redeliveries will meet too.
-    pub(crate) fn warn_of_refused_delivery(&self, rejection: &Rejection) {
-        let throttle = match rejection {
-            _ if !self.config.preset.is_webhook() => return,
-            Rejection::BodyTooLarge { .. } => &self.warnings.webhook.too_large,
-            Rejection::KeyMissing
-            | Rejection::KeyMalformed(_)
-            | Rejection::UnknownCaller
-            | Rejection::Mismatch
-            | Rejection::OutcomeUnknown
-            | Rejection::Custom { .. } => &self.warnings.webhook.refused,
-            _ => return,
-        };
-        throttle.emit(&Event::DeliveryRefused(rejection.name(), &rejection.detail()));
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::{
     layer::IdempotencyLayer,
+    options::checked,
     run::{OnAbandoned, OnOutage},
 };
 
@@ -59,9 +60,8 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the lease is below 100 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn lease(mut self, term: Duration) -> Self {
-        self.engine_mut().policy.set_lease(term);
-        self
+    pub fn lease(self, term: Duration) -> Self {
+        self.set(|options| &mut options.run.lease, checked::lease(term))
     }
 
     /// Stops work that runs for longer than this, for example because it waits on a dead socket. Default: no limit.
@@ -75,9 +75,8 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the time is zero.
     #[must_use]
     #[track_caller]
-    pub fn run_timeout(mut self, longest: Duration) -> Self {
-        self.engine_mut().policy.set_run_timeout(longest);
-        self
+    pub fn run_timeout(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.run.run_timeout, checked::run_timeout(longest))
     }
 
     /// Limits the number of [steps](crate::Attempt::step) for one key. Any further step fails before it runs.
@@ -91,9 +90,8 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the number is 0.
     #[must_use]
     #[track_caller]
-    pub fn max_steps(mut self, steps: usize) -> Self {
-        self.engine_mut().policy.set_max_steps(steps);
-        self
+    pub fn max_steps(self, steps: usize) -> Self {
+        self.set(|options| &mut options.run.max_steps, checked::max_steps(steps))
     }
 
     /// Sets how long a response is kept after the end of its run. Replays do not extend this time. Default: 24 h.
@@ -103,17 +101,24 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
     #[must_use]
     #[track_caller]
-    pub fn retention(mut self, retention: Duration) -> Self {
-        self.engine_mut().policy.set_retention(retention);
-        self
+    pub fn retention(self, retention: Duration) -> Self {
+        self.set(|options| &mut options.own.retention, checked::retention(retention))
+    }
+
+    /// Turns off the purge that [`recommended`](Self::recommended) runs in the background. Default: not set.
+    ///
+    /// Use it where background tasks are frozen, as on AWS Lambda, or where one of many instances is enough. Expired
+    /// records then stay until another instance or a [`Purge`](crate::Purge) of your own removes them.
+    #[must_use]
+    pub fn without_purge(self) -> Self {
+        self.change(|options| options.run.without_purge = true)
     }
 
     /// Sets what happens to a retry whose key is abandoned, because its last run was interrupted. Default:
     /// [`OnAbandoned::Rerun`].
     #[must_use]
-    pub fn on_abandoned(mut self, decision: OnAbandoned) -> Self {
-        self.engine_mut().policy.abandoned = decision;
-        self
+    pub fn on_abandoned(self, decision: OnAbandoned) -> Self {
+        self.set(|options| &mut options.run.on_abandoned, decision)
     }
 
     /// Lets a retry wait for the response while the first request is running. After this time it gets 409. Default: no
@@ -127,18 +132,16 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the wait is below 1 ms or above 24 h.
     #[must_use]
     #[track_caller]
-    pub fn wait(mut self, longest: Duration) -> Self {
-        self.engine_mut().policy.set_wait(longest);
-        self
+    pub fn wait(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.run.wait, checked::wait(longest))
     }
 
     /// Limits how many retries [wait](Self::wait) at the same time, in this layer and its clones. Each of them holds
     /// its connection and its body. Further retries get 409 at once, and a limit of 0 turns waiting off. Default: no
     /// limit, or 1,000 if the layer is [`recommended`](Self::recommended).
     #[must_use]
-    pub fn max_waiters(mut self, waiters: usize) -> Self {
-        self.engine_mut().policy.max_waiters = Some(waiters);
-        self
+    pub fn max_waiters(self, waiters: usize) -> Self {
+        self.set(|options| &mut options.run.max_waiters, waiters)
     }
 }
 
@@ -188,9 +191,8 @@ impl<S> IdempotencyLayer<S> {
 impl<S> IdempotencyLayer<S> {
     /// Sets what happens to a request if the store is unavailable. Default: [`OnOutage::Refuse`].
     #[must_use]
-    pub fn on_outage(mut self, decision: OnOutage) -> Self {
-        self.engine_mut().policy.outage = decision;
-        self
+    pub fn on_outage(self, decision: OnOutage) -> Self {
+        self.set(|options| &mut options.run.on_outage, decision)
     }
 
     /// Sets the time limit for a single store call. Default: 5 s. A call that writes a response gets one more second
@@ -201,9 +203,8 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the time is zero.
     #[must_use]
     #[track_caller]
-    pub fn store_timeout(mut self, longest: Duration) -> Self {
-        self.engine_mut().policy.set_store_timeout(longest);
-        self
+    pub fn store_timeout(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.run.store_timeout, checked::store_timeout(longest))
     }
 
     /// Limits how many requests run at the same time, including those whose client has disconnected. Further requests
@@ -220,8 +221,7 @@ impl<S> IdempotencyLayer<S> {
     /// Panics if the number is 0 or above Tokio's `Semaphore::MAX_PERMITS`.
     #[must_use]
     #[track_caller]
-    pub fn max_runs(mut self, runs: usize) -> Self {
-        self.engine_mut().policy.set_max_runs(runs);
-        self
+    pub fn max_runs(self, runs: usize) -> Self {
+        self.set(|options| &mut options.run.max_runs, checked::max_runs(runs))
     }
 }

@@ -1,0 +1,48 @@
+//! The kinds of scope functions, and how they name the caller of a request.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use http::{Extensions, Response, request::Parts};
+
+use crate::{key::Scope, reject::Rejection, run::Function};
+
+/// The scope function of a layer.
+#[derive(Debug, Clone)]
+pub(crate) enum ScopeSource {
+    Head(Function<OfHead>),
+    Async(Function<Authenticate>),
+    #[cfg(feature = "actix-web")]
+    ActixRequest(Function<OfRequest>),
+    #[cfg(feature = "actix-web")]
+    ActixExtractor(Function<Extract>),
+}
+
+type OfHead = dyn Fn(&Parts) -> Option<Scope> + Send + Sync;
+
+/// Gets a copy of the head. Returns the extensions that the request gets, with a [`Caller`], or the application's
+/// refusal.
+type Authenticate =
+    dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Extensions, Response<Bytes>>> + Send>> + Send + Sync;
+
+#[cfg(feature = "actix-web")]
+type OfRequest = dyn Fn(&actix_web::HttpRequest) -> Option<Scope> + Send + Sync;
+
+#[cfg(feature = "actix-web")]
+type Extract = dyn Fn(&actix_web::HttpRequest) -> Pin<Box<dyn Future<Output = actix_web::Result<Scope>>>> + Send + Sync;
+
+/// In the extensions of a request, what a scope function has returned before the body was read.
+#[derive(Clone)]
+pub(super) struct Caller(pub(super) Scope);
+
+impl ScopeSource {
+    /// Returns the scope of a request. An async function has run before.
+    pub(super) fn of(&self, head: &Parts) -> Result<Scope, Rejection> {
+        let scope = match self {
+            Self::Head(scope) => (scope.0)(head),
+            _ => head.extensions.get::<Caller>().map(|caller| caller.0.clone()),
+        };
+        // An empty scope identifies no caller.
+        scope.filter(|scope| !scope.is_empty()).ok_or(Rejection::UnknownCaller)
+    }
+}

@@ -1,0 +1,136 @@
+//! Decides whether a response is final, frees its key, or interrupts its run.
+
+use http::{HeaderMap, StatusCode, response};
+
+use crate::{
+    deprecated::names::marked_outcome,
+    layer::{
+        grpc,
+        outcome::{LayerDefault, Outcome, StatusOnly},
+        rules::Rules,
+    },
+    response::StoredResponse,
+    run::{Ending, Engine, Meaning, Progress, Report, Run},
+};
+
+impl Rules {
+    /// Returns the HTTP status that says what a response says.
+    pub(super) fn status(&self, head: &response::Parts) -> StatusCode {
+        if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
+    }
+
+    /// Returns whether the outcome of a response, or a warning about it, depends on what its key has begun.
+    pub(super) fn depends_on_progress(&self, head: &response::Parts) -> bool {
+        let status = self.status(head);
+        status.as_u16() >= 400
+            && stated(head).is_none()
+            && (self.resumes_after_failure || Outcome::of_status(status) == Outcome::Done)
+    }
+
+    /// Returns whether the trailers of a response may change its outcome.
+    pub(super) fn depends_on_trailers(&self, trailers: Option<&HeaderMap>) -> bool {
+        self.protocol.reads_grpc_status && trailers.is_some_and(grpc::is_error)
+    }
+
+    /// Returns the report for a response that its trailers keep from being stored, or `None` if it is to be stored.
+    pub(super) async fn unstored_by_trailers(
+        &self,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        run: &Run,
+    ) -> Option<Report> {
+        let mut whole = head.clone();
+        whole.headers.extend(trailers?.clone());
+        let progress = run.progress().await;
+        // Only the handler knows what it did before it began to respond, so the default never frees the key.
+        let status = grpc::status(head, trailers);
+        let default = match self.default_outcome(status, progress) {
+            Outcome::NothingDone if is_correctable(status) => Outcome::Done,
+            Outcome::NothingDone => Outcome::Interrupted,
+            outcome => outcome,
+        };
+        let ending = self.outcome_with(&mut whole, default).unstored()?;
+        Some(Report::new(ending, meaning(head, trailers)))
+    }
+
+    /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
+    pub(super) fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
+        let default = self.default_outcome(self.status(head), progress);
+        self.outcome_with(head, default)
+    }
+
+    fn outcome_with(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
+        if let Some(outcome) = stated(head) {
+            return outcome;
+        }
+        let Some(function) = &self.outcome else { return default };
+        if default == Outcome::of_status(head.status) {
+            return (function.0)(head);
+        }
+        head.extensions.insert(LayerDefault(default));
+        let outcome = (function.0)(head);
+        head.extensions.remove::<LayerDefault>();
+        outcome
+    }
+
+    fn default_outcome(&self, status: StatusCode, progress: Progress) -> Outcome {
+        match Outcome::of_status(status) {
+            _ if self.resumes_after_failure && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
+            // Only the handler can know that it did nothing.
+            Outcome::Done if !self.protocol.final_statuses.contains(status) => Outcome::Interrupted,
+            _ if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,
+            Outcome::Done if self.allows_corrections && is_correctable(status) && !progress.in_this_run => {
+                Outcome::NothingDone
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns the report for a response that is to be stored. An error commits the handler's transaction only if the
+    /// handler itself has added `Outcome::Done`. The outcome function of the layer is not enough.
+    pub(super) fn report(
+        &self,
+        engine: &Engine,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        stored: StoredResponse,
+    ) -> Report {
+        let meaning = meaning(head, trailers);
+        let stored =
+            if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
+        let commits = match &self.deprecated.commit_when {
+            Some(commits) => engine.transactions.is_some() && (commits.0)(head),
+            None => matches!(meaning, Meaning::Success | Meaning::Verdict),
+        };
+        Report { commits, ..Report::new(Ending::Complete(stored), meaning) }
+    }
+}
+
+/// Returns what a client concludes from a response.
+pub(super) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> Meaning {
+    let status = grpc::status(head, trailers);
+    if status.is_success() || status.is_redirection() {
+        Meaning::Success
+    } else if head.extensions.get() == Some(&Outcome::Done) {
+        Meaning::Verdict
+    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done {
+        Meaning::Failure
+    } else {
+        Meaning::Refusal
+    }
+}
+
+/// Returns the outcome that the handler has added to its response.
+pub(super) fn stated(head: &response::Parts) -> Option<Outcome> {
+    marked_outcome(&head.extensions).or_else(|| head.extensions.get().copied())
+}
+
+/// Returns whether a status says that the server has failed, so clients send the same request again.
+pub(super) fn is_failure(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
+}
+
+/// Returns whether a status is one with which extractors and authentication refuse a request.
+fn is_correctable(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 401 | 403 | 413 | 415 | 422)
+}

@@ -1,0 +1,45 @@
+//! What the user has said about a layer. Setters record it here, and decide nothing.
+
+use std::{any::Any, mem, sync::Arc, time::Duration};
+
+use crate::{
+    key::{KeySyntax, Profile},
+    layer::{
+        preset::{Preset, Replaceable},
+        rules::{Customize, DeprecatedRules, Rules},
+    },
+    options::RunOptions,
+    run::{Function, Recovery},
+};
+
+/// Creates the recovery of a layer, which stores its responses by the rules of that layer.
+type RecoverBy = dyn Fn(Rules) -> Recovery + Send + Sync;
+
+/// Each field without a comment has the name of its setter.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Options {
+    pub(crate) run: RunOptions,
+    pub(crate) preset: Option<Preset>,
+    /// What was set before the preset, which may replace it.
+    pub(crate) before_preset: Replaceable,
+    /// What was set after the preset, or without one.
+    pub(crate) own: Replaceable,
+    pub(crate) key_syntax: Option<KeySyntax>,
+    pub(crate) require_key: bool,
+    pub(crate) guard_keyless: bool,
+    pub(crate) request_limit: Option<usize>,
+    pub(crate) response_time: Option<Duration>,
+    pub(crate) stream_grace_period: Option<Duration>,
+    pub(crate) profile: Option<Profile>,
+    pub(crate) rejection_response: Option<Function<Customize>>,
+    pub(crate) recover: Option<Function<RecoverBy>>,
+    pub(crate) deprecated: DeprecatedRules,
+    /// The store with its own type, for the deprecated method `transactional`.
+    pub(crate) typed_store: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+impl Options {
+    pub(crate) fn set_preset(&mut self, preset: Preset) {
+        (self.preset, self.before_preset) = (Some(preset), mem::take(&mut self.own));
+    }
+}

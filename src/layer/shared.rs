@@ -1,0 +1,74 @@
+//! What the services of one layer share, and what happens when the layer is applied.
+
+use std::sync::Arc;
+
+use crate::{
+    layer::{options::Options, resolve::resolve, rules::Rules, warnings::Warnings},
+    observe,
+    run::Engine,
+};
+
+#[derive(Debug, Clone)]
+pub(crate) struct Shared {
+    /// Only setters use these. Requests follow the rules.
+    pub(crate) options: Options,
+    pub(crate) rules: Rules,
+    pub(crate) engine: Arc<Engine>,
+    pub(super) warnings: Arc<Warnings>,
+    /// Whether actix-web is about to stop, so no more runs may start on its workers.
+    #[cfg(feature = "actix-web")]
+    pub(super) is_stopping: Arc<std::sync::atomic::AtomicBool>,
+}
+
+impl Shared {
+    pub(super) fn new(engine: Engine) -> Self {
+        let options = Options::default();
+        let (rules, policy) = resolve(&options);
+        Self {
+            options,
+            rules,
+            engine: engine.with_policy(policy),
+            warnings: Arc::default(),
+            #[cfg(feature = "actix-web")]
+            is_stopping: Arc::default(),
+        }
+    }
+
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut Options)) {
+        change(&mut self.options);
+        let (rules, policy) = resolve(&self.options);
+        (self.rules, self.engine) = (rules, self.engine.with_policy(policy));
+    }
+
+    /// Checks the rules, which are final now, and starts the background tasks.
+    #[track_caller]
+    pub(super) fn apply(&self) {
+        assert!(
+            self.rules.scope.is_some() || !self.rules.needs_scope,
+            "`IdempotencyLayer::recommended` needs a scope, which keeps the keys of your callers apart. Set it with \
+             `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`, and for a `form` with `scope_cookie`. \
+             If all callers share their keys, say so \
+             with `.scope(|_| Some(\"everyone\".into()))`"
+        );
+        // If the subscriber is installed later, the first request warns.
+        if self.rules.warns_of_cookies && observe::is_heard() {
+            self.warnings.of_cookies(&self.rules);
+        }
+        self.engine.keep_tasks_running();
+    }
+
+    #[cfg(feature = "actix-web")]
+    #[track_caller]
+    pub(super) fn check_without_actix(&self) {
+        use crate::layer::caller::ScopeSource::{ActixExtractor, ActixRequest};
+
+        assert!(
+            !matches!(
+                (&self.rules.scope, self.rules.needs_scope),
+                (Some(ActixExtractor(_)), _) | (Some(ActixRequest(_)), true)
+            ),
+            "the scope of this layer needs a request of actix-web, so it would refuse every request here. Use \
+             `scope_from` (axum), `scope_async` or `scope`"
+        );
+    }
+}

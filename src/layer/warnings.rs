@@ -1,0 +1,137 @@
+//! The warnings of a layer about its set-up and its handlers. Each is logged once, or at a limited rate.
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use http::{StatusCode, request, response};
+
+use crate::{
+    layer::{
+        finality::{is_failure, stated},
+        fingerprinter::{Credentials, sent_uri},
+        outcome::StatusOnly,
+        rules::Rules,
+    },
+    observe::{self, Event, Throttle},
+    reject::Rejection,
+    run::{Policy, Progress},
+    store::RecordId,
+};
+
+/// What a layer and its clones have logged.
+#[derive(Debug, Default)]
+pub(super) struct Warnings {
+    unscoped: AtomicBool,
+    replaced_scope: AtomicBool,
+    cookies: AtomicBool,
+    mismatch: AtomicBool,
+    keyless: AtomicBool,
+    in_flight: Throttle,
+    only_status: Throttle,
+    error_over_steps: Throttle,
+    failure: Throttle,
+    denial: Throttle,
+    refused_delivery: Throttle,
+    /// Anyone can cause this warning, so it must not hide the others.
+    large_delivery: Throttle,
+    without_id: Throttle,
+    second_path: Throttle,
+    first_path: OnceLock<String>,
+}
+
+impl Warnings {
+    /// Warns of the mistakes in the set-up that a request shows, or that no subscriber has heard of at start-up.
+    pub(super) fn of_set_up(&self, rules: &Rules, credentials: Option<&Credentials<'_>>) {
+        self.of_replaced_scope(rules);
+        self.of_cookies(rules);
+        once_if(credentials.is_some_and(|credentials| !credentials.is_empty()), &self.unscoped, &Event::Unscoped);
+    }
+
+    pub(super) fn of_replaced_scope(&self, rules: &Rules) {
+        once_if(rules.warns_of_replaced_scope, &self.replaced_scope, &Event::ScopeReplaced);
+    }
+
+    pub(super) fn of_cookies(&self, rules: &Rules) {
+        once_if(rules.warns_of_cookies, &self.cookies, &Event::CookiesReplayed);
+    }
+
+    /// Says why an equal retry can be a mismatch, if it can with this fingerprint.
+    pub(super) fn of_mismatch(&self, rules: &Rules) {
+        once_if(rules.fingerprint.compares_bytes(), &self.mismatch, &Event::Mismatch);
+    }
+
+    /// Warns of a request that passes only because it has no key.
+    pub(super) fn of_keyless(&self, rules: &Rules, method: &str) {
+        // With `guard_keyless`, only requests whose key another layer reads pass.
+        if rules.warns_of_risks && !rules.guard_keyless && !self.keyless.load(Relaxed) {
+            once_if(rules.methods.iter().any(|guarded| guarded == method), &self.keyless, &Event::KeylessPassed);
+        }
+    }
+
+    /// Warns of a duplicate that gets 409, unless none is meant to wait.
+    pub(super) fn of_in_flight(&self, rules: &Rules, policy: &Policy, id: &RecordId) {
+        if rules.warns_of_risks && policy.max_waiters != Some(0) {
+            self.in_flight.emit(&Event::WaitedInVain(id));
+        }
+    }
+
+    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked
+    /// response.
+    pub(super) fn of_only_status(&self, rules: &Rules, id: &RecordId, head: &response::Parts) {
+        let is_expected = head.status == StatusCode::SWITCHING_PROTOCOLS || StatusOnly::is_in(&head.extensions);
+        if rules.warns_of_risks && !is_expected {
+            self.only_status.emit(&Event::OnlyStatusStored(id));
+        }
+    }
+
+    /// Warns of a stored response that its handler probably did not mean to be final.
+    pub(super) fn of_stored(&self, rules: &Rules, id: &RecordId, head: &response::Parts, progress: Progress) {
+        let status = rules.status(head);
+        if status.as_u16() < 400 || stated(head).is_some() {
+            return;
+        }
+        if progress.has_finished_steps {
+            self.error_over_steps.emit(&Event::ErrorStoredOverSteps(id, status));
+        } else if rules.warns_of_risks && is_failure(status) {
+            self.failure.emit(&Event::FailureStored(id, status));
+        }
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            self.denial.emit(&Event::DenialStored(id, status));
+        }
+    }
+
+    /// Warns if a verified delivery suggests a mistake in the set-up.
+    pub(super) fn of_delivery(&self, rules: &Rules, head: &request::Parts, id: Option<&RecordId>) {
+        let Some(deliveries) = &rules.protocol.deliveries else { return };
+        let Some(id) = id else { return self.without_id.emit(&Event::DeliveryWithoutId) };
+        let path = sent_uri(head).path();
+        if *id.scope() == deliveries.endpoint && self.first_path.get_or_init(|| path.to_owned()) != path {
+            self.second_path.emit(&Event::EndpointsShareScope);
+        }
+    }
+
+    /// Warns if a delivery is refused for a reason that its redeliveries will meet too.
+    pub(super) fn of_refused_delivery(&self, rules: &Rules, rejection: &Rejection) {
+        let throttle = match rejection {
+            _ if rules.protocol.deliveries.is_none() => return,
+            Rejection::BodyTooLarge { .. } => &self.large_delivery,
+            Rejection::KeyMissing
+            | Rejection::KeyMalformed(_)
+            | Rejection::UnknownCaller
+            | Rejection::Mismatch
+            | Rejection::OutcomeUnknown
+            | Rejection::Custom { .. } => &self.refused_delivery,
+            _ => return,
+        };
+        throttle.emit(&Event::DeliveryRefused(rejection.name(), &rejection.detail()));
+    }
+}
+
+#[inline]
+fn once_if(applies: bool, is_logged: &AtomicBool, event: &Event<'_>) {
+    if applies && !is_logged.swap(true, Relaxed) {
+        observe::emit(event);
+    }
+}

@@ -1,0 +1,144 @@
+//! The options that the layer and `Once` have in common, and the rules for the engine that follow from them.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::Semaphore;
+
+use crate::run::{OnAbandoned, OnOutage, Policy, Recovery};
+
+/// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
+const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
+const RECOMMENDED_WAITERS: usize = 1000;
+
+/// A set of defaults. Each includes those before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SetUp {
+    #[default]
+    Plain,
+    Recommended,
+}
+
+/// What the user has said about runs. Each field has the name of its setter.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RunOptions {
+    pub(crate) set_up: SetUp,
+    pub(crate) lease: Option<Duration>,
+    pub(crate) retention: Option<Duration>,
+    pub(crate) on_abandoned: Option<OnAbandoned>,
+    pub(crate) wait: Option<Duration>,
+    pub(crate) max_waiters: Option<usize>,
+    pub(crate) on_outage: Option<OnOutage>,
+    pub(crate) store_timeout: Option<Duration>,
+    /// The turns, which clones share.
+    pub(crate) max_runs: Option<Arc<Semaphore>>,
+    pub(crate) response_limit: Option<usize>,
+    pub(crate) max_steps: Option<usize>,
+    pub(crate) run_timeout: Option<Duration>,
+    pub(crate) recover: Option<Recovery>,
+    pub(crate) recover_after: Option<Duration>,
+    pub(crate) without_purge: bool,
+    pub(crate) without_search: bool,
+}
+
+/// Decides each rule of the engine: by the user, then by the set-up, then by the default.
+pub(crate) fn resolve(options: &RunOptions) -> Policy {
+    let default = Policy::default();
+    let is_recommended = options.set_up >= SetUp::Recommended;
+    let lease = options.lease.unwrap_or(default.lease);
+    let tracks_half_done = is_recommended || options.recover.is_some();
+    let searches = tracks_half_done && !options.without_search;
+    Policy {
+        lease,
+        retention: options.retention.unwrap_or(default.retention),
+        abandoned: options.on_abandoned.clone().unwrap_or(default.abandoned),
+        wait: options.wait.or(is_recommended.then_some(lease + RECOMMENDED_MARGIN)),
+        max_waiters: options.max_waiters.or(is_recommended.then_some(RECOMMENDED_WAITERS)),
+        outage: options.on_outage.unwrap_or(default.outage),
+        store_timeout: options.store_timeout.unwrap_or(default.store_timeout),
+        max_runs: options.max_runs.clone(),
+        response_limit: options.response_limit.unwrap_or(default.response_limit),
+        max_steps: options.max_steps.unwrap_or(default.max_steps),
+        run_timeout: options.run_timeout,
+        tracks_half_done,
+        expects_durable_store: is_recommended,
+        purges: is_recommended && !options.without_purge,
+        searches,
+        searches_unused: searches,
+        recovery: options.recover.clone(),
+        recover_after: options.recover_after.unwrap_or(default.recover_after),
+        ..default
+    }
+}
+
+/// The limits of the options. Each function panics at the call of the setter if a value is beyond them.
+pub(crate) mod checked {
+    use std::{ops::RangeInclusive, sync::Arc, time::Duration};
+
+    use tokio::sync::Semaphore;
+
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+    /// A shorter lease could not be renewed in time on a busy machine.
+    const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=DAY;
+
+    #[track_caller]
+    pub(crate) fn lease(term: Duration) -> Duration {
+        assert!(LEASES.contains(&term), "a lease must be from 100 ms to 24 h, not {term:?}");
+        term
+    }
+
+    #[track_caller]
+    pub(crate) fn retention(retention: Duration) -> Duration {
+        assert!(retention >= Duration::from_secs(1), "a retention must be at least 1 s, not {retention:?}");
+        retention
+    }
+
+    #[track_caller]
+    pub(crate) fn wait(time: Duration) -> Duration {
+        assert!((Duration::from_millis(1)..=DAY).contains(&time), "a wait must be from 1 ms to 24 h, not {time:?}");
+        time
+    }
+
+    #[track_caller]
+    pub(crate) fn response_limit(bytes: usize) -> usize {
+        assert!(bytes <= 1 << 30, "a response limit must be at most 1 GiB, not {bytes} bytes");
+        bytes
+    }
+
+    #[track_caller]
+    pub(crate) fn store_timeout(longest: Duration) -> Duration {
+        assert!(!longest.is_zero(), "the store timeout must be above zero");
+        longest
+    }
+
+    #[track_caller]
+    pub(crate) fn max_runs(runs: usize) -> Arc<Semaphore> {
+        let is_valid = (1..=Semaphore::MAX_PERMITS).contains(&runs);
+        assert!(is_valid, "max_runs must be from 1 to Semaphore::MAX_PERMITS, not {runs}");
+        Arc::new(Semaphore::new(runs))
+    }
+
+    #[track_caller]
+    pub(crate) fn max_steps(steps: usize) -> usize {
+        assert!(steps > 0, "max_steps must be at least 1");
+        steps
+    }
+
+    #[track_caller]
+    pub(crate) fn run_timeout(longest: Duration) -> Duration {
+        assert!(!longest.is_zero(), "the run timeout must be above zero");
+        longest
+    }
+
+    #[track_caller]
+    pub(crate) fn recover(name: &str) -> &str {
+        assert!(!name.trim().is_empty(), "`recover` needs a name for the kind of work, such as \"payments\"");
+        name
+    }
+
+    #[track_caller]
+    pub(crate) fn recover_after(pause: Duration) -> Duration {
+        assert!(LEASES.contains(&pause), "recover_after must be from 100 ms to 24 h, not {pause:?}");
+        pause
+    }
+}

@@ -1,0 +1,185 @@
+//! The rules of each set-up and preset, and the order of the setters. `Debug` shows the rules that a layer follows.
+
+use std::collections::BTreeMap;
+
+use http::{HeaderName, Method, Response, header};
+use tower_idempotency::{Fingerprinter, KeySource, KeySyntax, OnAbandoned, OnOutage, Once, Profile};
+
+use super::app::*;
+
+type Layer = IdempotencyLayer<MemoryStore>;
+type Setter = (&'static str, fn(Layer) -> Layer);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+const NOTHING: Setter = ("nothing", |layer| layer);
+const RECOMMENDED: Setter = ("recommended", Layer::recommended);
+const RECOVER: Setter = ("recover", |layer| layer.recover("orders", async |_| Ok(Response::default())));
+const WITHOUT_PURGE: Setter = ("without_purge", Layer::without_purge);
+const WITHOUT_SEARCH: Setter = ("without_search", Layer::without_search);
+const WEBHOOK: Setter = ("webhook", |layer| layer.webhook("bank", KeySource::json("/id"), |_, _| true));
+const AGENTIC_COMMERCE: Setter = ("agentic_commerce", |layer| layer.agentic_commerce(|_| None));
+const GRPC: Setter = ("grpc", Layer::grpc);
+const FORM: Setter = ("form", |layer| layer.form("key"));
+
+const METHODS: Setter = ("methods", |layer| layer.methods([Method::PUT]));
+const KEY: Setter = ("key_headers", |layer| layer.key_headers([HeaderName::from_static("x-key")]));
+const SCOPE: Setter = ("scope_async", |layer| layer.scope_async(async |_| Ok::<_, Response<String>>("anna".into())));
+const FINGERPRINT: Setter = ("fingerprint", |layer| layer.fingerprint(Fingerprinter::new().multipart()));
+const OUTCOME: Setter = ("outcome", |layer| layer.outcome(Outcome::of));
+const RETENTION: Setter = ("retention", |layer| layer.retention(60 * SECOND));
+const NEVER_REPLAY: Setter = ("never_replay", |layer| layer.never_replay([header::SET_COOKIE, header::ETAG]));
+
+/// One setter for each option. Of two setters for one option, the last applies.
+const SETTERS: [Setter; 29] = [
+    RECOMMENDED,
+    RECOVER,
+    WITHOUT_PURGE,
+    WITHOUT_SEARCH,
+    METHODS,
+    KEY,
+    SCOPE,
+    FINGERPRINT,
+    OUTCOME,
+    RETENTION,
+    NEVER_REPLAY,
+    ("key_syntax", |layer| layer.key_syntax(KeySyntax::new().max_length(40))),
+    ("require_key", Layer::require_key),
+    ("guard_keyless", Layer::guard_keyless),
+    // The default, which a preset must not take for an absent limit.
+    ("request_limit", |layer| layer.request_limit(1 << 20)),
+    ("response_limit", |layer| layer.response_limit(100)),
+    ("response_time", |layer| layer.response_time(SECOND)),
+    ("stream_grace_period", |layer| layer.stream_grace_period(2 * SECOND)),
+    ("profile", |layer| layer.profile(Profile::Ietf)),
+    ("rejection_response", |layer| layer.rejection_response(|_, _| {})),
+    ("lease", |layer| layer.lease(3 * SECOND)),
+    ("run_timeout", |layer| layer.run_timeout(4 * SECOND)),
+    ("max_steps", |layer| layer.max_steps(5)),
+    ("on_abandoned", |layer| layer.on_abandoned(OnAbandoned::Refuse)),
+    ("wait", |layer| layer.wait(6 * SECOND)),
+    ("max_waiters", |layer| layer.max_waiters(7)),
+    ("on_outage", |layer| layer.on_outage(OnOutage::Proceed)),
+    ("store_timeout and max_runs", |layer| layer.store_timeout(8 * SECOND).max_runs(9)),
+    ("recover_after", |layer| layer.recover_after(10 * SECOND)),
+];
+
+/// The options that each preset replaces if they come before it, as it did in the release that brought it.
+const PRESETS: [(Setter, &[Setter]); 5] = [
+    (NOTHING, &[]),
+    (WEBHOOK, &[METHODS, KEY, SCOPE, FINGERPRINT, OUTCOME, RETENTION]),
+    (AGENTIC_COMMERCE, &[METHODS, KEY, SCOPE, FINGERPRINT, OUTCOME, RETENTION]),
+    (GRPC, &[]),
+    (FORM, &[KEY, NEVER_REPLAY]),
+];
+
+/// Returns the rules by name after these setters, with their values on one line.
+fn rules(setters: &[Setter]) -> BTreeMap<String, String> {
+    let layer = setters.iter().fold(Layer::new(MemoryStore::new()), |layer, (_, set)| set(layer));
+    let (text, mut rules, mut depth) = (format!("{layer:#?}"), Vec::<(String, String)>::new(), 8);
+    for line in text.lines().skip_while(|line| !line.starts_with("    policy:")) {
+        let (indent, line) = (line.len() - line.trim_start().len(), line.trim_start());
+        depth = if line.starts_with("protocol:") { 12 } else { depth.min(indent).max(8) };
+        match line.split_once(": ") {
+            Some((name, value)) if indent == depth => rules.push((name.to_owned(), value.to_owned())),
+            _ if indent >= depth => rules.last_mut().unwrap().1.push_str(line),
+            _ => {}
+        }
+    }
+    rules.into_iter().map(|(name, value)| (name, value.replace(",)", ")").replace(",]", "]"))).collect()
+}
+
+#[test]
+fn each_set_up_and_preset_changes_these_rules_and_no_other() {
+    let recommended = "wait: Some(35s); max_waiters: Some(1000); tracks_half_done: true; expects_durable_store: true; \
+        purges: true; searches: true; needs_scope: true; fingerprint: Meaning,; resumes_after_failure: true; \
+        allows_corrections: true; stores_service_errors: true; warns_of_risks: true";
+    let recover = "recovery: Some(; tracks_half_done: true; searches: true; searches_unused: true";
+    let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
+        retention: 3024000s; wait: Some(10s); request_limit: 2097152; deliveries: Some(; final_statuses: Only2xx; \
+        refusal_format: ProblemOrSuccess";
+    let agentic_commerce = "methods: [POST]; key_headers: [\"idempotency-key\"]; key_source: Header(; scope: Head(; \
+        fingerprint: MeaningOfBody; require_key: true; scope_has_path: true; echoes_key: true; \
+        final_statuses: AllBut5xx; refusal_format: FlatJson";
+    let grpc = "request_limit: 4194309; reads_grpc_status: true; distrusts_503: true; refusal_format: GrpcStatus";
+    let form = "key_source: Form(\"key\"); require_key: true; request_limit: 2097152; never_replay: []; \
+        refusal_format: Html";
+    // Each row lists parts of the values. A later entry replaces an earlier one.
+    let table: [(&[Setter], &[&str]); 13] = [
+        (&[WITHOUT_PURGE, WITHOUT_SEARCH], &[]),
+        (&[RECOMMENDED], &[recommended]),
+        (&[RECOMMENDED, WITHOUT_PURGE], &[recommended, "purges: false"]),
+        (&[RECOMMENDED, WITHOUT_SEARCH], &[recommended, "searches: false"]),
+        (&[RECOVER], &[recover]),
+        (&[RECOVER, WITHOUT_SEARCH], &[recover, "searches: false; searches_unused: false"]),
+        (&[WEBHOOK], &[webhook]),
+        (&[WEBHOOK, RECOMMENDED], &[recommended, webhook, "allows_corrections: false"]),
+        (&[AGENTIC_COMMERCE], &[agentic_commerce]),
+        (&[AGENTIC_COMMERCE, RECOMMENDED], &[recommended, agentic_commerce, "allows_corrections: false"]),
+        (&[GRPC], &[grpc]),
+        (&[GRPC, RECOMMENDED], &[recommended, grpc]),
+        (&[FORM], &[recommended, form]),
+    ];
+    let defaults = rules(&[]);
+    for (setters, row) in table {
+        let entries = row.iter().flat_map(|part| part.split("; "));
+        let mut expected = BTreeMap::from_iter(entries.map(|entry| entry.split_once(": ").unwrap()));
+        for (name, value) in rules(setters) {
+            let part = expected.remove(name.as_str()).unwrap_or(&defaults[&name]);
+            assert!(value.contains(part), "{:?}: {name} is {value}, not {part}", names(setters));
+        }
+        assert!(expected.is_empty(), "there are no such rules: {expected:?}");
+    }
+}
+
+#[test]
+fn the_order_of_the_setters_changes_nothing_unless_a_preset_replaces_an_option() {
+    for seed in 0..300 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (preset, replaced) = PRESETS[rng.usize(..PRESETS.len())];
+        let mut setters = Vec::from_iter(SETTERS.into_iter().filter(|_| rng.bool()).chain([preset]));
+        rng.shuffle(&mut setters);
+        let place = |setters: &[Setter], name| setters.iter().position(|setter| setter.0 == name);
+        let is_replaced = |name| place(replaced, name).is_some() && place(&setters, name) < place(&setters, preset.0);
+        // The other order: the replaced options, the preset, and then the rest.
+        let mut sorted = setters.clone();
+        sorted.sort_by_key(|(name, _)| (!is_replaced(name), *name != preset.0, *name));
+        assert_eq!(rules(&setters), rules(&sorted), "seed {seed}: {:?}", names(&setters));
+    }
+}
+
+#[test]
+fn a_preset_replaces_an_earlier_option_but_not_a_later_one() {
+    for (preset, replaced) in PRESETS {
+        for &setter in replaced {
+            let rule = match setter.0 {
+                "scope_async" => "scope",
+                "key_headers" => "key_source",
+                name => name,
+            };
+            let [alone, before, after] = [&[setter][..], &[setter, preset], &[preset, setter]].map(rules);
+            // A form only takes its cookies off the list.
+            let replacement = if rule == "never_replay" { "[\"etag\"]," } else { &rules(&[preset])[rule] };
+            assert_eq!([&before[rule], &after[rule]], [replacement, &alone[rule]], "{} and {rule}", preset.0);
+        }
+    }
+}
+
+#[test]
+fn a_once_has_the_rules_of_a_layer_with_the_same_options() {
+    let policy = |text: String| {
+        let policy = text.split_once("policy: ").unwrap().1.split_once(" }").unwrap().0;
+        // Only a layer is applied, so only a `Once` has to search without that.
+        policy.replace("searches_unused: true", "searches_unused: false")
+    };
+    let layer = Layer::new(MemoryStore::new()).lease(SECOND).recommended().without_purge().retention(2 * SECOND);
+    let once = Once::new(MemoryStore::new()).retention(2 * SECOND).without_purge().recommended().lease(SECOND);
+    assert_eq!(policy(format!("{once:?}")), policy(format!("{layer:?}")));
+
+    let layer = WEBHOOK.1(layer);
+    assert_eq!(policy(format!("{:?}", Once::from(layer.clone()))), policy(format!("{layer:?}")));
+}
+
+fn names(setters: &[Setter]) -> Vec<&'static str> {
+    setters.iter().map(|(name, _)| *name).collect()
+}
