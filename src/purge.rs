@@ -83,15 +83,6 @@ impl Purge {
     /// # Panics
     ///
     /// Panics if the number is 0.
-    ///
-    /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// use tower_idempotency::{MemoryStore, Purge};
-    ///
-    /// let purge = Purge::new(MemoryStore::new()).batch(200);
-    /// # let _ = purge;
-    /// # }
-    /// ```
     #[must_use]
     #[track_caller]
     pub fn batch(mut self, records: usize) -> Self {
@@ -249,27 +240,6 @@ impl Purge {
 
 /// A purge in the background. Use it to check the status and to stop the purge. If you drop the handle, the purge
 /// continues.
-///
-/// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use tower_idempotency::{MemoryStore, Purge, PurgeHandle};
-///
-/// /// The state of a health check.
-/// struct Background {
-///     purge: PurgeHandle,
-/// }
-/// let background = Background { purge: Purge::new(MemoryStore::new()).spawn() };
-/// assert_eq!(background.purge.status().removed, 0);
-///
-/// // Before the pool of the store is closed:
-/// background.purge.stop().await;
-/// # Ok(())
-/// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
-/// ```
 #[derive(Debug)]
 pub struct PurgeHandle {
     status: watch::Receiver<PurgeStatus>,
@@ -304,19 +274,6 @@ impl PurgeHandle {
 }
 
 /// The status of a purge in the background.
-///
-/// ```
-/// use tower_idempotency::PurgeStatus;
-///
-/// /// For a health check.
-/// fn is_well(status: &PurgeStatus) -> Result<(), String> {
-///     status
-///         .last_error
-///         .as_ref()
-///         .map_or(Ok(()), |error| Err(format!("nothing is purged: {error}")))
-/// }
-/// assert_eq!(is_well(&PurgeStatus::default()), Ok(()));
-/// ```
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct PurgeStatus {

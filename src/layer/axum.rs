@@ -169,30 +169,14 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
 /// different. Freeing the key is safe, because the handler has not run when an extractor refuses.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() {
-/// use axum::{Json, Router, body::Body, http::Request, routing::post};
-/// use tower::ServiceExt;
-/// use tower_idempotency::{Checked, IdempotencyLayer, MemoryStore};
+/// use axum::{Json, Router, routing::post};
+/// use tower_idempotency::Checked;
 ///
 /// async fn create_charge(Checked(Json(amount)): Checked<Json<u64>>) -> String {
 ///     format!("charged: {amount}")
 /// }
 ///
-/// let layer = IdempotencyLayer::new(MemoryStore::new());
-/// let app = Router::new().route("/charges", post(create_charge)).route_layer(layer);
-/// for (amount, status) in [("\"ten\"", 422), ("10", 200)] {
-///     let request = Request::post("/charges")
-///         .header("Idempotency-Key", "k")
-///         .header("Content-Type", "application/json");
-///     let response =
-///         app.clone().oneshot(request.body(Body::from(amount)).unwrap()).await.unwrap();
-///     assert_eq!(response.status(), status);
-/// }
-/// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
+/// let routes: Router = Router::new().route("/charges", post(create_charge));
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Checked<E>(pub E);

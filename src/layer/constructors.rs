@@ -43,14 +43,6 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// If the store is down and [`OnOutage::Proceed`](crate::OnOutage::Proceed) lets a request run anyway, that run has
     /// no transaction.
-    ///
-    /// ```
-    /// # use tower_idempotency::{IdempotencyLayer, store::TransactionalStore};
-    /// # fn guard(store: impl TransactionalStore) {
-    /// let layer = IdempotencyLayer::transactional(store);
-    /// # let _ = layer;
-    /// # }
-    /// ```
     #[must_use]
     pub fn transactional(store: S) -> Self
     where

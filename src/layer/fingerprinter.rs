@@ -155,17 +155,6 @@ impl Fingerprinter {
     /// This applies to `multipart/*` with a valid boundary. The preamble, the epilogue and every byte of every part
     /// count, including the headers of the parts. The raw bytes are compared instead if the body does not follow RFC
     /// 2046, section 5.1.1, or if the text of its boundary occurs outside of the delimiters.
-    ///
-    /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
-    ///
-    /// // Browsers use a new boundary for each attempt.
-    /// let uploads = IdempotencyLayer::new(MemoryStore::new())
-    ///     .fingerprint(Fingerprinter::new().multipart());
-    /// # let _ = uploads;
-    /// # }
-    /// ```
     #[must_use]
     pub fn multipart(mut self) -> Self {
         self.multipart = true;

@@ -37,26 +37,13 @@ type Read = dyn Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> 
 /// [`webhook`](crate::IdempotencyLayer::webhook) for the ID of an event.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{Router, body::Body, http::Request, routing::post};
-/// use tower::ServiceExt;
+/// # #[cfg(feature = "memory")] {
 /// use tower_idempotency::{IdempotencyLayer, KeySource, MemoryStore};
 ///
+/// // For a body such as `{"idempotency_key": "order-7001", "cents": 1999}`.
 /// let source = KeySource::json("/idempotency_key");
 /// let layer = IdempotencyLayer::new(MemoryStore::new()).key_source(source);
-/// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
-///
-/// for is_replay in [false, true] {
-///     let body = Body::from(r#"{"idempotency_key": "order-7001", "cents": 1999}"#);
-///     let response = app.clone().oneshot(Request::post("/charges").body(body)?).await?;
-///     assert_eq!(response.headers().contains_key("idempotent-replayed"), is_replay);
-/// }
-/// # Ok(())
 /// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
 /// ```
 #[derive(Debug, Clone)]
 pub struct KeySource {

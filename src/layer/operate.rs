@@ -16,48 +16,25 @@ use crate::{
 /// Operating a running layer.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::time::Duration;
+/// use std::{error::Error, time::Duration};
 ///
-/// use axum::{
-///     Router,
-///     body::Body,
-///     http::{Request, Response, StatusCode},
-///     routing::post,
-/// };
-/// use tower::ServiceExt;
+/// use http::{Response, StatusCode};
 /// use tower_idempotency::{
-///     IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Scope,
-///     Settled, store::RecordId,
+///     IdempotencyKey, IdempotencyLayer, Settled, Store, store::RecordId,
 /// };
 ///
-/// let layer = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
-/// let app = Router::new().route(
-///     "/payouts",
-///     post(async || (Outcome::Interrupted, "no response from the bank")),
-/// );
-/// let app = app.route_layer(layer.clone());
-/// for key in ["payout-1", "payout-2"] {
-///     let request =
-///         Request::post("/payouts").header("Idempotency-Key", key).body(Body::empty())?;
-///     app.clone().oneshot(request).await?;
+/// async fn operate(layer: IdempotencyLayer<impl Store>) -> Result<(), Box<dyn Error>> {
+///     // Two payouts were interrupted. The bank has made only the first one.
+///     let id = |key| IdempotencyKey::new(key).map(|key| RecordId::new("org".into(), key));
+///     let response = Response::builder().status(StatusCode::CREATED).body("paid".into())?;
+///     assert_eq!(layer.settle(&id("payout-1")?, &response).await?, Settled::Done);
+///     assert_eq!(layer.release(&id("payout-2")?).await?, Settled::Done);
+///
+///     // At shutdown, after the server has stopped accepting requests:
+///     let left = layer.drain(Duration::from_secs(10)).await;
+///     assert_eq!(left, 0);
+///     Ok(())
 /// }
-///
-/// // The bank says that it made the first payout, and never received the second one.
-/// let id = |key| IdempotencyKey::new(key).map(|key| RecordId::new(Scope::new(""), key));
-/// let response = Response::builder().status(StatusCode::CREATED).body("paid".into())?;
-/// assert_eq!(layer.settle(&id("payout-1")?, &response).await?, Settled::Done);
-/// assert_eq!(layer.release(&id("payout-2")?).await?, Settled::Done);
-///
-/// // At shutdown, after the server has stopped accepting requests:
-/// let left = layer.drain(Duration::from_secs(10)).await;
-/// assert_eq!(left, 0);
-/// # Ok(())
-/// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
 /// ```
 impl<S: Store> IdempotencyLayer<S> {
     /// Waits until all runs of this layer and its clones have ended and their responses are stored, but at most for

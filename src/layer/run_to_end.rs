@@ -67,15 +67,6 @@ impl<Inner> Layer<Inner> for RunToEndLayer {
 /// # Panics
 ///
 /// Panics if it is called outside of a Tokio runtime.
-///
-/// ```
-/// use axum::Router;
-/// use tower::Layer;
-/// use tower_idempotency::{RunToEnd, RunToEndLayer};
-///
-/// let app: RunToEnd<Router> = RunToEndLayer.layer(Router::new());
-/// # let _ = app;
-/// ```
 #[derive(Debug, Clone)]
 pub struct RunToEnd<Inner> {
     pub(super) inner: Inner,

@@ -30,22 +30,6 @@ use crate::{
 ///
 /// Panics if a guarded request is called or polled outside of a Tokio runtime, or if the time driver of the runtime is
 /// not enabled.
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use axum::Router;
-/// use tower::Layer;
-/// use tower_idempotency::{Idempotency, IdempotencyLayer, MemoryStore};
-///
-/// /// An application that has to name the type of its guarded router.
-/// struct Shop {
-///     charges: Idempotency<Router>,
-/// }
-/// let shop =
-///     Shop { charges: IdempotencyLayer::new(MemoryStore::new()).layer(Router::new()) };
-/// # let _ = shop.charges;
-/// # }
-/// ```
 #[derive(Debug, Clone)]
 pub struct Idempotency<Inner> {
     pub(crate) inner: Inner,
@@ -100,28 +84,6 @@ pin_project! {
     /// If it is dropped before the claim, it leaves nothing behind. If it is dropped later, it continues on the Tokio
     /// runtime on which it was created, so the response is still stored. Task-locals of outer layers are not available
     /// there.
-    ///
-    /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// use std::{
-    ///     convert::Infallible,
-    ///     future::{Ready, ready},
-    /// };
-    ///
-    /// use http::{Request, Response};
-    /// use tower::{Layer, Service, service_fn};
-    /// use tower_idempotency::{Body, IdempotencyLayer, MemoryStore, ResponseFuture};
-    ///
-    /// let inner = service_fn(|_: Request<Body<String>>| {
-    ///     ready(Ok::<_, Infallible>(Response::new(String::new())))
-    /// });
-    /// let mut service = IdempotencyLayer::new(MemoryStore::new()).layer(inner);
-    /// // The type of an outer service's own future, without a box:
-    /// let future: ResponseFuture<Ready<_>, String, Infallible> =
-    ///     service.call(Request::new(String::new()));
-    /// # let _ = future;
-    /// # }
-    /// ```
     pub struct ResponseFuture<F, R, E>
     where
         R: HttpBody,

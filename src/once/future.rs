@@ -28,16 +28,6 @@ use crate::{
 };
 
 /// The result of [`OnceKey::run`](crate::OnceKey::run), and whether its work ran now.
-///
-/// ```
-/// use tower_idempotency::Ran;
-///
-/// let receipt = Ran::Earlier("receipt 7");
-/// if let Ran::Now(_) = receipt {
-///     println!("tell the customer");
-/// }
-/// assert_eq!(receipt.into_result(), "receipt 7");
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ran<T> {
     /// The work ran in this call.

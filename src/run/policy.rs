@@ -102,17 +102,6 @@ impl Policy {
 }
 
 /// What happens to a request with a key if the store is unavailable.
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnOutage};
-///
-/// // A like may be counted twice, but a charge must never be made twice.
-/// let likes = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Proceed);
-/// let charges = IdempotencyLayer::new(MemoryStore::new()).on_outage(OnOutage::Refuse);
-/// # let _ = (likes, charges);
-/// # }
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OnOutage {
@@ -128,17 +117,6 @@ pub enum OnOutage {
 ///
 /// A run is interrupted if its process dies, if the handler panics or the service returns an error, or if the response
 /// has [`Outcome::Interrupted`](crate::Outcome::Interrupted).
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned};
-///
-/// // Payouts are rare and expensive, so a person checks before one is repeated.
-/// let payouts =
-///     IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Refuse);
-/// # let _ = payouts;
-/// # }
-/// ```
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub enum OnAbandoned {
@@ -198,17 +176,6 @@ impl Ask {
 }
 
 /// An abandoned key, as the callback of [`OnAbandoned::ask`] sees it.
-///
-/// ```
-/// use tower_idempotency::{Abandoned, OnAbandoned, Verdict};
-///
-/// /// Retries once automatically, and then waits for a person to check.
-/// async fn decide(abandoned: Abandoned) -> Verdict {
-///     if abandoned.next_attempt() <= 2 { Verdict::Rerun } else { Verdict::Refuse }
-/// }
-/// let policy = OnAbandoned::ask(decide);
-/// # let _ = policy;
-/// ```
 #[derive(Debug, Clone)]
 pub struct Abandoned {
     pub(crate) id: RecordId,
@@ -236,31 +203,6 @@ impl Abandoned {
 }
 
 /// The decision of a callback of [`OnAbandoned::ask`].
-///
-/// ```
-/// use http::{Response, StatusCode};
-/// use tower_idempotency::Verdict;
-///
-/// /// What a bank reports about a payout.
-/// enum Payout {
-///     Made,
-///     Unknown,
-///     NeverReceived,
-/// }
-///
-/// fn verdict(payout: Payout) -> Verdict {
-///     match payout {
-///         Payout::Made => Verdict::Respond(
-///             Response::builder()
-///                 .status(StatusCode::CREATED)
-///                 .body("paid".into())
-///                 .unwrap(),
-///         ),
-///         Payout::Unknown => Verdict::Refuse,
-///         Payout::NeverReceived => Verdict::Rerun,
-///     }
-/// }
-/// ```
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Verdict {

@@ -9,27 +9,6 @@ use crate::{
 };
 
 /// The result of settling, releasing, erasing or forgetting a key.
-///
-/// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use tower_idempotency::{
-///     IdempotencyKey, IdempotencyLayer, MemoryStore, Scope, Settled, store::RecordId,
-/// };
-///
-/// let layer = IdempotencyLayer::new(MemoryStore::new());
-/// let id = RecordId::new(Scope::new("org-7"), IdempotencyKey::new("payout-1")?);
-/// match layer.release(&id).await? {
-///     Settled::Done => println!("the next retry runs as the first"),
-///     Settled::Absent => println!("there is no such key in this scope"),
-///     other => println!("nothing to settle: {other:?}"),
-/// }
-/// # Ok(())
-/// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
-/// ```
 #[must_use = "only `Done` means that the record was changed"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

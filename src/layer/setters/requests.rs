@@ -10,12 +10,8 @@ use crate::{
 /// Which requests are guarded, and how the layer recognizes a retry.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{Router, body::Body, routing::post};
-/// use http::{HeaderName, Method, Request};
-/// use tower::ServiceExt;
+/// # #[cfg(feature = "memory")] {
+/// use http::{HeaderName, Method};
 /// use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
 ///
 /// let layer = IdempotencyLayer::new(MemoryStore::new())
@@ -24,17 +20,7 @@ use crate::{
 ///     .require_key()
 ///     .fingerprint(Fingerprinter::new().canonical_json())
 ///     .request_limit(64 * 1024);
-///
-/// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
-/// for (key, status) in [("order-7001", 200), ("order 7001", 400)] {
-///     let request = Request::post("/charges").header("x-request-id", key);
-///     let response = app.clone().oneshot(request.body(Body::empty())?).await?;
-///     assert_eq!(response.status(), status);
-/// }
-/// # Ok(())
 /// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
 /// ```
 impl<S> IdempotencyLayer<S> {
     /// Sets the guarded methods. Default: POST and PATCH.

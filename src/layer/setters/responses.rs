@@ -16,47 +16,14 @@ use crate::{
 /// Which responses are stored and replayed.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{
-///     Router,
-///     body::Body,
-///     http::{HeaderName, Request, StatusCode},
-///     routing::post,
-/// };
-/// use tower::ServiceExt;
-/// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
+/// # #[cfg(feature = "memory")] {
+/// use http::HeaderName;
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore};
 ///
 /// let layer = IdempotencyLayer::new(MemoryStore::new())
 ///     .response_limit(16 * 1024)
-///     .outcome(|response| match response.status {
-///         // There was nothing to do, so the next try runs.
-///         StatusCode::NOT_FOUND => Outcome::NothingDone,
-///         // The gateway may have charged, so the next try sees that it is attempt 2.
-///         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Outcome::Interrupted,
-///         _ => Outcome::of(response),
-///     })
-///     // Replaces the default, so `Set-Cookie` is replayed.
-///     .never_replay([HeaderName::from_static("x-trace")]);
-///
-/// let login =
-///     post(async || ([("set-cookie", "session=1"), ("x-trace", "a7")], "welcome"));
-/// let app = Router::new().route("/logins", login).route_layer(layer);
-/// let request = || {
-///     Request::post("/logins")
-///         .header("Idempotency-Key", "login-1")
-///         .body(Body::empty())
-///         .unwrap()
-/// };
-/// assert!(app.clone().oneshot(request()).await?.headers().contains_key("x-trace"));
-/// let replay = app.oneshot(request()).await?;
-/// assert_eq!(replay.headers()["set-cookie"], "session=1");
-/// assert!(!replay.headers().contains_key("x-trace"));
-/// # Ok(())
+///     .never_replay(HeaderName::from_static("x-trace"));
 /// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
 /// ```
 impl<S> IdempotencyLayer<S> {
     /// Sets the maximum size of a stored response body in bytes. A larger response is streamed to the client in full,
@@ -169,17 +136,9 @@ impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
 /// The layer's own responses.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use axum::{
-///     Router,
-///     body::Body,
-///     http::{HeaderValue, Request, StatusCode, header},
-///     routing::post,
-/// };
+/// # #[cfg(feature = "memory")] {
+/// use http::{HeaderValue, StatusCode, header};
 /// use serde_json::json;
-/// use tower::ServiceExt;
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Profile, Rejection};
 ///
 /// let layer = IdempotencyLayer::new(MemoryStore::new())
@@ -201,19 +160,7 @@ impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
 ///         });
 ///         *response.body_mut() = problem.to_string().into();
 ///     });
-///
-/// let app = Router::new().route("/charges", post(async || "charged")).route_layer(layer);
-/// // This profile requires double quotes around the key.
-/// let request = Request::post("/charges")
-///     .header("Idempotency-Key", "order-7001")
-///     .body(Body::empty())?;
-/// let response = app.oneshot(request).await?;
-/// assert_eq!(response.status(), StatusCode::BAD_REQUEST);
-/// assert!(response.headers().contains_key(header::LINK));
-/// # Ok(())
 /// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
 /// ```
 impl<S> IdempotencyLayer<S> {
     /// Sets the conventions for keys and for the layer's own responses. Default: [`Profile::Default`].

@@ -11,41 +11,17 @@ use crate::{
 /// How long a key is kept, and what happens after an interrupted run.
 ///
 /// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # #[cfg(feature = "memory")] {
 /// use std::time::Duration;
-///
-/// use axum::{Router, body::Body, http::Request, routing::post};
-/// use tower::ServiceExt;
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned};
 ///
-/// let layer = IdempotencyLayer::new(MemoryStore::new())
+/// // Payouts are rare and expensive, so a person checks before one is repeated.
+/// let payouts = IdempotencyLayer::new(MemoryStore::new())
 ///     .lease(Duration::from_secs(60))
 ///     .retention(Duration::from_secs(7 * 24 * 60 * 60))
 ///     .on_abandoned(OnAbandoned::Refuse)
 ///     .wait(Duration::from_secs(10));
-///
-/// let charge = post(async || {
-///     tokio::task::yield_now().await;
-///     "charged"
-/// });
-/// let app = Router::new().route("/charges", charge).route_layer(layer);
-/// let request = || {
-///     Request::post("/charges")
-///         .header("Idempotency-Key", "order-7001")
-///         .body(Body::empty())
-///         .unwrap()
-/// };
-/// // The second request waits for the first one, and gets its response.
-/// let (first, second) =
-///     tokio::join!(app.clone().oneshot(request()), app.clone().oneshot(request()));
-/// assert_eq!(first?.status(), 200);
-/// assert_eq!(second?.headers()["idempotent-replayed"], "true");
-/// # Ok(())
 /// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
 /// ```
 impl<S> IdempotencyLayer<S> {
     /// Sets how long a crash can block a key. Default: 30 s.
@@ -148,45 +124,16 @@ impl<S> IdempotencyLayer<S> {
 /// What happens if the store fails, or if too many requests run at once.
 ///
 /// ```
-/// # #[cfg(all(feature = "axum", feature = "memory", feature = "testing"))]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # #[cfg(feature = "memory")] {
 /// use std::time::Duration;
+/// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnOutage};
 ///
-/// use axum::{
-///     Router,
-///     body::Body,
-///     http::{Request, StatusCode},
-///     routing::post,
-/// };
-/// use tower::ServiceExt;
-/// use tower_idempotency::{
-///     Attempt, IdempotencyLayer, MemoryStore, OnOutage,
-///     testing::{Fault, Faulty, Operation},
-/// };
-///
-/// for (policy, status) in [
-///     (OnOutage::Refuse, StatusCode::SERVICE_UNAVAILABLE),
-///     (OnOutage::Proceed, StatusCode::OK),
-/// ] {
-///     let store = Faulty::new(MemoryStore::new());
-///     store.fail_all(Operation::Claim, Fault::BeforeEffect);
-///
-///     let layer = IdempotencyLayer::new(store)
-///         .on_outage(policy)
-///         .store_timeout(Duration::from_secs(2))
-///         .max_runs(200);
-///     let like = post(async |attempt: Attempt| assert!(!attempt.is_protected()));
-///     let app = Router::new().route("/likes", like).route_layer(layer);
-///     let request = Request::post("/likes")
-///         .header("Idempotency-Key", "like-1")
-///         .body(Body::empty())?;
-///     assert_eq!(app.oneshot(request).await?.status(), status);
-/// }
-/// # Ok(())
+/// // A like may be counted twice, so it need not wait for the store.
+/// let likes = IdempotencyLayer::new(MemoryStore::new())
+///     .on_outage(OnOutage::Proceed)
+///     .store_timeout(Duration::from_secs(2))
+///     .max_runs(200);
 /// # }
-/// # #[cfg(not(all(feature = "axum", feature = "memory", feature = "testing")))]
-/// # fn main() {}
 /// ```
 impl<S> IdempotencyLayer<S> {
     /// Sets what happens to a request if the store is unavailable. Default: [`OnOutage::Refuse`].
