@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{Method, header::SET_COOKIE};
 
 use crate::{
-    key::{self, KeySyntax, Profile},
+    key::{self, Profile},
     layer::{
         fingerprinter::Fingerprinter,
         options::Options,
@@ -73,7 +73,7 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
         methods: by_rank.iter().find_map(|said| said.methods.clone()).unwrap_or(vec![Method::POST, Method::PATCH]),
         key_headers: by_rank.iter().find_map(|said| said.key_headers.clone()).unwrap_or(key::HEADERS.to_vec()),
         key_source: says_where_key_is.and_then(|said| said.key_source.clone()),
-        key_syntax: options.key_syntax.unwrap_or(KeySyntax::new()),
+        key_syntax: options.key_syntax.unwrap_or_default(),
         require_key: options.require_key || preset.require_key,
         guard_keyless: options.guard_keyless,
         scope: by_rank.iter().find_map(|said| said.scope.clone()),

@@ -38,6 +38,8 @@ pub(crate) struct Engine {
     pub(super) backlog: Arc<Semaphore>,
     pub(super) failed_claims: Arc<Semaphore>,
     pub(super) freeing: Arc<Semaphore>,
+    /// How often its options were changed, so it is higher than that of each engine that it was made from.
+    pub(super) revision: u64,
     purge: Option<Arc<Background>>,
     search: Option<Arc<Search>>,
     /// Set once the search knows this engine. A copy for a single run inherits that, so it is never added.
@@ -58,6 +60,7 @@ impl Engine {
             backlog: room(BACKLOG),
             failed_claims: room(FAILED_CLAIMS),
             freeing: room(BACKLOG),
+            revision: 0,
             purge: None,
             search: None,
             joined_search: OnceLock::new(),
@@ -76,6 +79,7 @@ impl Engine {
             observe::emit(&observe::Event::ForgetfulStore);
         }
         let engine = Arc::new(Self {
+            revision: self.revision + 1,
             purge: policy.purges.then(|| self.purge.clone().unwrap_or_default()),
             search: (policy.searches && can_search).then(|| self.search.clone().unwrap_or_default()),
             joined_search: OnceLock::new(),

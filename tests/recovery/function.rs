@@ -166,3 +166,14 @@ async fn never_replay_applies_to_the_response_of_the_function_in_either_order() 
         assert_eq!(["etag", "location"].map(|name| stored.headers().contains_key(name)), [false, true]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_layer_that_is_only_kept_does_not_recover_in_place_of_its_changed_clone() {
+    let response = || Response::builder().header("etag", "1").body("".into());
+    let pattern = layer(MemoryStore::new()).recover("payments", async move |_| Ok(response()?));
+    let layer = pattern.clone().never_replay(http::header::ETAG);
+    pay(&layer, "k").await;
+    sleep(10 * MINUTE).await;
+    let KeyStatus::Completed(stored) = layer.status(&id("k")).await.unwrap() else { panic!("not recovered") };
+    assert!(!stored.headers().contains_key("etag"));
+}

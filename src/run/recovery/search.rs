@@ -94,10 +94,10 @@ impl Engines {
     }
 
     /// Returns the engine whose function gets the records with this mark. Among several, the one that keeps responses
-    /// longest is safe for all.
+    /// longest is safe for all. Otherwise a changed clone has the final options.
     fn owning(&self, owner: &str) -> Option<Arc<Engine>> {
         let owns = |engine: &Arc<Engine>| engine.policy.recovery.as_ref().is_some_and(|own| *own.owner == *owner);
-        self.all().into_iter().filter(owns).max_by_key(|engine| engine.policy.retention)
+        self.all().into_iter().filter(owns).max_by_key(|engine| (engine.policy.retention, engine.revision))
     }
 
     fn pause(&self) -> Duration {
