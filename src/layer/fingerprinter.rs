@@ -1,11 +1,11 @@
 //! Which parts of an HTTP request go into its fingerprint.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderName, request::Parts};
 
-use crate::fingerprint::Fingerprint;
+use crate::{fingerprint::Fingerprint, run::Function};
 
 mod form;
 mod hashing;
@@ -45,9 +45,9 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 /// let policy =
 ///     Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
 /// ```
-#[derive(Clone, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Fingerprinter {
-    custom: Option<Arc<Custom>>,
+    custom: Option<Function<Custom>>,
     compares: Compares,
     canonical_json: bool,
     multipart: bool,
@@ -92,7 +92,7 @@ impl Fingerprinter {
     /// ```
     #[must_use]
     pub fn custom(function: impl Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync + 'static) -> Self {
-        Self { custom: Some(Arc::new(function)), ..Self::default() }
+        Self { custom: Some(Function(Arc::new(function))), ..Self::default() }
     }
 
     /// Includes one more request header with all its lines, in order. Adding a header twice has no effect.
@@ -210,18 +210,6 @@ impl Fingerprinter {
             // While it waited, the run may have taken `own` from a record that is gone now.
             || is_stored(self);
         if is_same { Some(stored) } else { stricter.iter().any(is_older).then_some(own) }
-    }
-}
-
-impl fmt::Debug for Fingerprinter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fingerprinter")
-            .field("custom", &self.custom.is_some())
-            .field("compares", &self.compares)
-            .field("canonical_json", &self.canonical_json)
-            .field("multipart", &self.multipart)
-            .field("headers", &self.headers)
-            .finish()
     }
 }
 

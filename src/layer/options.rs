@@ -1,6 +1,6 @@
 //! What the user has said about a layer. Setters record it here, and decide nothing.
 
-use std::{any::Any, mem, sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use crate::{
     key::{KeySyntax, Profile},
@@ -36,10 +36,4 @@ pub(crate) struct Options {
     pub(crate) deprecated: DeprecatedRules,
     /// The store with its own type, for the deprecated method `transactional`.
     pub(crate) typed_store: Option<Arc<dyn Any + Send + Sync>>,
-}
-
-impl Options {
-    pub(crate) fn set_preset(&mut self, preset: Preset) {
-        (self.preset, self.before_preset) = (Some(preset), mem::take(&mut self.own));
-    }
 }

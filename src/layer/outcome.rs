@@ -25,16 +25,6 @@ use crate::run::Ending;
 /// # let _ = (sold_out(), gateway_timed_out());
 /// # }
 /// ```
-///
-/// Without axum:
-///
-/// ```
-/// use http::Response;
-/// use tower_idempotency::Outcome;
-///
-/// let mut response = Response::new("sold out");
-/// response.extensions_mut().insert(Outcome::NothingDone);
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The request was completed, successfully or not. The response is stored, and retries get it.

@@ -1,6 +1,6 @@
 //! The options for senders with rules of their own: keys in the body, webhooks, forms and other protocols.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use bytes::Bytes;
 use http::request;
@@ -168,7 +168,8 @@ impl<S> IdempotencyLayer<S> {
     #[track_caller]
     fn preset(self, preset: Preset) -> Self {
         assert!(self.shared.options.preset.is_none(), "a layer can have only one preset");
-        let layer = self.change(|options| options.set_preset(preset));
+        let layer = self
+            .change(|options| (options.preset, options.before_preset) = (Some(preset), mem::take(&mut options.own)));
         // If the subscriber is installed later, the first request warns.
         if observe::is_heard() {
             layer.shared.warnings.of_replaced_scope(&layer.shared.rules);

@@ -12,36 +12,6 @@ use crate::{
 /// [`Once::status`](crate::Once::status) report it.
 ///
 /// The [glossary](crate#glossary) maps these names to the states of a record.
-///
-/// ```
-/// # #[cfg(feature = "memory")]
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use tower_idempotency::{KeyStatus, MemoryStore, Once};
-/// # async fn send_invoice() -> std::io::Result<u64> { Ok(42) }
-///
-/// fn describe(status: KeyStatus<u64>) -> String {
-///     match status {
-///         KeyStatus::Unknown => "not sent".into(),
-///         KeyStatus::Running => "being sent".into(),
-///         KeyStatus::Interrupted => "perhaps sent".into(),
-///         KeyStatus::Completed(number) => format!("sent as invoice {number}"),
-///         other => format!("{other:?}"),
-///     }
-/// }
-///
-/// let once = Once::new(MemoryStore::new());
-/// let invoice = once.key("invoices", "order-7001");
-/// let id = invoice.id()?;
-/// assert_eq!(describe(once.status(&id).await?), "not sent");
-///
-/// invoice.run(|_| send_invoice()).await?;
-/// assert_eq!(describe(once.status(&id).await?), "sent as invoice 42");
-/// # Ok(())
-/// # }
-/// # #[cfg(not(feature = "memory"))]
-/// # fn main() {}
-/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]

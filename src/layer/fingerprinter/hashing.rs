@@ -88,7 +88,7 @@ impl Hashing {
     pub(crate) fn finish(self, policy: &Fingerprinter, head: &Parts, body: &Bytes) -> Fingerprint {
         let Self { mut frames, layout } = self;
         if let Some(function) = &policy.custom {
-            frames.field(function(head, body).as_bytes());
+            frames.field((function.0)(head, body).as_bytes());
             return frames.finish(layout);
         }
         match layout {

@@ -78,21 +78,7 @@ impl<S> IdempotencyLayer<S> {
     /// [`recommended`](Self::recommended), these responses are stored too, so the corrected request needs a new key. If
     /// no handler responds with 422 after it has changed something, you can let this status free the key. In
     /// [transactional mode](Self::transactional) the handler's writes are rolled back then, but a call to a gateway is
-    /// not:
-    ///
-    /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// use http::StatusCode;
-    /// use tower_idempotency::{IdempotencyLayer, MemoryStore, Outcome};
-    ///
-    /// let layer = IdempotencyLayer::new(MemoryStore::new());
-    /// let layer = layer.outcome(|response| match response.status {
-    ///     StatusCode::UNPROCESSABLE_ENTITY => Outcome::NothingDone,
-    ///     _ => Outcome::of(response),
-    /// });
-    /// # let _ = layer;
-    /// # }
-    /// ```
+    /// not. [`Outcome::of`] has an example of such a function.
     #[must_use]
     pub fn outcome(self, function: impl Fn(&response::Parts) -> Outcome + Send + Sync + 'static) -> Self {
         self.change(|options| options.own.outcome = Some(Function(Arc::new(function))))
