@@ -252,3 +252,22 @@ fn without_a_scope_the_server_does_not_start() {
 async fn without_a_scope_the_panic_says_why() {
     actix_web::test::init_service(App::new().wrap(layer().recommended())).await;
 }
+
+#[actix_web::test]
+async fn the_background_tasks_begin_when_the_layer_is_applied() {
+    use std::{sync::Arc, time::Duration};
+
+    use tower_idempotency::{
+        Fingerprint, Store,
+        store::{Claim, Lease, Token},
+    };
+
+    let store = Arc::new(MemoryStore::new());
+    let id = RecordId::new(Scope::new("anna"), IdempotencyKey::new("old").unwrap());
+    let lease = Lease { term: Duration::from_millis(1), unsettled: Duration::ZERO };
+    let _ = store.claim(&id, &Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease)).await.unwrap();
+    eventually(async || store.lookup(&id).await.unwrap().is_none()).await;
+    assert_eq!(store.len(), 1);
+    let _app = actix_web::test::init_service(App::new().wrap(recommended(Arc::clone(&store)))).await;
+    eventually(async || store.is_empty()).await;
+}
