@@ -1,14 +1,23 @@
-//! The simulation as a program of its own, for `checks/simulation`.
+//! The real engine on paused time, with generated handlers and faults.
 
-#![expect(dead_code, reason = "the test on real databases uses the rest")]
+#![cfg_attr(not(feature = "full"), expect(dead_code, reason = "the test on real databases uses the rest"))]
 
-mod client;
+pub(crate) mod client;
 mod handler;
 mod histories;
-mod ledger;
+pub(crate) mod ledger;
 mod network;
-mod program;
+pub(crate) mod program;
 mod recovery;
-mod report;
+pub(crate) mod report;
 mod transactions;
-mod world;
+pub(crate) mod world;
+
+/// The same handlers and the same ledger on real databases.
+#[cfg(feature = "full")]
+mod databases {
+    mod dialect;
+    mod world;
+
+    mod histories;
+}

@@ -7,7 +7,8 @@ use std::{
     fs::{self, File, OpenOptions},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io::{BufRead, BufReader, Write},
-    net::{TcpListener, TcpStream},
+    mem,
+    net::{TcpListener, TcpStream, UdpSocket},
     os::unix::{
         fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown, symlink},
         process::CommandExt,
@@ -149,12 +150,17 @@ impl Program {
         shell
     }
 
-    /// Where a copy of the new data folder is kept. Another script or another version of the program gets another one.
+    /// Where a copy of the new data folder is kept.
     fn template(&self) -> PathBuf {
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}.tar", self.identity()))
+    }
+
+    /// Differs for another script or another version of the program, so those share no data and no server.
+    fn identity(&self) -> String {
         let program = self.arguments.first();
         let modified = program.and_then(|program| fs::metadata(program).ok()?.modified().ok());
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((self.script, program, modified));
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{hash:x}.tar", self.name))
+        format!("{}-{hash:x}", self.name)
     }
 }
 
@@ -209,11 +215,14 @@ impl Drop for Supervisor {
 /// started, or while one is started again.
 ///
 /// No port is given twice. The replica of a killed server would copy the empty one of another test there.
+/// cargo-nextest runs each test as a process, so there the process also holds the UDP port of that number until it ends.
 pub(crate) fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
         let port = 10_000 + (Uuid::new_v4().as_u128() % 20_000) as u16;
-        if GIVEN.lock().unwrap().insert(port) && TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        let reserve =
+            || env::var_os("NEXTEST").is_none() || UdpSocket::bind(("127.0.0.1", port)).map(mem::forget).is_ok();
+        if GIVEN.lock().unwrap().insert(port) && reserve() && TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }
     }
@@ -291,7 +300,7 @@ pub(crate) fn path() -> impl Iterator<Item = PathBuf> {
     env::split_paths(&path).collect::<Vec<_>>().into_iter().chain(more)
 }
 
-/// Returns what was found, or fails the test and says how to get it. `scripts/test` reads the package from the message.
+/// Returns what was found, or fails the test and says how to get it.
 #[track_caller]
 pub(crate) fn installed<T>(found: Option<T>, what: &str, package: &str) -> T {
     let Some(found) = found else { panic!("this test found no {what} (Debian: apt-get install {package})") };
@@ -315,7 +324,7 @@ impl Membership {
     /// Joins the server of all test processes that run now, or starts it.
     pub(crate) fn obtain(program: &Program) -> Self {
         // Where the path of the server changes with its user, two users never meet.
-        let base = temp_dir().join(format!("tower-idempotency-{}-{}", program.name, geteuid()));
+        let base = temp_dir().join(format!("tower-idempotency-{}-{}", program.identity(), geteuid()));
         if let Found::Live(membership) = Self::join(&base) {
             return membership;
         }

@@ -25,7 +25,7 @@ use crate::support::{
 };
 
 /// Where the tests of this file are, for those that start one of them as a process.
-const HERE: &str = "support::postgres_tests";
+const HERE: &str = "stores::test_servers";
 
 #[tokio::test]
 async fn a_database_is_dropped_with_its_value_though_a_pool_is_open() {

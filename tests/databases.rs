@@ -1,0 +1,32 @@
+//! The target `databases`: handlers that write to a real database.
+
+/// Transactional mode on real databases.
+mod transactions {
+    mod app;
+    mod endings;
+    mod mysql;
+    mod postgres;
+    mod postgres_commits;
+    mod sql;
+    mod sqlite;
+    mod steps;
+}
+
+/// Receipts on real databases.
+mod receipts {
+    mod app;
+
+    mod commits;
+    mod commits_in_doubt;
+    mod crashes;
+    mod fencing;
+    mod loops;
+    mod nesting;
+    mod operators;
+    mod recovery;
+    mod sessions;
+    mod setup;
+    mod tokens;
+}
+
+mod support;

@@ -1,0 +1,25 @@
+//! The target `integrations`: the crate beside other libraries, and under random input. It needs no server.
+
+/// The layers for clients, which add keys and retry.
+mod client;
+
+/// The layer among what it is used with: routers of axum, the layers of tower-http, forms, tonic, and OpenAPI documents.
+mod ecosystem {
+    mod forms;
+    mod grpc;
+    mod openapi;
+    mod other_layers;
+    mod routers;
+}
+
+/// What holds for any bytes. `scripts/fuzz` includes the same files.
+mod properties {
+    mod connection;
+    mod fingerprints;
+    mod key_header;
+    mod runs;
+    mod semantic;
+    mod stored_response;
+}
+
+mod support;

@@ -1,0 +1,52 @@
+//! The target `programs`: whole processes, which are started, killed and upgraded.
+
+/// The program `idempotency`, as an operator runs it.
+mod cli {
+    mod commands;
+    mod forgetting;
+    mod half_done;
+    mod program;
+    mod safeguards;
+    mod usage;
+}
+
+/// The examples, as a user runs them.
+mod examples {
+    mod program;
+
+    mod metrics;
+    mod orders;
+    mod payments;
+    mod postgres;
+    mod self_checking;
+    mod servers;
+}
+
+/// Processes, networks, servers and clocks that break while clients pay.
+#[cfg(unix)]
+mod faults {
+    mod campaign;
+    mod clients;
+    mod deployment;
+    mod failover;
+    mod fault;
+    mod instance;
+    mod messages;
+    mod recovery;
+    mod report;
+}
+
+/// What released versions stored still works.
+mod releases {
+    mod dumps;
+    mod orders;
+    mod program;
+
+    mod features;
+    mod payments;
+    mod records;
+    mod rollback;
+    mod values;
+}
+
+mod support;
