@@ -59,7 +59,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, licences, features, docs, newest, oldest, models, releases, servers, libraries]
+        group: [lint, licences, features, docs, newest, oldest, models, releases, servers, stores, libraries]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -68,7 +68,7 @@ jobs:
       # The checkout belongs to another user than that of the container.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      # The script uses it to fetch its tools, and older versions of Rust.
+      # The script uses it to fetch its tools, the newest servers, and older versions of Rust.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

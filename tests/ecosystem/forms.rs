@@ -187,7 +187,7 @@ fn the_example_of_the_guide_is_the_one_that_is_tested() {
 }
 
 #[tokio::test]
-#[ignore = "needs Chromium; scripts/check-clients runs it"]
+#[ignore = "needs Chromium; `scripts/check servers` runs it"]
 async fn a_guest_who_double_clicks_in_chromium_sees_one_order() {
     let orders = Charges::held();
     let (server, submissions) = open(&orders).await;

@@ -178,7 +178,7 @@ async fn a_store_opens_from_a_url_or_says_why_not() {
     says(told(&PostgresStore::connect(&absent).await.unwrap_err()), "does not exist");
 }
 
-#[ignore = "scripts/check-receipts builds the program"]
+#[ignore = "`scripts/check servers` builds the program"]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_for_each_driver_commits_once_with_the_store_on_tls() {
     let (server, folder) = (Server::own(), Folder::new());

@@ -63,7 +63,7 @@ async fn an_event_of_stripe_is_booked_once() {
         let sign = "require('stripe').webhooks.generateTestHeaderString(JSON.parse(process.argv[1]))";
         let options = serde_json::json!({ "secret": secret, "timestamp": time, "payload": body }).to_string();
         let signed = Command::new("node").args(["--print", sign, &options]).output().unwrap();
-        assert!(signed.status.success(), "scripts/check-libraries installs the library: {signed:?}");
+        assert!(signed.status.success(), "scripts/check libraries installs the library: {signed:?}");
         Request::post("/").header("stripe-signature", signed.stdout.trim_ascii())
     })
     .await;

@@ -1,4 +1,4 @@
-//! Counts the instructions that the layer adds to a request. Run it by `scripts/bench-instructions`.
+//! Counts the instructions that the layer adds to a request. Run it by `scripts/bench instructions`.
 //!
 //! The program runs itself under callgrind, which gives the same count on a busy machine.
 
@@ -16,7 +16,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// Counts the instructions that the layer on the memory store adds to a request to axum.
 #[derive(Parser)]
-#[command(bin_name = "scripts/bench-instructions")]
+#[command(bin_name = "scripts/bench instructions")]
 struct Options {
     #[arg(value_enum, default_values_t = [Case::Noop, Case::First, Case::Replay, Case::Recommended])]
     cases: Vec<Case>,
