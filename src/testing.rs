@@ -212,6 +212,13 @@ macro_rules! store_tests {
             $crate::testing::$case(&store).await;
         }
     )*};
+    (@tests_with($store:expr, $argument:expr) $($case:ident)*) => {$(
+        #[::tokio::test(flavor = "multi_thread")]
+        async fn $case() {
+            let store = $store;
+            $crate::testing::$case(&store, $argument).await;
+        }
+    )*};
     (@table() $($case:ident)*) => {
         &[$($crate::testing::Case {
             name: ::core::stringify!($case),
@@ -308,6 +315,10 @@ macro_rules! transaction_tests {
 /// database. The cases also check [`find_receipt`](crate::Store::find_receipt) and
 /// [`replace_token`](crate::Store::replace_token), whether your store overrides them or not.
 ///
+/// If your store can also erase and forget, add a second expression: an async function that takes the application and a
+/// [`RecordId`](crate::store::RecordId), and counts the receipts of that record in the database. A further case then
+/// checks that [none is left behind](crate::testing::an_erased_or_removed_record_leaves_no_receipts).
+///
 /// ```
 /// # use tower_idempotency::{Store, testing::{Application, ApplicationTransaction}};
 /// # struct Shop;
@@ -345,6 +356,12 @@ macro_rules! receipt_tests {
             a_new_token_needs_the_old_token_of_an_unfinished_record
             no_receipt_commits_after_a_new_token
             a_new_token_that_waits_delays_no_other_record
+        }
+    };
+    ($application:expr, $count:expr) => {
+        $crate::receipt_tests!($application);
+        $crate::store_tests! { @tests_with($application, $count)
+            an_erased_or_removed_record_leaves_no_receipts
         }
     };
 }

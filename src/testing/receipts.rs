@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
+
 use super::{application::*, support::*};
-use crate::store::{Fenced, Lease};
+use crate::{
+    response::StoredResponse,
+    store::{Fenced, Lease, RecordId},
+};
 
 /// A lease that removes its record at once.
 const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::from_millis(1) };
@@ -173,6 +178,49 @@ pub async fn a_record_that_is_created_anew_has_no_receipts(application: &dyn App
         new.try_to_add(application, &entry).await.expect("the name should be new in a new record");
         new.assert_has(&[&entry]).await;
     }
+}
+
+/// Receipts may hold personal data, so none stays in the database when its record is erased or removed.
+///
+/// No method of a store shows such receipts, so `count` returns how many rows the database has for a record. The store
+/// has to implement [`erase`](crate::Store::erase) and [`forget`](crate::Store::forget).
+pub async fn an_erased_or_removed_record_leaves_no_receipts<A: Application>(
+    application: &A,
+    count: impl AsyncFn(&A, &RecordId) -> usize,
+) {
+    let (store, status) = (application.store(), StoredResponse::not_replayable(StatusCode::OK));
+    let with_receipt = async || {
+        let holder = run_of(application, LONG).await;
+        holder.add(application).await;
+        assert_eq!(count(application, &holder.id).await, 1, "`count` should find the receipt of a record");
+        holder
+    };
+    let assert_none = async |holder: &Holder<'_>, what: &str| {
+        assert_eq!(count(application, &holder.id).await, 0, "{what} has left a receipt in the database");
+    };
+    let (bystander, erased, forgotten) = (with_receipt().await, with_receipt().await, with_receipt().await);
+    for holder in [&erased, &forgotten] {
+        assert_eq!(holder.complete(&response("done"), RETENTION).await, Fenced::Applied);
+    }
+    assert_eq!(until_available(|| store.erase(&erased.id, erased.claim.token, &status)).await, Fenced::Applied);
+    assert_none(&erased, "`erase`").await;
+    assert_eq!(store.forget(&forgotten.id, forgotten.claim.token).await.expect("forget"), Fenced::Applied);
+    assert_none(&forgotten, "`forget`").await;
+
+    for end in ENDS {
+        let replaced = with_receipt().await;
+        end.of(&replaced).await;
+        acquired(replaced.rival(LONG).claim().await, 1);
+        assert_none(&replaced, &format!("a claim after {end:?}")).await;
+
+        let (purged, waiting) = (with_receipt().await, Waiting::start());
+        end.of(&purged).await;
+        while count(application, &purged.id).await > 0 {
+            store.purge(1000).await.expect("purge");
+            waiting.for_what(&format!("purged with its receipts after {end:?}")).await;
+        }
+    }
+    assert_eq!(count(application, &bystander.id).await, 1, "another record has lost its receipt");
 }
 
 impl End {

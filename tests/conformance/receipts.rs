@@ -8,11 +8,12 @@ use sqlx::{AssertSqlSafe, Database, Encode, Executor, IntoArguments, Pool, Type}
 use tokio::time::timeout;
 use tower_idempotency::{
     Store,
-    store::{ReceiptStatement, StoreError},
+    store::{ReceiptStatement, RecordId, StoreError},
     testing::{self, Application, ApplicationTransaction},
 };
 
 use super::bank::{Bank, Overriding};
+use crate::support::sql::SqlPool;
 
 type Case = for<'a> fn(&'a dyn Application) -> BoxFuture<'a, ()>;
 
@@ -116,6 +117,16 @@ where
     }
 }
 
+async fn count<DB: Database>(shop: &Shop<DB>, id: &RecordId) -> usize
+where
+    Pool<DB>: SqlPool,
+{
+    let (scope, key) = (id.scope().as_str(), id.key().as_str());
+    let select =
+        format!("select 'r' from idempotency_keys_receipts where scope = '{scope}' and idempotency_key = '{key}'");
+    shop.pool.column(&select, 0).await.len()
+}
+
 macro_rules! shop {
     ($new:expr, $pool:expr, $begin:expr) => {{
         let pool = $pool;
@@ -128,16 +139,16 @@ macro_rules! shop {
 
 /// All cases run at repeatable read. The other levels get those that have a transaction open during another call.
 macro_rules! on_server {
-    ($server:ident, $store:ident, $place:expr, $begin:literal) => {
+    ($server:ident, $database:ident, $store:ident, $place:expr, $begin:literal) => {
         mod $server {
             use super::*;
 
-            async fn shop(level: &str) -> impl Application {
+            async fn shop(level: &str) -> Shop<sqlx::$database> {
                 let pool = $place.await.pool(3).await;
                 shop!(tower_idempotency::$store::new, pool, format!($begin, level))
             }
 
-            tower_idempotency::receipt_tests!(shop("repeatable read").await);
+            tower_idempotency::receipt_tests!(shop("repeatable read").await, count);
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_read_committed() {
@@ -154,17 +165,18 @@ macro_rules! on_server {
 
 on_server!(
     mysql,
+    MySql,
     MySqlStore,
     crate::support::mysql::Server::shared().lasting_database(),
     "set transaction isolation level {}; begin"
 );
-on_server!(postgres, PostgresStore, crate::support::postgres::schema(), "begin isolation level {}");
+on_server!(postgres, Postgres, PostgresStore, crate::support::postgres::schema(), "begin isolation level {}");
 
 mod sqlite {
     use super::*;
     use crate::support::sqlite::{Folder, patient};
 
-    tower_idempotency::receipt_tests!(shop!(patient, Folder::new().into_pool().await, "begin immediate"));
+    tower_idempotency::receipt_tests!(shop!(patient, Folder::new().into_pool().await, "begin immediate"), count);
 }
 
 async fn race(shop: &dyn Application) {

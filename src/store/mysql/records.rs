@@ -106,12 +106,16 @@ impl Records for MySqlDialect {
         replacement: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
         let mut session = table.acquire().await?;
-        let (scope, key) = identity(id);
-        let owned = [scope.as_bytes(), key.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
+        let ((scope, key), spare) = (identity(id), spare_key(token));
+        let [scope, key, spare, token] =
+            [scope.as_bytes(), key.as_bytes(), spare.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
         let message = table.message(&session).lock(id);
         let message = match replacement {
-            Some(new) => message.then(sql::ERASE, [Value::Bytes(new.as_encoded())].into_iter().chain(owned)),
-            None => message.then(sql::FORGET, owned),
+            Some(new) => message
+                .then(sql::COPY, [spare, Value::Bytes(new.as_encoded()), scope, key, token])
+                .then(sql::REMOVE_COMPLETED, [scope, key, token])
+                .then(sql::RENAME_COPY, [key, scope, spare]),
+            None => message.then(sql::FORGET, [scope, key, token]),
         };
         let replies = table.transact(&mut session, message).await?;
         Ok(if replies.get(1).is_some_and(|reply| reply.affected > 0) { Fenced::Applied } else { Fenced::Lost })
@@ -132,11 +136,9 @@ impl Table {
     /// Removing a record removes its receipts, but changing its key fails if it has any. That needs no right on them.
     async fn try_to_release(self: Arc<Self>, id: RecordId, token: Token) -> Result<Fenced, StoreError> {
         let mut session = self.acquire().await?;
-        let ((scope, key), token) = (identity(&id), &token.as_uuid().as_bytes()[..]);
-        // No client can send a key with a NUL.
-        let renamed = format!("\0{}", hex(token));
+        let ((scope, key), renamed) = (identity(&id), spare_key(token));
         let [scope, key, renamed, token] =
-            [scope.as_bytes(), key.as_bytes(), renamed.as_bytes(), token].map(Value::Bytes);
+            [scope.as_bytes(), key.as_bytes(), renamed.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
         let message = self
             .message(&session)
             .lock(&id)
@@ -193,6 +195,11 @@ impl Table {
         self.purge_cursor.store(last.filter(|_| removed == rows).unwrap_or_default(), Ordering::Relaxed);
         Ok(removed)
     }
+}
+
+/// Returns a key that a record has only within a transaction. It is free, because no client can send a key with a NUL.
+fn spare_key(token: Token) -> String {
+    format!("\0{}", hex(token.as_uuid().as_bytes()))
 }
 
 /// Reads the stored scope and key of a row.

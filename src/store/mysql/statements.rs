@@ -148,15 +148,23 @@ pub(super) const OWNED: &str = "scope = ? and idempotency_key = ? and token = ?"
 pub(super) const RELEASE: &str = "delete from {table} \
     where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
 
-/// Removes a completed record and inserts it again, so the foreign key removes its receipts, which the user may not
-/// delete. The record has to be locked before.
+/// Begins to erase a record, which has to be locked before: copies it with another response, under a spare key.
+/// `REMOVE_COMPLETED` then removes the original, so the foreign key removes its receipts, which the user may not delete.
+/// `RENAME_COPY` ends it. One `replace` would not do, because from MySQL 9.6 on it leaves the receipts.
 ///
-/// Values: response, scope, key, token.
-pub(super) const ERASE: &str = "replace into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
+/// Values: spare key, response, scope, key, token.
+pub(super) const COPY: &str = "insert into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
     response_status, response_body, created_at, updated_at, lease_until, expires_at, purge_at) \
-    select scope, idempotency_key, status, attempt, token, request_hash, response_status, ?, created_at, \
+    select scope, ?, status, attempt, token, request_hash, response_status, ?, created_at, \
     utc_timestamp(6), lease_until, expires_at, purge_at from {table} \
     where scope = ? and idempotency_key = ? and token = ? and status = 'COMPLETED' and expires_at > utc_timestamp(6)";
+
+/// Removes the original, even if it has expired since it was copied. Values: scope, key, token.
+pub(super) const REMOVE_COMPLETED: &str = "delete from {table} \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'COMPLETED'";
+
+/// Gives the copy the key of the original. Values: key, scope, spare key.
+pub(super) const RENAME_COPY: &str = "update {table} set idempotency_key = ? where scope = ? and idempotency_key = ?";
 
 /// Removes a completed record. Values: scope, key, token.
 pub(super) const FORGET: &str = "delete from {table} \
