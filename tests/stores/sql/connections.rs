@@ -179,11 +179,16 @@ where
     }
 
     async fn a_store_that_stops_waiting_for_the_pool_costs_it_no_connection(self) {
-        let pool = self.pool(&self.user().await, 1);
+        let user = self.user().await;
         // Its own login takes so long that it asks the pool too, but is done first.
         self.proxy.delay(Duration::from_millis(60));
-        pool.store().named("missing").unwrap().check().await.unwrap_err();
-        assert_eq!((pool.size(), self.proxy.opened()), (1, 2));
+        // Repeated, because a busy machine may wake the store only when its own login is done.
+        let counts = until("the store asks the pool", async || {
+            let (pool, before) = (self.pool(&user, 1), self.proxy.opened());
+            pool.store().named("missing").unwrap().check().await.unwrap_err();
+            Some((pool.size(), self.proxy.opened() - before)).filter(|(_, logins)| *logins > 1)
+        });
+        assert_eq!(counts.await, (1, 2));
     }
 
     /// Without connections of its own, a store borrows one as it does after a slow login.
