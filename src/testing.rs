@@ -381,7 +381,7 @@ mod tests {
             include_str!("testing/forgetting.rs"),
         ];
         for line in files.into_iter().flat_map(str::lines) {
-            if let Some((case, _)) = line.strip_prefix("pub async fn ").and_then(|rest| rest.split_once('(')) {
+            if let Some((case, _)) = line.strip_prefix("pub async fn ").and_then(|rest| rest.split_once(['(', '<'])) {
                 assert!(include_str!("testing.rs").contains(&format!("\n            {case}\n")), "{case}");
             }
         }
