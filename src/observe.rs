@@ -133,6 +133,24 @@ pub(crate) enum Event<'a> {
     ReceiptOverError(&'a RecordId, &'a str),
     /// An attempt has succeeded without meeting the step with this name, which an earlier one has finished.
     StepLeftOut(&'a RecordId, &'a str),
+    /// A response was stored, although the step with this name has begun and not finished.
+    StepUnfinished(&'a RecordId, &'a str),
+    /// A new item begins before its attempt has come back to the step with this name.
+    StepOvertaken(&'a RecordId, &'a str),
+    /// A response is not final, because its attempt has not come back to the step with this name.
+    StepOwed(&'a RecordId, &'a str),
+    /// An attempt calls an unfinished step whose key the gateway may have forgotten.
+    StepTooOld { id: &'a RecordId, name: &'a str, is_refused: bool },
+    /// A step, or else a nested run, is saved while a transaction is open whose use the engine cannot see.
+    SavedInTransaction(&'a RecordId, Option<&'a str>),
+    /// A later attempt skips such a step.
+    StepMayBeUndone(&'a RecordId, &'a str),
+    /// An error with `Outcome::Done` is stored without its writes, because a statement has failed.
+    WritesAborted(&'a RecordId),
+    /// A `begin` has given up waiting for the guard of an earlier one.
+    TransactionHeld(&'a RecordId),
+    /// A run has lasted unusually long.
+    SlowRun(&'a RecordId),
     /// A transaction was used where its rollback would not undo what depends on it.
     TransactionMisused(&'a RecordId),
     /// A purge removed this many records.

@@ -36,6 +36,7 @@ pub(crate) struct RunOptions {
     pub(crate) run_timeout: Option<Duration>,
     pub(crate) recover: Option<Recovery>,
     pub(crate) recover_after: Option<Duration>,
+    pub(crate) repeat_steps_for: Option<Duration>,
     pub(crate) without_purge: bool,
     pub(crate) without_search: bool,
 }
@@ -66,6 +67,8 @@ pub(crate) fn resolve(options: &RunOptions) -> Policy {
         searches_unused: searches,
         recovery: options.recover.clone(),
         recover_after: options.recover_after.unwrap_or(default.recover_after),
+        repeat_steps_for: options.repeat_steps_for.unwrap_or(default.repeat_steps_for),
+        refuses_old_steps: options.recover.is_some(),
         ..default
     }
 }

@@ -12,6 +12,7 @@
 mod abandoned;
 mod attempt;
 mod claim;
+mod clock;
 mod ending;
 mod engine;
 mod executions;
@@ -27,9 +28,10 @@ mod steps;
 mod supervision;
 mod transaction;
 mod waiters;
+mod watch;
 mod writes;
 
-use std::{panic::resume_unwind, sync::Arc};
+use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::Response;
@@ -44,9 +46,9 @@ pub use self::{
 };
 use self::{
     claim::Start,
-    ending::{ClientGets, Effects},
+    ending::ClientGets,
     executions::{Execution, Executions},
-    ownership::Ownership,
+    ownership::{Noticed, Ownership},
     transaction::Transaction,
 };
 pub(crate) use self::{
@@ -59,6 +61,7 @@ pub(crate) use self::{
     result::Encoded,
 };
 use crate::{
+    observe::{self, Event},
     reject::Rejection,
     response::StoredResponse,
     store::{Committed, Fenced, RecordId, StoreError, Token},
@@ -141,6 +144,13 @@ impl Claimant {
         {
             return performed;
         }
+        // Before the work, because a read that fails after it would have to discard what it has done.
+        if self.attempt > 1
+            && self.engine.policy.tracks_half_done
+            && let Err(reply) = Box::pin(run.read_earlier_steps(self.idle_secs)).await
+        {
+            return Performed::Reply(reply);
+        }
         if run.prepare_transaction().is_err() {
             let _ = Box::pin(run.end(Report::nothing_done())).await;
             return Performed::Reply(Rejection::StoreUnavailable.into());
@@ -168,6 +178,21 @@ impl Run {
         &self.ownership.id
     }
 
+    /// Reads the steps of earlier attempts, the last of which ended so many seconds ago. Ends the run if that fails.
+    async fn read_earlier_steps(&mut self, idle_secs: u32) -> Result<(), Reply> {
+        let Err(failure) = self.ownership.load_steps().await else {
+            let latest = clock::ago(Duration::from_secs(idle_secs.into()));
+            self.ownership.journal().date(latest, self.ownership.engine.policy.record_age.map(clock::ago));
+            return Ok(());
+        };
+        let _ = self.end(Report::nothing_done()).await;
+        Err(match failure {
+            StepError::Store(error) if error.is_damaged() => Reply::Refused(Rejection::RecordDamaged, Some(error)),
+            StepError::Store(error) => Reply::Refused(Rejection::StoreUnavailable, Some(error)),
+            _ => Rejection::InFlight.into(),
+        })
+    }
+
     /// Ends this run as [`ending::decide`] says, and returns whether its response is stored. After a partial report, the run
     /// continues instead, unless its transaction or its interruption has ended it.
     ///
@@ -189,20 +214,30 @@ impl Run {
             Box::pin(self.ownership.resolve_commits()).await;
         }
         let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.ending, Ending::Release));
-        // Writes that contradict a finished step can still be rolled back.
-        let contradicts = self.ownership.attempt > 1
-            && report.commits
-            && !is_partial
-            && self.ownership.has_changed_path()
-            && self.ownership.engine.policy.tracks_half_done()
-            && self.has_open_transaction();
-        let known = if contradicts { Effects::CommitInDoubt } else { Effects::None };
-        let (mut ending, client_gets) = self.ownership.decide(report, known);
+        let is_verdict = report.meaning == Meaning::Verdict;
+        let mut noticed = Noticed { has_writes: self.has_open_transaction(), is_behind: false };
+        if noticed.has_writes && self.ownership.bars_commits() {
+            noticed.has_writes = Box::pin(self.has_written()).await;
+        }
+        if self.ownership.may_be_behind(&report) {
+            noticed.is_behind = Box::pin(self.ownership.read_steps_if(|_| true)).await.is_err();
+        }
+        let (mut ending, client_gets) = self.ownership.decide(report, noticed);
         if let Ending::Complete(response) = &mut ending {
             if self.transaction.is_some() {
+                // A recovery states the outcome of its successes too.
+                let is_verdict =
+                    is_verdict && (!self.ownership.engine.policy.is_recovering || response.status().as_u16() >= 400);
                 match Box::pin(self.commit(response)).await {
                     Ok(Committed::Applied) => return Ok(true),
                     Ok(Committed::Untouched) => {}
+                    // The handler has seen its statement fail, and every retry would end in the same way.
+                    Err(_)
+                        if is_verdict
+                            && self.ownership.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_aborted) =>
+                    {
+                        observe::emit(&Event::WritesAborted(self.id()));
+                    }
                     failed => {
                         let_go();
                         return Box::pin(self.end_after_commit(failed.err())).await.map(|()| true);

@@ -3,6 +3,7 @@
 /// Transactional mode on real databases.
 mod transactions {
     mod app;
+    mod debts;
     mod endings;
     mod mysql;
     mod postgres;
@@ -10,6 +11,7 @@ mod transactions {
     mod sql;
     mod sqlite;
     mod steps;
+    mod traps;
 }
 
 /// Receipts on real databases.
@@ -19,6 +21,7 @@ mod receipts {
     mod commits;
     mod commits_in_doubt;
     mod crashes;
+    mod debts;
     mod fencing;
     mod loops;
     mod nesting;

@@ -44,6 +44,7 @@ mod once {
 
 /// Steps, which a later attempt does not repeat.
 mod steps {
+    mod debts;
     mod resuming;
     mod rules;
 }
@@ -67,6 +68,7 @@ mod senders;
 mod recovery {
     mod app;
 
+    mod debts;
     mod function;
     mod reports;
     #[cfg(feature = "full")]

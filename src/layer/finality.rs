@@ -1,6 +1,6 @@
 //! Decides whether a response is final, frees its key, or interrupts its run.
 
-use http::{HeaderMap, StatusCode, response};
+use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 
 use crate::{
     deprecated::names::marked_outcome,
@@ -50,7 +50,15 @@ impl Rules {
             outcome => outcome,
         };
         let ending = self.outcome_with(&mut whole, default).unstored()?;
-        Some(Report::new(ending, meaning(head, trailers)))
+        Some(self.unstored(ending, head, trailers))
+    }
+
+    /// Returns the report for a response that is not stored.
+    pub(super) fn unstored(&self, ending: Ending, head: &response::Parts, trailers: Option<&HeaderMap>) -> Report {
+        let meaning = meaning(head, trailers);
+        let is_repeated =
+            meaning == Meaning::Refusal && !self.protocol.final_statuses.contains(grpc::status(head, trailers));
+        Report::new(ending, if is_repeated { Meaning::Failure } else { meaning })
     }
 
     /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
@@ -113,7 +121,7 @@ pub(super) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> M
         Meaning::Success
     } else if head.extensions.get() == Some(&Outcome::Done) {
         Meaning::Verdict
-    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done {
+    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done || is_resent(status, head) {
         Meaning::Failure
     } else {
         Meaning::Refusal
@@ -128,6 +136,11 @@ pub(super) fn stated(head: &response::Parts) -> Option<Outcome> {
 /// Returns whether a status says that the server has failed, so clients send the same request again.
 pub(super) fn is_failure(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
+}
+
+/// Returns whether a refusal tells the client to send the same key again, with a new token or after a while.
+fn is_resent(status: StatusCode, head: &response::Parts) -> bool {
+    status == StatusCode::UNAUTHORIZED || status == StatusCode::CONFLICT && head.headers.contains_key(RETRY_AFTER)
 }
 
 /// Returns whether a status is one with which extractors and authentication refuse a request.

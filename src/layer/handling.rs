@@ -11,7 +11,6 @@ use crate::{
     layer::{
         body::Body,
         capture::{Captured, Flow, capture, whole},
-        finality::meaning,
         framing::{frame, unmark},
         shared::Shared,
     },
@@ -119,7 +118,7 @@ where
         }
         if let Some(ending) = shared.rules.outcome_of(head, *progress).unstored() {
             *produced = Produced::Body(Body::unmarked(body));
-            return Report::new(ending, meaning(head, None));
+            return shared.rules.unstored(ending, head, None);
         }
         let by_trailers = 'undecided: {
             let report;

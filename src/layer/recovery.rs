@@ -98,6 +98,17 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.run.recover_after, checked::recover_after(pause))
     }
 
+    /// Sets how long after its start an unfinished [step](Attempt::step) may be repeated. Default: 23 hours. Choose a
+    /// little less than your gateway remembers its keys, because it charges again for a key that it has forgotten.
+    ///
+    /// After that time, a layer with [`recover`](Self::recover) no longer repeats the step, in a recovery or in a retry.
+    /// The call fails, the key stays half done, and the log says that it needs a person. A
+    /// [`recommended`](Self::recommended) layer without `recover` repeats the step, and logs a warning.
+    #[must_use]
+    pub fn repeat_steps_for(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.run.repeat_steps_for, longest)
+    }
+
     /// Turns off the search for half-done work, so this layer neither reports nor [recovers](Self::recover) it. Default:
     /// not set.
     ///

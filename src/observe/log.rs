@@ -10,6 +10,9 @@ use crate::store::{StoreError, TransactionMonitor};
 /// The target of all spans and events, whatever file they are in.
 pub(super) const TARGET: &str = "tower_idempotency";
 
+const FINAL_ERRORS: &str = "If the error is final, add `Outcome::Done`. In transactional mode, that mark also commits the \
+    handler's writes, so call `rollback` first";
+
 /// Returns whether a subscriber would get a warning now.
 pub(super) fn is_heard() -> bool {
     enabled!(target: TARGET, Level::WARN)
@@ -76,6 +79,66 @@ pub(super) fn emit(event: &Event<'_>) {
             "an earlier attempt has finished a step that this one has left out, so the two took different paths, such as \
              a refund and a booking. Check this key. Make such a decision within a step and return it as `Ok`, or call \
              `Attempt::skip_step` if the step may be left out"
+        ),
+        Event::StepUnfinished(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "a response was stored although a step has begun and not finished, so that step may have taken effect \
+             unnoticed. Check this key. Let each attempt call the step until it returns `Ok`, or call \
+             `Attempt::skip_step` if it may be left out"
+        ),
+        Event::StepOvertaken(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "a new item begins before this attempt has come back to a step of an earlier one. If the item is another way to \
+             do the same, such as a second payment, both take effect. Check this key, and use `step` outside of loops"
+        ),
+        Event::StepOwed(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "this attempt has not come back to a step that an earlier one has begun, so its response is not final, and \
+             the key stays half done. Make the checks and choices before that step within a step of their own, so that \
+             each attempt takes the same path. If the step may be left out, call `Attempt::skip_step`"
+        ),
+        Event::StepTooOld { id, name, is_refused: true } => error!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "this key needs a person, and stays half done. A step began longer ago than `repeat_steps_for` and has not \
+             finished, so it is not repeated, because its gateway may have forgotten its key. Look up what it has done, \
+             and settle the key"
+        ),
+        Event::StepTooOld { id, name, is_refused: false } => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "a retry repeats a step that began longer ago than `repeat_steps_for`. If its gateway has forgotten its key, \
+             it takes effect twice. Check this key"
+        ),
+        Event::SavedInTransaction(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "a step or a nested run is saved while a transaction is open around it. If it writes in that transaction, a \
+             rollback undoes its writes, and the retry skips it all the same. Write outside of steps, or borrow \
+             `&mut *tx` within the step. Call other services before the transaction begins"
+        ),
+        Event::StepMayBeUndone(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "a retry skips a step that finished within a transaction which was then rolled back. If the step wrote in that \
+             transaction, its writes are missing. Check this key"
+        ),
+        Event::WritesAborted(id) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash() },
+            "an error response with `Outcome::Done` asks for a commit, but a statement has failed, so the response is \
+             stored and all writes are rolled back. To keep the other writes, run that statement in a savepoint"
+        ),
+        Event::TransactionHeld(id) => {
+            warn!(target: TARGET, { idempotency.key_hash = id.key_hash() }, "{}", TransactionMonitor::HELD);
+        }
+        Event::SlowRun(id) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash() },
+            "a run has lasted unusually long, and keeps its key until it ends. If it hangs, set `run_timeout`"
         ),
         Event::TransactionMisused(id) => {
             let hash = id.key_hash();
@@ -155,7 +218,7 @@ pub(super) fn emit(event: &Event<'_>) {
                 { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
                 "an error response was stored over finished steps, so no retry will finish their work. To let a retry \
                  continue, respond with 5xx in a `recommended` layer, or add `Outcome::Interrupted` to the \
-                 response. If the error is final, add `Outcome::Done`"
+                 response. {FINAL_ERRORS}"
             );
         }
         Event::DenialStored(id, status) => {
@@ -164,8 +227,7 @@ pub(super) fn emit(event: &Event<'_>) {
                 target: TARGET,
                 { idempotency.key_hash = hash, http.response.status_code = status.as_u16() },
                 "a 401 or 403 was stored, so a retry with valid credentials gets it too. Check the caller in the \
-                 scope function (`scope_from`), or before the first step in a `recommended` layer. If the refusal is final, \
-                 add `Outcome::Done` to the response"
+                 scope function (`scope_from`), or before the first step in a `recommended` layer. {FINAL_ERRORS}"
             );
         }
         Event::ForgetfulStore => warn!(
@@ -196,7 +258,7 @@ pub(super) fn emit(event: &Event<'_>) {
             { idempotency.key_hash = id.key_hash(), http.response.status_code = status.as_u16() },
             "a server error or timeout was stored, so every retry gets it. If the handler has done nothing, respond with \
              503. If it is safe to run again, add `Outcome::Interrupted` to the response, or keep its effects in steps. \
-             If the error is final, add `Outcome::Done`"
+             {FINAL_ERRORS}"
         ),
         Event::Called { operation, took, failure: Some(failure), error } => {
             let (cause, seconds) = (error.and_then(cause).map(field::display), took.map(|took| took.as_secs_f64()));

@@ -85,31 +85,8 @@ pub(crate) fn emit(event: &Event<'_>) {
             recorder.register_gauge(&HALF_DONE, &METADATA).set(found.records as f64);
             recorder.register_gauge(&OLDEST_HALF_DONE, &METADATA).set(found.oldest);
         }),
-        // Outcomes that were given up are already counted by the gauge of pending writes.
-        Event::Claimed(_)
-        | Event::GivenUp(_)
-        | Event::HalfDoneOverdue(_)
-        | Event::NotRecovered(..)
-        | Event::UnlistedStore
-        | Event::ResultNotStored(_)
-        | Event::StepsChanged(..)
-        | Event::ReceiptOverError(..)
-        | Event::StepLeftOut(..)
-        | Event::TransactionMisused(_)
-        | Event::ScopeReplaced
-        | Event::CookiesReplayed
-        | Event::DeliveryRefused(..)
-        | Event::DeliveryWithoutId
-        | Event::EndpointsShareScope
-        | Event::ErrorStoredOverSteps(..)
-        | Event::DenialStored(..)
-        | Event::Mismatch
-        | Event::ForgetfulStore
-        | Event::KeylessPassed
-        | Event::WaitedInVain(_)
-        | Event::OnlyStatusStored(_)
-        | Event::FailureStored(..)
-        | Event::Unscoped => {}
+        // The others are only logged.
+        _ => {}
     }
 }
 

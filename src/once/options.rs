@@ -21,7 +21,7 @@ impl Once {
     ///   process. It waits for up to 5 s longer than the lease. At most [1,000 calls](Self::max_waiters) wait at the
     ///   same time.
     /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
-    ///   work](crate::guide::recovery) that nobody repeats, whose records are kept for at least seven days. Both tasks
+    ///   work](crate::guide::recovery) that nobody repeats, whose records are kept until it is finished. Both tasks
     ///   begin with the first call, and end when this `Once` and its clones are dropped. If no call comes, the search
     ///   begins by itself within a minute.
     #[must_use]
@@ -74,6 +74,12 @@ impl Once {
     #[track_caller]
     pub fn recover_after(self, pause: Duration) -> Self {
         self.set(|options| &mut options.recover_after, checked::recover_after(pause))
+    }
+
+    /// Sets how long after its start an unfinished step may be repeated. Default: 23 hours.
+    #[must_use]
+    pub fn repeat_steps_for(self, longest: Duration) -> Self {
+        self.set(|options| &mut options.repeat_steps_for, longest)
     }
 
     /// Limits how many calls [wait](Self::wait) at the same time. Further ones are refused at once. Default: no limit,

@@ -35,6 +35,8 @@ pub(crate) struct Claimant {
     pub(crate) attempt: u32,
     /// The whole seconds that were left of the lease of another run, when a claim last met one.
     pub(crate) owner_lease_secs: u32,
+    /// The whole seconds for which the record had been abandoned, when a claim last met it so.
+    pub(super) idle_secs: u32,
     /// Exists from just before a claim is sent. A drain waits for it.
     execution: Option<Execution>,
     /// Whether it has to continue after its client has disconnected. See [`RunToEndFuture`](crate::RunToEndFuture).
@@ -92,6 +94,7 @@ impl Claimant {
             claim,
             attempt: 0,
             owner_lease_secs: 0,
+            idle_secs: 0,
             execution: None,
             must_finish,
             waits_for_lease: false,
@@ -195,8 +198,10 @@ impl Claimant {
         {
             (record.token, record.state) = (token, State::InFlight { lease_left: self.engine.policy.lease });
         }
-        if let State::InFlight { lease_left } = record.state {
-            self.owner_lease_secs = lease_left.as_secs().try_into().unwrap_or(u32::MAX);
+        match record.state {
+            State::InFlight { lease_left } => self.owner_lease_secs = whole_secs(lease_left),
+            State::Abandoned { since } => self.idle_secs = whole_secs(since),
+            State::Completed(_) => {}
         }
         record
     }
@@ -277,6 +282,10 @@ impl Claimant {
         }
         permit.is_some()
     }
+}
+
+pub(super) fn whole_secs(time: Duration) -> u32 {
+    time.as_secs().try_into().unwrap_or(u32::MAX)
 }
 
 fn refusal(rejection: Rejection) -> Start {

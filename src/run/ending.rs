@@ -1,4 +1,4 @@
-//! Decides how a run ends and what its client gets. Uses no clock and no store.
+//! Decides how a run ends, when an error is final, and what the client gets. Uses no clock and no store.
 
 use crate::response::StoredResponse;
 
@@ -48,8 +48,38 @@ pub(super) enum Effects {
     StepInDoubt,
     /// A step or the transaction has failed through no fault of the work, so an error of the work is not its answer.
     Failed,
-    /// What the work believes about a transaction may be false.
+    /// What the work believes about a transaction with a receipt may be false.
     CommitInDoubt,
+    /// The work has used a transaction where a rollback would not undo what depends on it.
+    Misused,
+}
+
+/// What a step that an attempt has not accounted for keeps it from doing, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Debt {
+    None,
+    /// Nothing, but the step may have taken effect, so a final response is logged.
+    Doubtful,
+    /// An error without an outcome is not final.
+    Errors,
+    /// Nor do its writes commit.
+    Commits,
+    /// No response is final.
+    Everything,
+}
+
+/// What the engine knows when a run ends.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Known {
+    pub(super) attempt: u32,
+    pub(super) effects: Effects,
+    pub(super) debt: Debt,
+    /// Whether the transaction of the run may have writes that wait for a commit.
+    pub(super) has_writes: bool,
+    /// Whether a recovery would continue the work if the record stayed without a response.
+    pub(super) is_half_done: bool,
+    /// Whether another run may have begun steps, and the store cannot tell.
+    pub(super) is_behind: bool,
 }
 
 /// What the client of a run gets.
@@ -74,6 +104,17 @@ impl Report {
         Self::new(Ending::Release, Meaning::Failure)
     }
 
+    /// Returns whether a debt keeps the response from being stored.
+    pub(super) fn is_barred_by(&self, debt: Debt, has_writes: bool) -> bool {
+        let is_error = matches!(self.meaning, Meaning::Refusal | Meaning::Failure);
+        match debt {
+            Debt::None | Debt::Doubtful => false,
+            Debt::Errors => is_error,
+            Debt::Commits => is_error || self.commits && has_writes,
+            Debt::Everything => true,
+        }
+    }
+
     /// Returns whether the client will rely on the response, so a commit in doubt has to be resolved first.
     pub(super) fn needs_certainty(&self) -> bool {
         self.meaning != Meaning::Failure && !matches!(self.ending, Ending::Abandon)
@@ -90,7 +131,9 @@ impl Ending {
 }
 
 /// A final response is stored, and a response that is not stored asks for a retry.
-pub(super) fn decide(report: Report, effects: Effects, attempt: u32) -> (Ending, ClientGets) {
+pub(super) fn decide(report: Report, known: Known) -> (Ending, ClientGets) {
+    let Known { attempt, effects, debt, has_writes, is_half_done, is_behind } = known;
+    let debt = if is_behind { debt.max(Debt::Commits) } else { debt };
     // A handler that overlooks a failure and reports a success has done its work. Discarding that would run it twice.
     let tolerated = match report.meaning {
         Meaning::Success => Effects::Failed,
@@ -98,11 +141,17 @@ pub(super) fn decide(report: Report, effects: Effects, attempt: u32) -> (Ending,
         Meaning::Refusal | Meaning::Failure => Effects::Finished,
     };
     let unstored = if report.meaning == Meaning::Failure { ClientGets::Own } else { ClientGets::NotCommitted };
+    let is_final = effects <= tolerated && !report.is_barred_by(debt, has_writes);
+    // A recovery or another retry may yet do what this response refuses.
+    let is_open = (is_half_done || is_behind) && report.meaning != Meaning::Success;
     match report.ending {
-        Ending::Complete(response) if effects <= tolerated => (Ending::Complete(response), ClientGets::Own),
+        Ending::Complete(response) if is_final => (Ending::Complete(response), ClientGets::Own),
         Ending::Complete(_) => (Ending::Abandon, unstored),
-        Ending::Release if effects == Effects::None && attempt == 1 => (Ending::Release, ClientGets::Own),
-        Ending::Release if effects == Effects::CommitInDoubt => (Ending::Abandon, unstored),
+        Ending::Release if effects == Effects::None && attempt == 1 => {
+            (Ending::Release, if is_open && is_behind { unstored } else { ClientGets::Own })
+        }
+        Ending::Release if effects >= Effects::CommitInDoubt => (Ending::Abandon, unstored),
+        Ending::Release | Ending::Abandon if is_open => (Ending::Abandon, unstored),
         // This run may have done nothing, but the next one has to learn of the earlier ones.
         Ending::Release | Ending::Abandon => (Ending::Abandon, ClientGets::Own),
     }
@@ -115,35 +164,88 @@ mod tests {
     use super::*;
 
     const MEANINGS: [Meaning; 4] = [Meaning::Success, Meaning::Verdict, Meaning::Refusal, Meaning::Failure];
-    const EFFECTS: [Effects; 5] =
-        [Effects::None, Effects::Finished, Effects::StepInDoubt, Effects::Failed, Effects::CommitInDoubt];
+    const EFFECTS: [Effects; 6] = [
+        Effects::None,
+        Effects::Finished,
+        Effects::StepInDoubt,
+        Effects::Failed,
+        Effects::CommitInDoubt,
+        Effects::Misused,
+    ];
+    const DEBTS: [Debt; 5] = [Debt::None, Debt::Doubtful, Debt::Errors, Debt::Commits, Debt::Everything];
 
-    fn all() -> impl Iterator<Item = (Meaning, Effects, u32)> {
-        MEANINGS
-            .into_iter()
-            .flat_map(|meaning| EFFECTS.into_iter().flat_map(move |e| [(meaning, e, 1), (meaning, e, 2)]))
+    fn all() -> impl Iterator<Item = (Meaning, Known)> {
+        let known = |(effects, debt), bits: u32| Known {
+            attempt: 1 + (bits & 1),
+            effects,
+            debt,
+            has_writes: bits & 2 > 0,
+            is_half_done: bits & 4 > 0,
+            is_behind: false,
+        };
+        let pairs = EFFECTS.into_iter().flat_map(|effects| DEBTS.map(|debt| (effects, debt)));
+        let all = pairs.flat_map(move |pair| (0..8).map(move |bits| known(pair, bits)));
+        all.flat_map(|known| MEANINGS.map(|meaning| (meaning, known)))
+    }
+
+    fn complete(meaning: Meaning) -> Report {
+        Report::new(Ending::Complete(StoredResponse::not_replayable(StatusCode::OK)), meaning)
     }
 
     #[test]
     fn a_response_is_stored_or_asks_for_a_retry() {
-        for (meaning, effects, attempt) in all() {
-            let report = Report::new(Ending::Complete(StoredResponse::not_replayable(StatusCode::OK)), meaning);
-            match decide(report, effects, attempt) {
-                (Ending::Complete(_), gets) => assert!(gets == ClientGets::Own && effects != Effects::CommitInDoubt),
+        for (meaning, known) in all() {
+            match decide(complete(meaning), known) {
+                (Ending::Complete(_), gets) => {
+                    assert!(gets == ClientGets::Own && known.effects < Effects::CommitInDoubt)
+                }
                 (Ending::Abandon, gets) => {
-                    assert!(effects > Effects::Finished);
+                    assert!(known.effects > Effects::Finished || known.debt >= Debt::Errors);
                     assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
                 }
-                (Ending::Release, _) => panic!("{meaning:?} after {effects:?} frees the key"),
+                (Ending::Release, _) => panic!("{meaning:?} with {known:?} frees the key"),
+            }
+        }
+    }
+
+    #[test]
+    fn over_a_debt_no_error_is_final_and_no_write_commits() {
+        for (meaning, known) in all().filter(|(_, known)| known.effects <= Effects::Finished) {
+            let least = match meaning {
+                Meaning::Refusal | Meaning::Failure => Debt::Errors,
+                Meaning::Success if known.has_writes => Debt::Commits,
+                Meaning::Success | Meaning::Verdict => Debt::Everything,
+            };
+            assert_eq!(matches!(decide(complete(meaning), known).0, Ending::Abandon), known.debt >= least);
+        }
+    }
+
+    #[test]
+    fn no_error_looks_final_while_a_record_stays_half_done() {
+        for (meaning, known) in all().filter(|(meaning, known)| known.is_half_done && *meaning != Meaning::Success) {
+            for ending in [Ending::Release, Ending::Abandon] {
+                if let (Ending::Abandon, gets) = decide(Report::new(ending, meaning), known) {
+                    assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn no_refusal_looks_final_if_another_run_may_have_begun_a_step() {
+        for (_, known) in all() {
+            for report in [complete(Meaning::Refusal), Report::new(Ending::Release, Meaning::Refusal)] {
+                assert_eq!(decide(report, Known { is_behind: true, ..known }).1, ClientGets::NotCommitted);
             }
         }
     }
 
     #[test]
     fn only_a_first_run_without_effects_frees_its_key() {
-        for (meaning, effects, attempt) in all() {
-            let (ending, _) = decide(Report::new(Ending::Release, meaning), effects, attempt);
-            assert_eq!(matches!(ending, Ending::Release), (effects, attempt) == (Effects::None, 1));
+        for (meaning, known) in all() {
+            let (ending, _) = decide(Report::new(Ending::Release, meaning), known);
+            let is_untouched = (known.effects, known.attempt) == (Effects::None, 1);
+            assert_eq!(matches!(ending, Ending::Release), is_untouched);
         }
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct Executions {
     live: AtomicUsize,
     idle: Notify,
     pub(super) waiters: Waiters,
+    /// The warning about work that is saved within a transaction.
+    pub(super) in_transaction: observe::Throttle,
 }
 
 #[derive(Default)]
@@ -185,7 +187,10 @@ mod tests {
     use crate::{
         fingerprint::Fingerprint,
         key::{IdempotencyKey, Scope},
-        run::{Engine, Report, ending::Effects, ownership::Tenure},
+        run::{
+            Engine, Report,
+            ownership::{Noticed, Tenure},
+        },
         store::Claim,
     };
 
@@ -202,7 +207,7 @@ mod tests {
         let (mut running, mut next) = (executions.enter(), executions.enter());
         assert!(matches!(running.register(&first), Registered::NeedsRenewer(_)));
         assert!(matches!(next.register(&second), Registered::AlreadyRunning(live) if live.token() == first.token()));
-        first.decide(Report::nothing_done(), Effects::None);
+        first.decide(Report::nothing_done(), Noticed::default());
         assert!(matches!(next.register(&second), Registered::NeedsRenewer(_)));
         drop(running);
         assert!(executions.find(&second.id, second.token()).is_some(), "the end of the first leaves it alone");

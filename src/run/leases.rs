@@ -24,6 +24,7 @@ use super::{
     writes::Reclaimed,
 };
 use crate::{
+    observe::{self, Event},
     store::{Claim, Fenced, RecordId, StoreError, Token},
     task::RuntimeId,
 };
@@ -87,6 +88,9 @@ impl Ownership {
         let _renewing = self.renewing.lock().await;
         if self.state().stage == Stage::Ended {
             return;
+        }
+        if self.state().slow_at.take_if(|at| *at <= Instant::now()).is_some() {
+            observe::emit(&Event::SlowRun(&self.id));
         }
         let (engine, Claim { token, lease, .. }, sent) = (&self.engine, self.claim(), Instant::now());
         let (third, short) = (lease.term / RENEWALS_PER_LEASE, lease.term / (4 * RENEWALS_PER_LEASE));

@@ -3,6 +3,7 @@
 use std::{
     ops::{Deref, DerefMut},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use tokio::{
@@ -11,16 +12,20 @@ use tokio::{
 };
 
 use super::{
-    Ending, Engine, Report,
-    ending::{self, ClientGets, Effects},
+    Ending, Engine, Meaning, Report,
+    ending::{self, ClientGets, Debt, Effects, Known},
     leases::{RENEWALS_PER_LEASE, Schedule},
-    steps::Journal,
+    steps::{Journal, Role},
 };
 use crate::{
     observe::{self, Event},
-    store::{Claim, RecordId, StoreError, Token, TransactionMonitor},
+    store::{Claim, RecordId, StoreError, Token, TransactionMonitor, monitor::Hold, steps::Owner},
     task::RuntimeId,
 };
+
+/// A run is unusually long after so many leases, but not before this time.
+const SLOW_LEASES: u32 = 4;
+const SHORTEST_SLOW: Duration = Duration::from_secs(60);
 
 /// What a run owns, from its claim to its last write.
 pub(crate) struct Ownership {
@@ -47,6 +52,10 @@ pub(super) struct State {
     pub(super) renew_at: Option<Instant>,
     /// Whether another run had the record in the meantime. That run may have taken effect.
     pub(super) is_shared: bool,
+    /// Whether the work has ended with a response that is being stored.
+    pub(super) has_response: bool,
+    /// When the run is logged as unusually long.
+    pub(super) slow_at: Option<Instant>,
     /// What the run has done, if it uses steps.
     pub(super) journal: Option<Box<Journal>>,
     /// Has no permits, and is closed to wake up the retries that wait.
@@ -84,6 +93,15 @@ pub(crate) struct Progress {
     pub(crate) has_finished_steps: bool,
 }
 
+/// What a run has found out just before it ends.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Noticed {
+    /// Its transaction may have writes.
+    pub(super) has_writes: bool,
+    /// Another run may have begun steps, and the store cannot tell.
+    pub(super) is_behind: bool,
+}
+
 /// Access to the journal of a run. It locks the whole state.
 pub(super) struct JournalGuard<'a>(MutexGuard<'a, State>);
 
@@ -103,8 +121,10 @@ impl Ownership {
                 stage: if since.is_some() { Stage::Running } else { Stage::Freeing },
                 tenure: since.map_or(Tenure::Unknown, Tenure::Since),
                 renew_at: since.map(|since| since + claim.lease.term / RENEWALS_PER_LEASE),
+                slow_at: since.map(|since| since + (claim.lease.term * SLOW_LEASES).max(SHORTEST_SLOW)),
                 claim,
                 is_shared: false,
+                has_response: false,
                 journal: None,
                 waiters: None,
             }),
@@ -119,7 +139,12 @@ impl Ownership {
     /// Returns the journal, which the first call creates.
     pub(super) fn journal(&self) -> JournalGuard<'_> {
         let mut state = self.state();
-        state.journal.get_or_insert_with(|| Box::new(Journal::new(self.attempt > 1, &self.engine.policy)));
+        state.journal.get_or_insert_with(|| {
+            let policy = &self.engine.policy;
+            let role = if policy.tracks_half_done { Role::Handler } else { Role::Plain };
+            let owner = policy.recovery.as_ref().map(|own| Owner { name: own.owner.clone(), is_recovering: false });
+            Box::new(Journal::new(if policy.is_recovering { Role::Recovery } else { role }, self.attempt > 1, owner))
+        });
         JournalGuard(state)
     }
 
@@ -147,47 +172,90 @@ impl Ownership {
 
     /// Returns the mistake of the work, if its use of a transaction has kept the run from completing.
     pub(super) fn misuse(&self) -> Option<StoreError> {
-        let is_foreign = self.state().journal.as_ref().is_some_and(|journal| journal.has_foreign_writes);
+        let is_foreign = self.state().journal.as_ref().is_some_and(|journal| journal.effects() == Effects::Misused);
         (is_foreign || self.has_misused_transaction()).then(|| StoreError::rejected(TransactionMonitor::MISUSE))
     }
 
-    /// Returns whether the work has taken another path than an earlier attempt, and logs that. For example, that attempt
-    /// has refunded a charge, and this one books it.
-    pub(super) fn has_changed_path(&self) -> bool {
-        let left_out = self.state().journal.as_ref().and_then(|journal| journal.left_out());
-        left_out.inspect(|name| observe::emit(&Event::StepLeftOut(&self.id, name))).is_some()
+    /// Returns whether a step of an earlier attempt would keep the writes of this one from committing.
+    pub(super) fn bars_commits(&self) -> bool {
+        self.state()
+            .journal
+            .as_ref()
+            .and_then(|journal| journal.debt(false))
+            .is_some_and(|(debt, _)| debt == Debt::Commits)
     }
 
-    /// Decides how the run ends. Unless it completes, no step can begin afterwards. `known` is what the caller has noticed.
-    pub(super) fn decide(&self, report: Report, known: Effects) -> (Ending, ClientGets) {
-        let mut state = self.state();
-        let of_steps = state.journal.as_ref().map_or(Effects::None, |journal| journal.effects());
-        let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
+    /// Returns whether another run may have begun steps that this one has to know before it ends in this way.
+    pub(super) fn may_be_behind(&self, report: &Report) -> bool {
+        let is_final = report.meaning != Meaning::Failure || matches!(report.ending, Ending::Complete(_));
+        let state = self.state();
+        self.engine.policy.tracks_half_done
+            && is_final
+            && (state.is_shared || report.meaning != Meaning::Success && !state.has_lease())
+    }
+
+    /// Decides how the run ends. Unless it completes, no step can begin afterwards.
+    pub(super) fn decide(&self, report: Report, noticed: Noticed) -> (Ending, ClientGets) {
         let of_transaction = match &self.monitor {
-            Some(monitor) if monitor.is_misused() => Effects::CommitInDoubt,
+            Some(monitor) if monitor.is_misused() => Effects::Misused,
             Some(monitor) if monitor.has_failed() => Effects::Failed,
             _ => Effects::None,
         };
-        let decided = ending::decide(report, known.max(of_steps).max(of_others).max(of_transaction), self.attempt);
-        match decided.0 {
-            Ending::Complete(_) => {}
+        let mut state = self.state();
+        let journal = state.journal.as_deref();
+        let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
+        let is_error = matches!(&report.ending, Ending::Complete(response) if response.status().as_u16() >= 400);
+        let owed = journal.and_then(|journal| journal.debt(is_error));
+        let debt = owed.map_or(Debt::None, |(debt, _)| debt);
+        let known = Known {
+            attempt: self.attempt,
+            effects: journal.map_or(Effects::None, Journal::effects).max(of_others).max(of_transaction),
+            debt,
+            has_writes: noticed.has_writes,
+            is_half_done: journal.is_some_and(Journal::is_half_done),
+            is_behind: noticed.is_behind,
+        };
+        let (is_partial, is_barred) = (report.is_partial, report.is_barred_by(debt, noticed.has_writes));
+        let (ending, gets) = ending::decide(report, known);
+        let is_stored = matches!(ending, Ending::Complete(_));
+        let is_logged = if is_stored { !is_partial } else { is_barred && (is_error || gets != ClientGets::Own) };
+        let logged = owed.filter(|_| is_logged).map(|(_, step)| (step.name().to_owned(), step.is_finished()));
+        match ending {
+            // A stream may last for as long as its client listens.
+            Ending::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
             // Another run of the key may begin as soon as the store allows it.
             Ending::Release => state.stage = Stage::Freeing,
             Ending::Abandon => state.stop(),
         }
-        decided
+        drop(state);
+        match &logged {
+            Some((name, _)) if !is_stored => observe::emit(&Event::StepOwed(&self.id, name)),
+            Some((name, true)) => observe::emit(&Event::StepLeftOut(&self.id, name)),
+            Some((name, false)) => observe::emit(&Event::StepUnfinished(&self.id, name)),
+            None => {}
+        }
+        (ending, gets)
     }
 
     pub(super) async fn progress(&self) -> Progress {
         let is_unknown = self.attempt > 1 && self.load_steps().await.is_err();
         let state = self.state();
         let journal = state.journal.as_deref();
-        let in_this_run = journal.is_some_and(|journal| journal.is_used) || self.has_begun_transaction();
+        let in_this_run = journal.is_some_and(Journal::has_calls) || self.has_begun_transaction();
         Progress {
             in_this_run,
-            in_any_run: in_this_run || is_unknown || journal.is_some_and(|journal| journal.is_in_record),
+            in_any_run: in_this_run || is_unknown || journal.is_some_and(Journal::is_in_record),
             has_finished_steps: journal.is_some_and(|journal| journal.finished() > 0),
         }
+    }
+
+    pub(super) fn hold(&self) -> Hold {
+        self.monitor.as_ref().map_or(Hold::Nothing, |monitor| monitor.activity().hold)
+    }
+
+    /// Warns that this step, or this run itself, is saved although a transaction around it can undo its writes.
+    pub(super) fn warn_of_transaction_around(&self, step: Option<&str>) {
+        self.engine.executions.in_transaction.emit(&Event::SavedInTransaction(&self.id, step));
     }
 
     pub(super) fn has_begun_transaction(&self) -> bool {

@@ -15,8 +15,9 @@ use crate::{
 /// The minimum time for which an abandoned record is kept.
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
 
-/// The minimum time for which a half-done record is kept, if a task searches for such records.
-pub(super) const SHORTEST_HALF_DONE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// How long a record is kept that may be half done. This stands for "until it is finished". It differs from the "for ever"
+/// of a key that has to be settled, so that the search can remove such a record if it has no steps.
+pub(super) const UNTIL_FINISHED: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// The rules for runs. The setters of the layer with the same names explain most of them.
 #[derive(Debug, Clone)]
@@ -44,6 +45,11 @@ pub(crate) struct Policy {
     pub(crate) searches_unused: bool,
     pub(crate) recovery: Option<Recovery>,
     pub(crate) recover_after: Duration,
+    pub(crate) repeat_steps_for: Duration,
+    /// Whether an unfinished step that is older than that is refused. Otherwise it is repeated with a warning.
+    pub(crate) refuses_old_steps: bool,
+    /// The age of the record, if this is the policy of one recovery.
+    pub(crate) record_age: Option<Duration>,
     /// Whether the runs under this policy are those of the recovery function.
     pub(crate) is_recovering: bool,
     /// How long a half-done record is kept, if that does not follow from the other options.
@@ -71,6 +77,9 @@ impl Default for Policy {
             searches_unused: false,
             recovery: None,
             recover_after: Duration::from_secs(5 * 60),
+            repeat_steps_for: Duration::from_secs(23 * 60 * 60),
+            refuses_old_steps: false,
+            record_age: None,
             is_recovering: false,
             unsettled: None,
         }
@@ -78,13 +87,9 @@ impl Default for Policy {
 }
 
 impl Policy {
-    pub(super) fn tracks_half_done(&self) -> bool {
-        self.tracks_half_done
-    }
-
     /// Returns the lease of a claim. It allows for a crash after a receipt, which changes no lease.
     pub(crate) fn lease(&self) -> Lease {
-        let shortest = if self.tracks_half_done() { SHORTEST_HALF_DONE } else { Duration::ZERO };
+        let shortest = if self.tracks_half_done { UNTIL_FINISHED } else { Duration::ZERO };
         let unsettled = self.unsettled.unwrap_or_else(|| self.lease_without_steps().unsettled.max(shortest));
         Lease { term: self.lease, unsettled }
     }

@@ -5,29 +5,39 @@
 
 mod search;
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select};
 use http::Response;
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 use tower::BoxError;
 
 pub(super) use self::search::Search;
 use super::{
     Attempt, Claimant, Ending, Engine, Function, Meaning, OnOutage, Ownership, Recognize, Report, Run, Work,
-    ownership::Tenure, policy::SHORTEST_HALF_DONE,
+    claim::whole_secs, ownership::Tenure,
 };
 use crate::{
-    fingerprint::Digest,
+    fingerprint::{Digest, Fingerprint},
     observe::{self, Event},
     response::StoredResponse,
-    store::{Record, RecordId, Token},
+    store::{RecordId, Token},
     task::MustFinish,
 };
 
 /// Up to here, the pause before the next try doubles with each attempt.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
+
+/// How long the function may take if runs have no time limit. Calls that hang would otherwise take all turns for good.
+const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
+
+/// How long a client that has not come back in time may still come.
+const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 type Recover = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxError>> + Send + Sync;
 
@@ -37,6 +47,19 @@ pub(crate) struct Recovery {
     /// Marks the steps of the records that the function gets.
     pub(super) owner: Arc<str>,
     function: Function<Recover>,
+}
+
+/// A half-done record whose turn for a recovery has come.
+struct Due {
+    engine: Weak<Engine>,
+    id: RecordId,
+    token: Token,
+    fingerprint: Fingerprint,
+    attempt: u32,
+    /// How old the record was when it was found, and for how long it had been abandoned.
+    age: Duration,
+    since: Duration,
+    found_at: Instant,
 }
 
 impl Recovery {
@@ -56,16 +79,19 @@ impl Engine {
         let pause = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
         since >= pause.min(LONGEST_PAUSE).max(first)
     }
+}
 
-    /// Takes over this abandoned record, unless another run is faster, and calls the user's function.
-    async fn recover(self: Arc<Self>, id: RecordId, abandoned: Record) {
-        let Some(mut recovery) = self.policy.recovery.clone() else { return };
-        let mut engine = self.for_runs_without_retries();
-        (engine.policy.is_recovering, engine.policy.outage) = (true, OnOutage::Refuse);
-        // The record was to be kept so long, and its recovery must not let a late retry run again any sooner.
-        engine.policy.retention = engine.policy.retention.max(SHORTEST_HALF_DONE);
-        let mut claimant = Claimant::new(&Arc::new(engine), id, abandoned.fingerprint, MustFinish::default());
-        claimant.claim.replaces = Some(abandoned.token);
+impl Due {
+    /// Takes over the record, unless another run is faster, and calls the user's function.
+    async fn recover(self) {
+        let Some(mut engine) = self.engine.upgrade().map(|engine| engine.for_runs_without_retries()) else { return };
+        let (policy, waited) = (&mut engine.policy, self.found_at.elapsed());
+        let Some(mut recovery) = policy.recovery.clone() else { return };
+        (policy.is_recovering, policy.outage, policy.record_age) = (true, OnOutage::Refuse, Some(self.age + waited));
+        policy.retention = policy.retention.max(LATE_RETRIES);
+        policy.run_timeout.get_or_insert(TIME_LIMIT);
+        let mut claimant = Claimant::new(&Arc::new(engine), self.id, self.fingerprint, MustFinish::default());
+        (claimant.claim.replaces, claimant.idle_secs) = (Some(self.token), whole_secs(self.since + waited));
         // If it has no turn, it leaves the record as it is.
         if claimant.try_acquire_permit() {
             observe::request(async move {

@@ -6,6 +6,7 @@ mod error;
 mod journal;
 mod receipt;
 mod saving;
+mod state;
 
-pub(super) use self::journal::Journal;
 pub use self::{error::StepError, receipt::Receipt};
+pub(super) use self::{journal::Journal, state::Role};

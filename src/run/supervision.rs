@@ -1,17 +1,28 @@
-//! What a run notices while its work is polled: the time limit, and writes in the transaction of another run.
+//! What a run notices while its work is polled: the time limit, a deadlock, and writes in the transaction of another run.
 
 use std::{
     pin::Pin,
-    task::{Context, Poll},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
 };
 
 use pin_project_lite::pin_project;
 use tokio::time::{Sleep, sleep_until};
 
-use super::{Ownership, Run};
+use super::{
+    Ownership, Run,
+    ending::Effects,
+    watch::{Part, Watch},
+};
 use crate::{
     observe::{self, Event},
-    store::monitor::{Part, Use, Watch},
+    store::{
+        TransactionMonitor,
+        monitor::{Stall, Use},
+    },
 };
 
 impl Run {
@@ -37,17 +48,51 @@ impl<F: Future> Future for Supervised<'_, F> {
     type Output = Option<F::Output>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.project();
-        let poll = match (this.watch.poll(|| this.work.poll(cx)), this.run.deadline) {
+        let mut this = self.project();
+        let mut poll_work = |cx: &mut Context<'_>| this.watch.poll(|| this.work.as_mut().poll(cx));
+        let mut poll = poll_work(cx);
+        if let Some(monitor) = &this.run.monitor
+            && poll.is_pending()
+            && monitor.activity().stall == Stall::Asked
+        {
+            poll = test_for_stall(monitor, cx, poll_work);
+        }
+        let poll = match (poll, this.run.deadline) {
             (Poll::Pending, Some(at)) => {
                 this.deadline.get_or_insert_with(|| Box::pin(sleep_until(at))).as_mut().poll(cx).map(|()| None)
             }
             (poll, _) => poll.map(Some),
         };
-        if poll.is_ready() && this.watch.finish() == Use::Foreign {
-            this.run.journal().has_foreign_writes = true;
-            observe::emit(&Event::TransactionMisused(&this.run.id));
+        match poll.is_ready().then(|| this.watch.finish()) {
+            Some(Use::Foreign) => {
+                this.run.journal().note_mistake(Effects::Misused);
+                observe::emit(&Event::TransactionMisused(&this.run.id));
+            }
+            Some(Use::Unknown) => this.run.warn_of_transaction_around(None),
+            _ => {}
         }
         poll
     }
+}
+
+/// Polls the work with a waker of its own. If nothing keeps or uses that waker, only the `begin` that has asked is left.
+fn test_for_stall<T>(
+    monitor: &TransactionMonitor,
+    cx: &Context<'_>,
+    poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+) -> Poll<T> {
+    struct Test(Waker, AtomicBool);
+
+    impl Wake for Test {
+        fn wake(self: Arc<Self>) {
+            self.1.store(true, SeqCst);
+            self.0.wake_by_ref();
+        }
+    }
+
+    monitor.activity().stall = Stall::Testing;
+    let test = Arc::new(Test(cx.waker().clone(), AtomicBool::new(false)));
+    let poll = poll(&mut Context::from_waker(&Arc::clone(&test).into()));
+    monitor.activity().stall = Stall::Answered(Arc::into_inner(test).is_some_and(|test| !test.1.into_inner()));
+    poll
 }

@@ -8,12 +8,12 @@ use std::{
 
 use http::Extensions;
 
-use super::{Attempt, Ending, Reply, Report, Run, ending::Effects};
+use super::{Attempt, Ending, Reply, Report, Run, ownership::Noticed};
 use crate::{
     observe::{self, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Committed, Fenced, Record, State, StoreError, StoreTransaction},
+    store::{Committed, Fenced, Record, State, StoreError, StoreTransaction, monitor::WriteCheck},
 };
 
 /// The transaction of a run: the engine's side, and what the store has added for the work.
@@ -29,6 +29,9 @@ impl Run {
         if let (Some(store), Some(monitor)) = (&run.engine.transactions, &run.monitor) {
             let mut access = Extensions::new();
             access.insert(monitor.clone());
+            if run.bars_commits() {
+                access.insert(WriteCheck::default());
+            }
             // The store may fail in any way, and a panic here would block the key for its lease.
             let own = catch_unwind(AssertUnwindSafe(|| store.prepare(&run.id, run.token(), &mut access)))?;
             self.transaction = Some(Box::new(Transaction { own, access }));
@@ -51,6 +54,13 @@ impl Run {
     /// Returns whether the work may have writes that wait for a commit.
     pub(crate) fn has_open_transaction(&self) -> bool {
         self.transaction.as_ref().is_some_and(|transaction| !transaction.own.is_untouched())
+    }
+
+    /// Returns whether the open transaction has written something, as far as the store can tell.
+    pub(super) async fn has_written(&self) -> bool {
+        let check = self.transaction.as_ref().and_then(|transaction| transaction.access.get::<WriteCheck>());
+        let Some(WriteCheck(Some(has_written))) = check else { return true };
+        self.ownership.engine.with_timeout("lookup", has_written()).await.unwrap_or(true)
     }
 
     /// Commits the writes of the work together with the completion. The transaction is dropped afterwards, because it may
@@ -76,7 +86,7 @@ impl Run {
     pub(super) async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
         // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
         // may have taken effect elsewhere.
-        self.ownership.decide(Report::interrupted(), Effects::None);
+        self.ownership.decide(Report::interrupted(), Noticed::default());
         let superseding = match self.write_last(Ending::Abandon, false).await {
             Fenced::Applied => None,
             Fenced::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {

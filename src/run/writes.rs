@@ -14,7 +14,10 @@ use crate::{
     observe::{self, Event, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token, steps::Owner},
+    store::{
+        Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token,
+        steps::{Owner, decode},
+    },
 };
 
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -159,7 +162,7 @@ impl Ownership {
         if let Ending::Abandon = ending {
             steps = self.final_steps();
             let journal = self.journal();
-            if self.attempt == 1 && !journal.is_used && !journal.state().is_shared {
+            if self.attempt == 1 && !journal.has_calls() && !journal.state().is_shared {
                 claim.lease = self.engine.policy.lease_without_steps();
             }
         }
@@ -194,7 +197,7 @@ impl Ownership {
 
     /// Returns whether a late write of this run could replace the steps of another, if the record had its token again.
     fn could_erase_steps(&self) -> bool {
-        self.state().journal.as_ref().is_some_and(|journal| journal.unconfirmed.is_some())
+        self.state().journal.as_ref().is_some_and(|journal| journal.has_unconfirmed_write())
     }
 
     /// Takes back a lost record, unless another run is running or has a response. The store may have lost the record,
@@ -203,6 +206,8 @@ impl Ownership {
     async fn reclaim(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
         let (engine, mut claim) = (&self.engine, self.claim());
         claim.replaces = replaces;
+        // The receipts may be gone together with the record.
+        self.state().journal.iter_mut().for_each(|journal| journal.list_receipts());
         for _ in 0..2 {
             let record = match engine.with_timeout("claim", engine.store.claim(&self.id, &claim)).await {
                 Ok(Claimed::Acquired { .. }) => return Ok(Reclaimed::Ours),
@@ -220,7 +225,9 @@ impl Ownership {
                 {
                     return Ok(Reclaimed::Over);
                 }
-                State::Abandoned { .. } if self.share() => claim.replaces = Some(record.token),
+                State::Abandoned { .. } if !self.would_bury(&record).await? && self.share() => {
+                    claim.replaces = Some(record.token);
+                }
                 State::Abandoned { .. } | State::Completed(_) => return Ok(Reclaimed::Over),
             }
         }
@@ -228,11 +235,21 @@ impl Ownership {
         Ok(Reclaimed::Taken)
     }
 
+    /// Returns whether the response of this run would hide a step that another run has begun on this record.
+    async fn would_bury(&self, record: &Record) -> Result<bool, StoreError> {
+        if !self.engine.policy.tracks_half_done || !self.state().has_response {
+            return Ok(false);
+        }
+        let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(true) };
+        let mut lists = record.steps.iter().chain(&receipts).map(decode);
+        Ok(lists.any(|list| !list.is_ok_and(|list| !self.journal().is_behind(&list))))
+    }
+
     /// Records that this run is about to replace the claim of another. Returns `false` if it is being released, if the
     /// other run may have committed what this one reports as failed, or if a late write could replace that run's steps.
     fn share(&self) -> bool {
         let mut state = self.state();
-        let is_unsafe = |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write;
+        let is_unsafe = |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write();
         let may_share = state.stage != Stage::Freeing && !state.journal.as_deref().is_some_and(is_unsafe);
         state.is_shared |= may_share;
         may_share

@@ -1,22 +1,25 @@
-//! What a store tells the engine about the transaction of a run, and which part of the work has used it.
+//! What a store and the engine tell each other about the transaction of a run.
+
+#![cfg_attr(
+    not(any(feature = "mysql", feature = "postgres", feature = "sqlite")),
+    expect(dead_code, reason = "only the SQL stores report some of this")
+)]
 
 use std::{
     cell::Cell,
     future::poll_fn,
-    pin::pin,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::Poll,
 };
 
+use futures_util::future::BoxFuture;
 use http::Extensions;
 
-use super::Token;
+use super::{StoreError, Token};
 
 tokio::task_local! {
     /// The innermost part of any work that is being polled.
-    static POLLED: Polled;
+    pub(crate) static POLLED: Polled;
 }
 
 /// Tells the layer how a handler uses its transaction. You need it only to write a
@@ -25,56 +28,80 @@ tokio::task_local! {
 /// A [step](crate::Attempt::step) that used the transaction counts only if the transaction commits. So get the monitor
 /// in `prepare`, and call [`record_use`](Self::record_use) whenever the work may write. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub struct TransactionMonitor(Arc<Activity>);
+pub struct TransactionMonitor(Arc<Mutex<Activity>>);
 
 #[derive(Debug, Default)]
-struct Activity {
+pub(crate) struct Activity {
+    /// How often the work has used the transaction.
+    pub(crate) uses: usize,
     /// Uses in spawned tasks, which any running part of the work may have spawned.
-    stray_uses: AtomicUsize,
-    has_begun: AtomicBool,
-    has_failed: AtomicBool,
-    has_write_lock: AtomicBool,
-    is_misused: AtomicBool,
-    new_token: Mutex<Option<Token>>,
+    pub(crate) stray_uses: usize,
+    /// Whether the work may still have a reference to the connection, through which it writes unseen.
+    pub(crate) is_lent: bool,
+    pub(crate) hold: Hold,
+    /// Whether the transaction could not commit because one of the work's statements had failed.
+    pub(crate) is_aborted: bool,
+    /// The token of the run, if it was replaced after the transaction was prepared.
+    pub(crate) new_token: Option<Token>,
+    pub(crate) stall: Stall,
+    has_failed: bool,
+    is_misused: bool,
 }
 
-/// A part of the work that a later attempt skips once it has finished.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
-    Run,
-    Step,
-    Receipt,
+/// How the open transaction gets in the way of other writes to its record.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Hold {
+    #[default]
+    Nothing,
+    /// It cannot commit after such a write.
+    Snapshot,
+    /// It keeps all other connections from writing.
+    WriteLock,
+}
+
+/// The question of a `begin` whether the work waits for nothing else, and the engine's answer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Stall {
+    #[default]
+    NotAsked,
+    Asked,
+    /// The engine polls the work to see what wants to wake it up.
+    Testing,
+    Answered(bool),
 }
 
 /// Which transaction a part of the work has used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Use {
     None,
+    /// None that the engine has seen, but a connection was [lent](Activity::is_lent) when the part began.
+    Unknown,
     /// That of its run, so it counts only with the commit.
     Own,
     /// One whose rollback would not undo the part. Neither of the two may count.
     Foreign,
 }
 
-/// Notices which transaction a part of the work uses.
-pub(crate) struct Watch<'a> {
-    part: Part,
-    used: Use,
-    own: Option<&'a TransactionMonitor>,
-    /// The transaction that a task spawned by this part could use, and its stray uses before the part began.
-    nearby: Option<(TransactionMonitor, usize)>,
+/// A part of the work during one poll.
+pub(crate) struct Polled {
+    /// The transaction of the innermost run that has one.
+    pub(crate) transaction: Option<TransactionMonitor>,
+    pub(crate) may_use: bool,
+    pub(crate) used: Cell<Use>,
 }
 
-struct Polled {
-    /// The transaction of the innermost run that has one.
-    transaction: Option<TransactionMonitor>,
-    may_use: bool,
-    used: Cell<Use>,
-}
+/// If the engine gives this to `prepare`, the store adds a function that tells whether the transaction has written.
+#[derive(Clone, Default)]
+pub(crate) struct WriteCheck(pub(crate) Option<Arc<HasWritten>>);
+
+type HasWritten = dyn Fn() -> BoxFuture<'static, Result<bool, StoreError>> + Send + Sync;
 
 impl TransactionMonitor {
     pub(crate) const MISUSE: &str = "the transaction of a run was used within `commit_once`, a nested `Once` or another \
         layer, which a retry would skip after a rollback. Use it in a `step`, an `item` or the handler itself";
+
+    pub(crate) const HELD: &str = "`begin` was called while the guard of an earlier `begin` still exists, so it would wait \
+        for ever. Drop that guard first, or pass it to the code that needs it";
 
     /// Returns the monitor for the extensions that [`prepare`](super::TransactionalStore::prepare) gets.
     pub fn of(extensions: &mut Extensions) -> Self {
@@ -83,14 +110,14 @@ impl TransactionMonitor {
 
     /// Reports that the calling code uses the transaction.
     pub fn record_use(&self) {
-        self.0.has_begun.store(true, SeqCst);
+        self.activity().uses += 1;
         self.record_access();
     }
 
     /// Reports whether the transaction could not begin or has lost its connection. While that is so, an error response
     /// of the handler is not stored.
     pub fn set_failed(&self, has_failed: bool) {
-        self.0.has_failed.store(has_failed, SeqCst);
+        self.activity().has_failed = has_failed;
     }
 
     /// Reports that the calling code can use the transaction from now on.
@@ -99,120 +126,58 @@ impl TransactionMonitor {
             let is_own = polled.may_use && polled.transaction.as_ref().is_some_and(|own| own.is(self));
             polled.note(if is_own { Use::Own } else { self.misuse() });
         });
-        if noted.is_err() {
-            self.0.stray_uses.fetch_add(1, SeqCst);
-        }
+        self.activity().stray_uses += usize::from(noted.is_err());
+    }
+
+    // A panic cannot leave it in an inconsistent state.
+    pub(crate) fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn has_begun(&self) -> bool {
-        self.0.has_begun.load(SeqCst) || self.has_failed()
+        let activity = self.activity();
+        activity.uses > 0 || activity.has_failed
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.0.has_failed.load(SeqCst)
+        self.activity().has_failed
     }
 
     /// Returns whether the transaction must not commit, because of a [foreign](Use::Foreign) use.
     pub(crate) fn is_misused(&self) -> bool {
-        self.0.is_misused.load(SeqCst)
+        self.activity().is_misused
     }
 
-    /// Reports whether the transaction keeps all other connections from writing.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-    pub(crate) fn set_write_lock(&self, is_held: bool) {
-        self.0.has_write_lock.store(is_held, SeqCst);
+    /// Returns `true` if the work of the run waits for nothing but this call, so it will never drop a guard.
+    pub(crate) async fn is_only_wait(&self) -> bool {
+        let mut own_waker = None;
+        poll_fn(|cx| {
+            let stall = &mut self.activity().stall;
+            *stall = match (*stall, &own_waker) {
+                (Stall::Testing, Some(_)) => Stall::Testing,
+                (Stall::NotAsked | Stall::Answered(_), None) => Stall::Asked,
+                // If the question is still open, this is a spawned task, and the engine does not poll it.
+                (answer, _) => return Poll::Ready(answer == Stall::Answered(true)),
+            };
+            // Not the waker of the test, because that would count as something else to wait for.
+            own_waker.get_or_insert_with(|| cx.waker().clone()).wake_by_ref();
+            Poll::Pending
+        })
+        .await
     }
 
-    pub(crate) fn has_write_lock(&self) -> bool {
-        self.0.has_write_lock.load(SeqCst)
-    }
-
-    /// Returns the token of the run, if it was replaced after the transaction was prepared.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-    pub(crate) fn new_token(&self) -> Option<Token> {
-        *self.0.new_token.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn set_new_token(&self, token: Token) {
-        *self.0.new_token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
-    }
-
-    fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    fn misuse(&self) -> Use {
-        self.0.is_misused.store(true, SeqCst);
+    pub(crate) fn misuse(&self) -> Use {
+        self.activity().is_misused = true;
         Use::Foreign
     }
 }
 
-impl<'a> Watch<'a> {
-    /// `own` is the transaction of the run that the part belongs to.
-    pub(crate) fn new(part: Part, own: Option<&'a TransactionMonitor>) -> Self {
-        let nearby = own.filter(|_| part != Part::Run).cloned().or_else(enclosing_transaction);
-        let nearby = nearby.map(|monitor| (monitor.clone(), monitor.0.stray_uses.load(SeqCst)));
-        Self { part, used: Use::None, own, nearby }
-    }
-
-    /// Awaits the work of the part. Also returns what it has used.
-    pub(crate) async fn run<T>(mut self, work: impl Future<Output = T>) -> (T, Use) {
-        let mut work = pin!(work);
-        let output = poll_fn(|cx| self.poll(|| work.as_mut().poll(cx))).await;
-        (output, self.finish())
-    }
-
-    pub(crate) fn poll<T>(&mut self, poll: impl FnOnce() -> T) -> T {
-        let may_use = self.own.is_some_and(|own| match self.part {
-            Part::Run => true,
-            // In a spawned task, no other part encloses it.
-            Part::Step => POLLED
-                .try_with(|around| around.may_use && around.transaction.as_ref().is_some_and(|other| other.is(own)))
-                .unwrap_or(true),
-            Part::Receipt => false,
-        });
-        let transaction = self.own.cloned().or_else(enclosing_transaction);
-        let polled = Polled { transaction, may_use, used: Cell::new(Use::None) };
-        let (output, used) = POLLED.sync_scope(polled, || (poll(), POLLED.with(|polled| polled.used.get())));
-        self.used = self.used.max(used);
-        // So has the part around this one, even if this one is dropped later.
-        match (used, self.own) {
-            (Use::Foreign, _) => drop(POLLED.try_with(|around| around.note(used))),
-            (Use::Own, Some(own)) if self.part == Part::Step => own.record_access(),
-            _ => {}
-        }
-        output
-    }
-
-    /// Returns what the part has used so far, including what it may have left to spawned tasks.
-    pub(crate) fn finish(&self) -> Use {
-        self.used.max(match &self.nearby {
-            Some((monitor, before)) if monitor.0.stray_uses.load(SeqCst) != *before => {
-                let is_own = self.part == Part::Step && self.own.is_some();
-                if is_own { Use::Own } else { monitor.misuse() }
-            }
-            _ => Use::None,
-        })
-    }
-
-    /// Returns a function that tells whether a receipt has used a transaction by then, also in the middle of a poll.
-    pub(crate) fn probe(&self) -> impl Fn() -> bool + use<> {
-        let nearby = self.nearby.clone();
-        move || {
-            POLLED.try_with(|polled| polled.used.get() == Use::Foreign).unwrap_or_default()
-                || nearby.as_ref().is_some_and(|(monitor, before)| {
-                    monitor.is_misused() || monitor.0.stray_uses.load(SeqCst) != *before
-                })
-        }
-    }
-}
-
 impl Polled {
-    fn note(&self, used: Use) {
+    pub(crate) fn note(&self, used: Use) {
         self.used.set(self.used.get().max(used));
     }
-}
-
-fn enclosing_transaction() -> Option<TransactionMonitor> {
-    POLLED.try_with(|polled| polled.transaction.clone()).ok().flatten()
 }

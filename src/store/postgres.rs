@@ -350,6 +350,7 @@ impl PostgresStore {
             own.transaction_pool = Connections::shared(pool, 0);
             own.dialect.takes_roles = Arc::default();
             own.dialect.restore_writes = Arc::default();
+            own.dialect.has_snapshots = Arc::default();
         });
         Self { body }
     }

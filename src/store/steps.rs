@@ -10,6 +10,9 @@
 //! The header `steps-owner` has a hash of the name under which the layer recovers its half-done work, if it does. A `!`
 //! follows once that recovery has begun a step of its own.
 //!
+//! The header `steps-notes` has an entry for each line too, unless all are empty: the letters of its marks, and for an
+//! unfinished step the time at which it first began, in milliseconds since 1970. Releases that do not know it drop it.
+//!
 //! A list without steps has one line with an empty name. It says that a run has begun its transaction.
 //!
 //! A receipt has the same form. It lists itself as finished, among earlier steps that the record does not name yet.
@@ -20,10 +23,14 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, header};
 
 use super::StoreError;
-use crate::response::StoredResponse;
+use crate::{fingerprint::Digest, response::StoredResponse};
 
 static WITHIN: HeaderName = HeaderName::from_static("steps-within");
+static NOTES: HeaderName = HeaderName::from_static("steps-notes");
 static OWNER: HeaderName = HeaderName::from_static("steps-owner");
+
+/// Stands for the enclosing step of a step that has none.
+pub(crate) const OUTERMOST: &str = "-";
 
 /// A [step](crate::Attempt::step) as its record keeps it. See [`Record::decode_steps`](super::Record::decode_steps).
 #[derive(Clone, PartialEq, Eq)]
@@ -38,7 +45,30 @@ pub struct StoredStep {
     pub(crate) within: String,
     /// Whether no attempt may get its result, because of a mistake in the work.
     pub(crate) is_void: bool,
+    pub(crate) marks: Marks,
+    /// When it first began, in milliseconds since 1970, if it is unfinished and that is known.
+    pub(crate) begun_at: Option<u64>,
 }
+
+/// What a later attempt has to know about a step. Each value is its letter in the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Mark {
+    /// It has had no effect unless it has finished.
+    Receipt = b'r',
+    /// It did not finish, and its attempt went on without it.
+    Tolerated = b'x',
+    /// The step around it has finished without coming back to it.
+    LeftOut = b'o',
+    /// It ran at the same time as another step or a transaction.
+    Concurrent = b'j',
+    /// It may have written in a transaction that was open around it.
+    InTransaction = b't',
+}
+
+/// A set of letters, which may include those of later releases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Marks(u32);
 
 /// Which recovery function gets a record.
 #[derive(Debug, Clone)]
@@ -71,6 +101,13 @@ impl StoredStep {
         self.order.is_some()
     }
 
+    /// Returns `false` only for a [receipt](crate::Attempt::commit_once) that is known not to have committed. An
+    /// interrupted record is half done if this is `true` for one of its steps or receipts.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.is_finished() || !self.marks.has(Mark::Receipt)
+    }
+
     /// Returns the result as JSON, or `None` if the step has not finished or its result could not be stored.
     #[must_use]
     pub fn result(&self) -> Option<&str> {
@@ -78,17 +115,26 @@ impl StoredStep {
     }
 
     pub(crate) fn begun(name: &str) -> Self {
-        Self { name: name.to_owned(), order: None, result: None, is_item: false, within: String::new(), is_void: false }
+        let (name, within, marks) = (name.to_owned(), String::new(), Marks::default());
+        Self { name, order: None, result: None, is_item: false, within, is_void: false, marks, begun_at: None }
     }
 
-    fn parse(line: &str, within: &str) -> Option<Self> {
+    fn parse(line: &str, within: &str, note: &str) -> Option<Self> {
         let mut names = serde_json::Deserializer::from_str(line).into_iter::<String>();
         let name = names.next()?.ok()?;
         let rest = line[names.byte_offset()..].trim_start();
         let (order, result) = rest.split_once(' ').map_or((rest, None), |(order, result)| (order, Some(result)));
         let order = if order.is_empty() { None } else { Some(order.parse().ok()?) };
         let (is_item, is_void, within) = (line.starts_with(' '), within.ends_with('!'), within.trim_end_matches('!'));
-        Some(Self { name, order, result: result.map(str::to_owned), is_item, within: within.to_owned(), is_void })
+        let marks = Marks(note.bytes().filter(u8::is_ascii_lowercase).fold(0, |all, letter| all | bit(letter)));
+        let begun_at = note.trim_start_matches(|letter: char| letter.is_ascii_lowercase()).parse().ok();
+        let (result, within) = (result.map(str::to_owned), within.to_owned());
+        Some(Self { name, order, result, is_item, within, is_void, marks, begun_at })
+    }
+
+    fn note(&self) -> String {
+        let letters = (b'a'..=b'z').filter(|letter| self.marks.0 & bit(*letter) != 0).map(char::from);
+        letters.collect::<String>() + &self.begun_at.map(|time| time.to_string()).unwrap_or_default()
     }
 
     fn line(&self) -> String {
@@ -109,6 +155,36 @@ impl fmt::Debug for StoredStep {
     }
 }
 
+impl Marks {
+    pub(crate) fn has(self, mark: Mark) -> bool {
+        self.0 & bit(mark as u8) != 0
+    }
+
+    pub(crate) fn add(&mut self, mark: Mark) {
+        self.0 |= bit(mark as u8);
+    }
+
+    pub(crate) fn add_all(&mut self, other: Self) {
+        self.0 |= other.0;
+    }
+
+    /// Removes a mark, and returns whether it was there.
+    pub(crate) fn take(&mut self, mark: Mark) -> bool {
+        let was_there = self.has(mark);
+        self.0 &= !bit(mark as u8);
+        was_there
+    }
+}
+
+fn bit(letter: u8) -> u32 {
+    1 << (letter - b'a')
+}
+
+/// Returns how the steps within a step identify it.
+pub(crate) fn name_hash(name: &str) -> String {
+    Digest::of(name.as_bytes()).digits(16)
+}
+
 impl Owner {
     pub(crate) fn of(steps: &StoredResponse) -> Option<Self> {
         let (response, _) = (!steps.is_sealed()).then(|| steps.decode())?;
@@ -122,11 +198,15 @@ impl Owner {
 }
 
 pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>, owner: Option<&Owner>) -> StoredResponse {
-    let (lines, within): (Vec<_>, Vec<_>) =
-        steps.map(|step| (step.line(), format!("{}{}", step.within, if step.is_void { "!" } else { "" }))).unzip();
+    let within = |step: &StoredStep| format!("{}{}", step.within, if step.is_void { "!" } else { "" });
+    let (lines, within, notes): (Vec<_>, Vec<_>, Vec<_>) =
+        steps.map(|step| (step.line(), within(step), step.note())).collect();
     let mut response = Response::new(if lines.is_empty() { Bytes::from(r#""""#) } else { lines.join("\n").into() });
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response.headers_mut().insert(&WITHIN, within.join(",").try_into().expect("it was a header, or has only digits"));
+    if notes.iter().any(|note| !note.is_empty()) {
+        response.headers_mut().insert(&NOTES, notes.join(",").try_into().expect("it has only letters and digits"));
+    }
     if let Some(Owner { name, is_recovering }) = owner {
         let value = format!("{name}{}", if *is_recovering { "!" } else { "" });
         response.headers_mut().insert(&OWNER, value.try_into().expect("it has only digits"));
@@ -139,8 +219,9 @@ pub(crate) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreEr
         return Err(StoreError::damaged("its steps are encrypted with a key that this process does not have"));
     }
     let (response, _) = stored.decode();
-    let mut within = response.headers().get(&WITHIN).and_then(|all| all.to_str().ok()).unwrap_or_default().split(',');
-    let parse = |line| StoredStep::parse(line, within.next().unwrap_or_default());
+    let entries = |name| response.headers().get(name).and_then(|all| all.to_str().ok()).unwrap_or_default().split(',');
+    let (mut within, mut notes) = (entries(&WITHIN), entries(&NOTES));
+    let parse = |line| StoredStep::parse(line, within.next().unwrap_or_default(), notes.next().unwrap_or_default());
     let steps = str::from_utf8(response.body()).ok().and_then(|text| text.split('\n').map(parse).collect());
     let mut steps: Vec<_> = steps.ok_or_else(|| StoreError::damaged("its steps cannot be read"))?;
     steps.retain(|step: &StoredStep| !step.name.is_empty());

@@ -114,6 +114,7 @@ async fn a_retry_cannot_book_what_the_function_has_begun_to_refund() {
             3 => return Err(format!("after {} steps", attempt.steps().await?.len()).into()),
             _ => Ok(()),
         };
+        attempt.step_result::<String>("charge").await?;
         attempt.step("refund", async |_| reply).await?;
         Ok(Response::builder().status(410).body("".into())?)
     });

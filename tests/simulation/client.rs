@@ -9,26 +9,30 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, OnAbandoned, Once, OnceError, Outcome, Rejection, Scope, store::TransactionalStore,
+    Attempt, IdempotencyKey, IdempotencyLayer, OnAbandoned, Once, OnceError, Outcome, Rejection, Scope,
+    store::{RecordId, State, TransactionalStore},
 };
 
 use super::{
+    books::HOUR,
     handler::{Failure, Run},
+    ledger::Ledger,
     program::{Program, Shape},
     recovery::{RECOVER_AFTER, Recovery, recover},
+    sale::{Booking, Order},
     world::World,
 };
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Setup {
     pub(crate) key: String,
     pub(crate) front: Front,
     pub(super) waits: bool,
     pub(super) policy: OnAbandoned,
-    pub(super) recovery: Option<Recovery>,
+    pub(crate) recovery: Option<Recovery>,
     /// The status that the application's error type gives to a failure of the engine.
     catch_all: u16,
-    pub(crate) program: Program,
+    pub(crate) program: Arc<Program>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +46,8 @@ pub(crate) enum Front {
 pub(crate) enum Answer {
     /// The response of this run, which the client takes for final.
     ResponseOf(usize),
+    /// A refusal of this run that is not stored, and that the client takes for final too.
+    RefusalOf(usize),
     OutcomeUnknown,
     TryAgain,
 }
@@ -65,8 +71,26 @@ impl Setup {
             policy: OnAbandoned::Rerun,
             recovery: None,
             catch_all: if rng.bool() { 500 } else { 410 },
-            program: Program::generate(&mut rng, shape),
+            program: Arc::new(Program::generate(&mut rng, shape)),
         }
+    }
+
+    /// Sets the recovery function. A shop needs a saved order for that, and is `recommended` if it has none.
+    pub(crate) fn recovering(mut self, recovery: Option<Recovery>) -> Self {
+        self.recovery = recovery.filter(|_| self.program.sale().is_none_or(|sale| sale.order != Order::Unsaved));
+        if self.program.sale().is_some() && self.recovery.is_none() && self.front == Front::Layer {
+            self.front = Front::RecommendedLayer;
+        }
+        self
+    }
+
+    fn is_recommended(&self) -> bool {
+        self.front == Front::RecommendedLayer || self.front == Front::Once && self.program.sale().is_some()
+    }
+
+    /// Returns whether a shop has to say itself that its 500 is an interruption.
+    fn needs_mark(&self) -> bool {
+        self.program.sale().is_some_and(|sale| self.front == Front::Layer || sale.booking == Booking::Bare)
     }
 }
 
@@ -84,7 +108,11 @@ impl Instance {
     pub(crate) fn start(setup: Arc<Setup>, world: Arc<dyn World>) -> Self {
         let new = if setup.program.has_transaction { IdempotencyLayer::transactional } else { IdempotencyLayer::new };
         let mut layer = new(world.store()).scope(|_| Some(Scope::new("shop")));
-        if setup.front == Front::RecommendedLayer {
+        if setup.program.sale().is_some() {
+            // A client that comes after the retention places a new order.
+            layer = layer.retention(1000 * HOUR);
+        }
+        if setup.is_recommended() {
             layer = layer.recommended();
         }
         if setup.waits {
@@ -97,12 +125,16 @@ impl Instance {
         let function = move |attempt| recover(Arc::clone(&own_setup), Arc::clone(&own_world), attempt);
         match (setup.recovery, setup.front) {
             (None, _) => {}
-            (Some(_), Front::Once) => once = once.recover_after(RECOVER_AFTER).recover("shop", function),
+            (Some(_), Front::Once) => once = once.recover_after(RECOVER_AFTER).recover(&setup.key, function),
             (Some(_), _) => {
-                let respond = |run: usize| Response::new(run.to_string().into());
+                let ledger = world.ledger().clone();
+                let respond = move |run: usize| {
+                    let status = if matches!(ledger.lock().runs[run].ending, Some(Ok(_))) { 200 } else { 410 };
+                    Response::builder().status(status).body(run.to_string().into()).unwrap()
+                };
                 layer = layer
                     .recover_after(RECOVER_AFTER)
-                    .recover("shop", move |attempt| function(attempt).map_ok(respond));
+                    .recover(&setup.key, move |attempt| function(attempt).map_ok(respond));
             }
         }
         Self { setup, world, layer, once }
@@ -114,8 +146,48 @@ impl Instance {
         if self.setup.front == Front::Once { self.message().await } else { self.request().await }
     }
 
+    /// Judges a sale by the books, after a last request unless the client has given up or believes a refusal.
+    pub(crate) async fn close_sale(&self, gives_up: bool, other_world: impl FnOnce(Ledger, String) -> Arc<dyn World>) {
+        let (setup, ledger) = (&self.setup, self.world.ledger());
+        let mut last = None;
+        if gives_up {
+            ledger.occurs("the client gives up");
+        } else {
+            last = Some(self.clone().call().await);
+        }
+        self.world.read_rows().await;
+        last.inspect(|answer| ledger.lock().answer(*answer));
+        let id = RecordId::new("shop".into(), IdempotencyKey::new(&setup.key).unwrap());
+        let record = self.world.store().lookup(&id).await.unwrap();
+        let is_half_done = record.is_some_and(|record| {
+            !matches!(record.state, State::Completed(_)) && !record.decode_steps().unwrap().is_empty()
+        });
+        let orders_again = {
+            let mut ledger = ledger.lock();
+            ledger.close_books(setup, is_half_done);
+            // A retry is refused while a recovery that has begun a step waits for its next try.
+            let needs_person = ledger.books.has_stored_error || ledger.books.is_late() || ledger.has_recovery;
+            let must_finish = setup.program.sale().unwrap().is_repeatable() && !needs_person;
+            ledger.require(
+                !must_finish || last != Some(Answer::TryAgain),
+                "once faults stop, a repeatable sale finishes",
+            );
+            ledger.books.was_refused || matches!(last, Some(Answer::RefusalOf(_))) && !ledger.books.was_sold
+        };
+        if orders_again {
+            let (second, key) = (ledger.for_another_order(), format!("{}-again", setup.key));
+            let setup = Arc::new(Setup { key: key.clone(), recovery: None, ..Setup::clone(setup) });
+            let world = other_world(second.clone(), key);
+            let answer = Self::start(setup, Arc::clone(&world)).call().await;
+            world.read_rows().await;
+            second.lock().answer(answer);
+            ledger.lock().close_second_order(&second.lock());
+        }
+    }
+
     async fn request(self) -> Answer {
         let Self { setup, world, layer, .. } = self;
+        let frees_key = setup.is_recommended();
         let request = Request::post("/").header("idempotency-key", &setup.key).body(Full::<Bytes>::default()).unwrap();
         let handler = service_fn(move |request: Request<_>| {
             let (setup, world) = (Arc::clone(&setup), Arc::clone(&world));
@@ -133,6 +205,8 @@ impl Instance {
                     Err(Failure::Interrupted) => head.status(504).extension(Outcome::Interrupted),
                     Err(Failure::Declined) => head.status(410),
                     Err(Failure::DeclinedAndDone) => head.status(402).extension(Outcome::Done),
+                    Err(Failure::Refused(status)) => head.status(status),
+                    Err(Failure::Unexpected) if setup.needs_mark() => head.status(500).extension(Outcome::Interrupted),
                     Err(Failure::Unexpected) => {
                         let entry = &mut world.ledger().lock().runs[run.number];
                         entry.is_interrupted = setup.front == Front::RecommendedLayer && entry.has_progress;
@@ -149,7 +223,9 @@ impl Instance {
         let body = String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap();
         match status {
             _ if body.contains("outcome-unknown") => Answer::OutcomeUnknown,
-            409 | 500.. if !is_replay => Answer::TryAgain,
+            401 | 500.. if !is_replay => Answer::TryAgain,
+            409 if body.parse::<usize>().is_err() => Answer::TryAgain,
+            403 | 422 if frees_key && !is_replay => Answer::RefusalOf(body.parse().unwrap()),
             _ => Answer::ResponseOf(body.parse().unwrap_or_else(|_| panic!("{status}: {body}"))),
         }
     }
@@ -158,9 +234,13 @@ impl Instance {
         let Self { setup, world, once, .. } = self;
         let work = once.key("shop", &setup.key).run(async move |attempt| {
             let run = Run::begin(world, attempt, false);
-            run.handle(&setup.program).await.map(|()| run.number)
+            match run.handle(&setup.program).await {
+                Err(Failure::DeclinedAndDone) if setup.program.sale().is_some() => Ok(run.number),
+                result => result.map(|()| run.number).map_err(|failure| (failure, run.number)),
+            }
         });
-        match work.nothing_done_if(|failure| *failure == Failure::NothingDone).await {
+        match work.nothing_done_if(|(failure, _)| matches!(failure, Failure::NothingDone | Failure::Refused(_))).await {
+            Err(OnceError::Failed((Failure::Refused(403..), run))) => Answer::RefusalOf(run),
             Ok(ran) => Answer::ResponseOf(ran.into_result()),
             Err(OnceError::Refused(Rejection::OutcomeUnknown)) => Answer::OutcomeUnknown,
             Err(_) => Answer::TryAgain,

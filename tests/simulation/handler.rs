@@ -1,6 +1,7 @@
 //! Runs a generated program as a handler, and tells the ledger what it does and believes.
 
 mod calls;
+mod shop;
 
 use std::{
     sync::{
@@ -14,6 +15,7 @@ use futures_util::future::{BoxFuture, join, try_join};
 use tokio::time::timeout;
 use tower_idempotency::{Attempt, Once, Ran};
 
+pub(super) use self::shop::Selling;
 use super::{
     ledger::{Fate, Ledger},
     program::{Enclosure, Line, Mistake, Node, Program, Reaction},
@@ -53,6 +55,8 @@ pub(super) enum Failure {
     Interrupted,
     /// A final error of the application.
     Declined,
+    /// An error with this status and without an outcome, which a check of a shop has found.
+    Refused(u16),
     /// A final error that commits the transaction of the run.
     DeclinedAndDone,
     /// An error of the application that it turns into a 500.
@@ -89,6 +93,8 @@ impl Run {
     pub(super) async fn handle(&self, program: &Program) -> Result<(), Failure> {
         let result = self.node(&program.root).await.inspect_err(|_| self.ledger.occurs("Propagate"));
         let mut result = result.and_then(|rows| match self.ledger.roll("end", 16) {
+            // A shop never says more than it knows.
+            7..10 | 13 if program.sale().is_some() => Err(Failure::Unexpected),
             ..7 => Ok(rows),
             7..10 => Err(Failure::NothingDone),
             10..13 => Err(Failure::Interrupted),
@@ -106,12 +112,13 @@ impl Run {
         result.map(drop)
     }
 
-    async fn end(&self, result: &Rows) -> Rows {
+    pub(super) async fn end(&self, result: &Rows) -> Rows {
         self.world.hazard().await;
         self.ledger.note(format!("run {} ends with {result:?}", self.number));
         let mut ledger = self.ledger.lock();
         ledger.may_be_unknown |= *result != Err(Failure::NothingDone);
         ledger.runs[self.number].ending = Some(result.clone());
+        ledger.runs[self.number].charges = ledger.books.charges.len();
         result.clone()
     }
 
@@ -183,6 +190,7 @@ impl Run {
                     rows = self.nested(key, has_transaction, work).await?;
                 }
                 Node::React(reaction, name, inner) => rows = self.react(*reaction, name, inner).await?,
+                Node::Sale(sale) => rows = Selling::new(self, sale).handle().await?,
                 Node::Mistake(mistake, name) => {
                     rows = self.mistake(*mistake, name).await?;
                     ledger.lock().has_passed_mistake = true;
@@ -201,6 +209,9 @@ impl Run {
             return Err(failure);
         }
         self.ledger.occurs(format!("{reaction:?}"));
+        if matches!(node, Node::Commit(..)) {
+            self.ledger.lock().given_up.insert(name.to_owned());
+        }
         // The other paths are items, because the next attempt may not take them.
         match reaction {
             Reaction::Ignore => Ok(Vec::new()),

@@ -10,13 +10,18 @@ use std::{
 };
 
 use fastrand::Rng;
-use tokio::{runtime::Builder, time::timeout};
+use tokio::{
+    runtime::Builder,
+    time::{advance, timeout},
+};
+use tower::Layer;
 use tower_idempotency::{
     IdempotencyKey, MemoryStore, OnAbandoned, Store, Verdict,
-    store::{RecordId, State},
+    store::{RecordId, State, StoredStep},
 };
 
 use super::{
+    books::HOUR,
     client::{Answer, Instance, Setup},
     ledger::Ledger,
     network::{LATE_COPY, Link, RESOLUTION, pause},
@@ -24,6 +29,7 @@ use super::{
     recovery::{RECOVER_AFTER, Recovery},
     report::{Report, seeds},
     transactions::{RECEIPT_TROUBLES, RUN_TROUBLES},
+    warnings,
 };
 
 async fn call(instance: Instance, ledger: Ledger) -> Answer {
@@ -44,11 +50,19 @@ async fn history(seed: u64) -> (Arc<Setup>, Ledger) {
         }),
         _ => OnAbandoned::Rerun,
     };
-    setup.recovery = [Recovery::Finish, Recovery::Undo].get(rng.usize(..6)).copied();
+    let is_sale = setup.program.sale().is_some();
+    if is_sale {
+        setup.policy = OnAbandoned::Rerun;
+    }
+    let recovery = [Recovery::Finish, Recovery::Undo].get(rng.usize(..if is_sale { 4 } else { 6 })).copied();
+    let setup = setup.recovering(recovery);
     let (setup, ledger, store) = (Arc::new(setup), Ledger::new(seed), Arc::new(MemoryStore::new()));
     ledger.lock().refuses_reruns = matches!(setup.policy, OnAbandoned::Refuse);
+    warnings::report_to(&ledger);
+    let links = Mutex::new(Vec::new());
     let start = |number| {
         let link = Link::new(number, ledger.clone(), Arc::clone(&store));
+        links.lock().unwrap().push(link.clone());
         (link.clone(), Instance::start(Arc::clone(&setup), Arc::new(link)))
     };
     let mut instances: Vec<_> = (0..rng.usize(2..=3)).map(start).collect();
@@ -61,12 +75,21 @@ async fn history(seed: u64) -> (Arc<Setup>, Ledger) {
     };
 
     // Where a function recovers the work, clients give up early.
-    for _ in 0..rng.u8(if setup.recovery.is_some() { 1..5 } else { 3..12 }) {
+    for _ in 0..rng.u8(if setup.recovery.is_some() || is_sale { 1..5 } else { 3..12 }) {
         tokio::spawn(timeout(Duration::from_millis(rng.u64(..8000)), call(live(rng.usize(..count)), ledger.clone())));
         pause(rng.u64(..1200)).await;
     }
-    if setup.recovery.is_some() {
+    if setup.recovery.is_some() || is_sale {
         pause(rng.u64(..10_000)).await;
+    }
+    // The whole service is down, once for long or twice for less than the gateway remembers.
+    for hours in [&[200][..], &[13, 13]].get(rng.usize(..6)).filter(|_| is_sale).copied().unwrap_or_default() {
+        links.lock().unwrap().iter().for_each(Link::kill);
+        pause(8000).await;
+        ledger.let_time_pass(*hours * HOUR);
+        advance(*hours * HOUR).await;
+        (0..count).for_each(|number| drop(live(number).layer.layer(())));
+        pause(rng.u64(..4000)).await;
     }
     ledger.lock().is_healed = true;
     ledger.note("the faults stop".to_owned());
@@ -76,6 +99,13 @@ async fn history(seed: u64) -> (Arc<Setup>, Ledger) {
     }
     // Late calls arrive, networks return, and leases end.
     pause(8000).await;
+    if is_sale {
+        // A recovery that has just begun may end.
+        live(0).layer.drain(Duration::from_secs(120)).await;
+        let other_world = |ledger, _| Arc::new(Link::new(0, ledger, Arc::clone(&store))) as _;
+        live(0).close_sale(rng.u8(..3) == 0, other_world).await;
+        return (setup, ledger);
+    }
     let is_left = setup.recovery.is_some() && is_left_to_recovery(&setup, &store, &ledger).await;
     for number in 0..count {
         let answer = call(live(number), ledger.clone()).await;
@@ -89,7 +119,7 @@ async fn is_left_to_recovery(setup: &Setup, store: &MemoryStore, ledger: &Ledger
     let id = RecordId::new("shop".into(), IdempotencyKey::new(&setup.key).unwrap());
     for _ in 0..30 {
         let Some(record) = store.lookup(&id).await.unwrap() else { return false };
-        let is_half_done = !record.decode_steps().unwrap().is_empty()
+        let is_half_done = record.decode_steps().unwrap().iter().any(StoredStep::may_have_taken_effect)
             || ledger.lock().receipts.get(&setup.key).is_some_and(|all| !all.is_empty());
         match record.state {
             State::InFlight { .. } => {}
@@ -119,6 +149,7 @@ fn generated_handlers_keep_every_promise_under_faults() {
         for first in 0..threads {
             let (seeds, report) = (seeds.clone(), &report);
             scope.spawn(move || {
+                let _listening = warnings::listen();
                 for seed in seeds.skip(first).step_by(threads) {
                     let (setup, ledger) = simulate(seed);
                     report.lock().unwrap().add(seed, &setup, &ledger);

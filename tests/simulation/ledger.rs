@@ -9,7 +9,7 @@ use fastrand::Rng;
 use tokio::time::Instant;
 use tower_idempotency::StoredResponse;
 
-use super::{client::Answer, handler::Failure, world::Trouble};
+use super::{books::Books, client::Answer, handler::Failure, world::Trouble};
 
 const ONE_RESPONSE: &str = "a final response is what every later retry gets";
 const ALL_WRITES: &str = "a reported success has each of its writes exactly once";
@@ -33,8 +33,11 @@ pub(crate) struct Entries {
     pub(super) has_passed_mistake: bool,
     /// Whether the recovery function is running, whether it was ever called, and whether it has begun to undo the work.
     pub(super) is_recovering: bool,
-    pub(super) has_recovery: bool,
+    pub(crate) has_recovery: bool,
     pub(super) has_begun_undo: bool,
+    /// The receipts after whose failure a handler has gone on, and whether one of them was refused afterwards.
+    pub(super) given_up: BTreeSet<String>,
+    pub(crate) is_held_up: bool,
     /// The steps that the engine has reported as finished, each with its key.
     pub(super) finished: BTreeMap<String, String>,
     /// The committed writes.
@@ -43,6 +46,7 @@ pub(crate) struct Entries {
     pub(super) receipts: BTreeMap<String, BTreeMap<String, StoredResponse>>,
     /// The runs whose response the store has failed to confirm. The client gets it all the same.
     pub(super) unconfirmed: BTreeSet<usize>,
+    pub(crate) books: Books,
     /// A run's number is its position.
     pub(crate) runs: Vec<RunEntry>,
     /// The first promise that was broken. The history ends there.
@@ -55,7 +59,7 @@ pub(crate) struct Entries {
     dice: BTreeMap<String, Rng>,
     calls: usize,
     /// The run whose response is final.
-    settled: Option<usize>,
+    pub(super) settled: Option<usize>,
     first_answer: Option<usize>,
     start: Option<Instant>,
 }
@@ -81,6 +85,11 @@ pub(crate) struct RunEntry {
     pub(crate) is_in_doubt: bool,
     /// Whether one of its steps, receipts or writes has succeeded.
     pub(super) has_progress: bool,
+    /// Whether one of its steps or receipts has.
+    pub(crate) has_step: bool,
+    pub(super) is_recovery: bool,
+    /// How many charges the gateway had made when it ended.
+    pub(super) charges: usize,
     /// Whether the set-up says that its response is an interruption.
     pub(super) is_interrupted: bool,
 }
@@ -152,7 +161,7 @@ impl Entries {
         self.dice.get_mut(place).unwrap()
     }
 
-    fn note(&mut self, event: String) {
+    pub(super) fn note(&mut self, event: String) {
         if self.broken.is_none() {
             self.history.push(format!("{:>6} ms  {event}", self.start.unwrap().elapsed().as_millis()));
         }
@@ -186,7 +195,7 @@ impl Entries {
 
     /// Returns the number of the run.
     pub(super) fn recovery_begins(&mut self, is_own_key: bool, attempt: u32) -> usize {
-        self.runs.push(RunEntry::default());
+        self.runs.push(RunEntry { is_recovery: true, ..RunEntry::default() });
         self.note(format!("run {} begins to recover, as attempt {attempt}", self.runs.len() - 1));
         self.require(is_own_key, "a recovery gets only the records of its own layer");
         self.require(!self.is_recovering, "a recovery never runs twice at once");
@@ -201,7 +210,7 @@ impl Entries {
     }
 
     pub(super) fn has_row(&self, name: &str) -> bool {
-        self.rows.iter().any(|row| row.name == name)
+        self.rows.iter().any(|row| row.name == name || row.name.split(':').next() == Some(name))
     }
 
     /// Judges what a client gets. A response that looks final and was not stored shows when a retry gets another one.
@@ -214,7 +223,20 @@ impl Entries {
                 is_same || !self.refuses_reruns || self.has_recovery,
                 "without reruns, a key has one response",
             );
-            if self.unconfirmed.contains(&run) { self.judge_response(run) } else { self.settle(run) }
+            if self.unconfirmed.contains(&run) {
+                self.judge_response(run);
+            } else {
+                self.settle(run);
+                let is_success = matches!(self.runs[run].ending, Some(Ok(_)));
+                *(if is_success { &mut self.books.was_sold } else { &mut self.books.was_refused }) = true;
+            }
+        }
+        // The key is free afterwards, so a duplicate that is still on its way may buy the ticket.
+        if let Answer::RefusalOf(run) = answer {
+            let is_unpaid = !self.books.charges[..self.runs[run].charges].contains(&0);
+            self.require(is_unpaid, "a refusal that is not stored never hides a charge");
+            let is_open = self.runs[..run].iter().any(|earlier| earlier.has_step);
+            self.require(!is_open, "a refusal that is not stored leaves nothing for a recovery to finish");
         }
         self.judge_rows();
     }
@@ -283,7 +305,11 @@ impl Entries {
         let is_reported = writers.all(|run| last == Answer::ResponseOf(run));
         self.require(is_reported, NO_WRITES);
         self.require(!self.has_passed_mistake, NO_MISTAKE);
-        self.require(last != Answer::TryAgain || may_stay_open, "once faults stop, every key finishes");
+        self.is_held_up &= last == Answer::TryAgain;
+        self.require(
+            last != Answer::TryAgain || may_stay_open || self.is_held_up,
+            "once faults stop, every key finishes",
+        );
         let has_reason = self.refuses_reruns && (self.has_effect || self.may_be_unknown);
         self.require(last != Answer::OutcomeUnknown || has_reason, "a key waits for an operator only with a reason");
     }

@@ -2,15 +2,18 @@
 
 #![cfg_attr(not(feature = "full"), expect(dead_code, reason = "the test on real databases uses the rest"))]
 
+pub(crate) mod books;
 pub(crate) mod client;
 mod handler;
 mod histories;
 pub(crate) mod ledger;
 mod network;
 pub(crate) mod program;
-mod recovery;
+pub(crate) mod recovery;
 pub(crate) mod report;
+mod sale;
 mod transactions;
+pub(crate) mod warnings;
 pub(crate) mod world;
 
 /// The same handlers and the same ledger on real databases.

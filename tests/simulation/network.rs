@@ -51,6 +51,10 @@ impl Link {
         self.is_dead.load(SeqCst)
     }
 
+    pub(super) fn kill(&self) {
+        self.is_dead.store(true, SeqCst);
+    }
+
     pub(super) fn roll(&self, sides: u64) -> u64 {
         self.ledger.roll("network", sides)
     }
@@ -61,7 +65,7 @@ impl Link {
             _ if self.is_dead() => {}
             ..96 => {}
             96 => {
-                self.is_dead.store(true, SeqCst);
+                self.kill();
                 self.ledger.lock().may_be_unknown = true;
                 self.ledger.note(format!("instance {} crashes", self.instance));
             }

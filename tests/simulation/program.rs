@@ -4,6 +4,8 @@ use std::{fmt, sync::Arc};
 
 use fastrand::Rng;
 
+use super::sale::{Booking, Sale};
+
 /// What the place where a program runs allows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shape {
@@ -53,6 +55,8 @@ pub(super) enum Node {
     /// A node whose failure is not simply propagated.
     React(Reaction, String, Box<Node>),
     Mistake(Mistake, String),
+    /// A whole handler, which the books of its gateway judge.
+    Sale(Sale),
 }
 
 #[derive(Debug)]
@@ -88,6 +92,11 @@ pub(super) enum Mistake {
 
 impl Program {
     pub(crate) fn generate(rng: &mut Rng, shape: Shape) -> Self {
+        if rng.u8(..5) < 2 {
+            let sale = Sale::generate(rng);
+            let has_transaction = sale.booking == Booking::Transaction;
+            return Self { has_transaction, has_mistake: false, root: Node::Sequence(vec![Node::Sale(sale)]) };
+        }
         let has_transaction = rng.u8(..5) < 3;
         let mut generator = Generator { rng, shape, has_transaction };
         let (mut nodes, before_writes) = generator.body("");
@@ -97,6 +106,10 @@ impl Program {
             nodes.insert(rng.usize(..=before_writes), mistake);
         }
         Self { has_transaction, has_mistake, root: Node::Sequence(nodes) }
+    }
+
+    pub(crate) fn sale(&self) -> Option<&Sale> {
+        if let [Node::Sale(sale)] = self.root.children() { Some(sale) } else { None }
     }
 }
 
@@ -245,6 +258,7 @@ impl Node {
             Self::Nested(key, _) => format!("within a Once {key}:"),
             Self::React(reaction, ..) => format!("{reaction:?} if this fails:"),
             Self::Mistake(mistake, name) => format!("mistake {name}: {mistake:?}"),
+            Self::Sale(sale) => format!("{sale:?}"),
         };
         writeln!(f, "{:1$}{text}", "", 4 * depth)?;
         self.children().iter().try_for_each(|node| node.print(f, depth + 1))

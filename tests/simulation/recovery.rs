@@ -7,7 +7,7 @@ use tower_idempotency::Attempt;
 
 use super::{
     client::Setup,
-    handler::{Failure, Run},
+    handler::{Failure, Run, Selling},
     ledger::Ledger,
     world::World,
 };
@@ -15,7 +15,7 @@ use super::{
 pub(super) const RECOVER_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Recovery {
+pub(crate) enum Recovery {
     Finish,
     Undo,
 }
@@ -34,6 +34,16 @@ pub(super) async fn recover(setup: Arc<Setup>, world: Arc<dyn World>, attempt: A
     let ledger = world.ledger().clone();
     let number = ledger.lock().recovery_begins(attempt.key().as_str() == setup.key, attempt.number());
     let _running = Running(ledger.clone());
+    if let Some((sale, recovery)) = setup.program.sale().zip(setup.recovery) {
+        let run = Run::numbered(number, world, attempt);
+        return match run.end(&Selling::new(&run, sale).recover(recovery).await).await {
+            Ok(_) | Err(Failure::DeclinedAndDone) => {
+                ledger.occurs("a sale is recovered");
+                Ok(number)
+            }
+            Err(failure) => Err(format!("{failure:?}").into()),
+        };
+    }
     if setup.recovery == Some(Recovery::Finish) {
         let run = Run::numbered(number, world, attempt);
         run.handle(&setup.program).await.map_err(|failure| format!("{failure:?}"))?;

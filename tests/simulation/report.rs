@@ -3,16 +3,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
+    io::{self, Write},
     ops::Range,
 };
 
-use super::{client::Setup, handler::INGREDIENTS, ledger::Ledger};
+use super::{books::EVENTS, client::Setup, handler::INGREDIENTS, ledger::Ledger};
 
 const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
 
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     histories: usize,
+    /// How many of them are sales, and how many of those end half done or only with a warning.
+    sales: usize,
+    half_done: usize,
+    warned: usize,
+    /// How many other keys stay half done, because a receipt may not commit after the reaction to its failure.
+    held_up: usize,
     /// For each broken promise, the length, seed and text of the histories that break it.
     broken: BTreeMap<&'static str, Vec<(usize, u64, String)>>,
     occurred: BTreeSet<String>,
@@ -27,6 +34,12 @@ impl Report {
     pub(crate) fn add(&mut self, seed: u64, setup: &Setup, ledger: &Ledger) {
         let mut ledger = ledger.lock();
         self.histories += 1;
+        self.held_up += usize::from(ledger.is_held_up);
+        if setup.program.sale().is_some() {
+            self.sales += 1;
+            self.half_done += usize::from(ledger.books.is_half_done);
+            self.warned += usize::from(ledger.books.has_warning && !ledger.books.is_half_done);
+        }
         self.occurred.append(&mut ledger.occurred);
         let Some(promise) = ledger.broken else { return };
         let length = ledger.history.len();
@@ -37,6 +50,12 @@ impl Report {
 
     /// Fails if a promise was broken, or if an ingredient or one of these troubles has never occurred.
     pub(crate) fn conclude(mut self, troubles: impl IntoIterator<Item = String>) {
+        let Self { histories, sales, half_done, warned, held_up, .. } = self;
+        // Unlike `println!`, this shows when the test passes too.
+        let count = format!(
+            "{histories} histories, {sales} sales: {half_done} end half done, {warned} with a warning; {held_up} other keys end half done"
+        );
+        writeln!(io::stderr(), "{count}").unwrap();
         for (promise, histories) in &mut self.broken {
             histories.sort();
             let (count, (_, seed, text)) = (histories.len(), &histories[0]);
@@ -44,7 +63,8 @@ impl Report {
             println!("\n{count} of {} histories break \"{promise}\", such as {seeds:?}.", self.histories);
             println!("{SEED}={seed} repeats the shortest: {text}");
         }
-        let expected = INGREDIENTS.into_iter().chain(["Layer", "RecommendedLayer", "Once"]).map(str::to_owned);
+        let expected =
+            INGREDIENTS.into_iter().chain(EVENTS).chain(["Layer", "RecommendedLayer", "Once"]).map(str::to_owned);
         let is_missing = |what: &String| env::var_os(SEED).is_none() && !self.occurred.contains(what);
         let (broken, missing) = (self.broken.keys(), Vec::from_iter(expected.chain(troubles).filter(is_missing)));
         assert!(

@@ -150,4 +150,8 @@ impl StoreTransaction for Transaction {
     async fn rollback(&mut self) {
         self.content.lock().unwrap().0.clear();
     }
+
+    fn is_untouched(&self) -> bool {
+        matches!(&*self.content.lock().unwrap(), (rows, Fate::Sound) if rows.is_empty())
+    }
 }

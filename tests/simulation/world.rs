@@ -26,6 +26,9 @@ pub(crate) trait World: Send + Sync + 'static {
     /// ledger what has become of the transaction.
     async fn write(&self, run: usize, attempt: &Attempt, lines: &[Line]) -> Vec<bool>;
 
+    /// Waits for the commits that are on their way, and tells the ledger which rows there are.
+    async fn read_rows(&self) {}
+
     /// Writes a row and its receipt in a transaction of the application. Returns whether the driver reports a commit.
     async fn commit(&self, run: usize, row: &str, receipt: &Receipt<()>) -> bool;
 }

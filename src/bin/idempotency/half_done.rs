@@ -41,7 +41,8 @@ impl HalfDone {
         if let Some(steps) = &mut steps {
             steps.retain(|step| receipts.iter().flatten().all(|receipt| receipt.name() != step.name()));
         }
-        let is_untouched = receipts.is_empty() && steps.as_ref().is_some_and(Vec::is_empty);
+        let is_untouched = receipts.is_empty()
+            && steps.as_ref().is_some_and(|steps| !steps.iter().any(StoredStep::may_have_taken_effect));
         Ok((!is_untouched).then_some(Self { steps, receipts }))
     }
 

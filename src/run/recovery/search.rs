@@ -1,20 +1,26 @@
 //! The background task that finds half-done records, reports them and starts their recovery.
 
 use std::{
+    cmp::Reverse,
+    future::pending,
+    mem,
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
+use futures_util::future::select;
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},
 };
 
+use super::{Due, LATE_RETRIES};
 use crate::{
     observe::{self, Event, HalfDone, HalfDoneGauges},
-    run::Engine,
+    run::{Engine, policy::UNTIL_FINISHED},
     store::{
-        Cursor, Filter, Record, RecordId, State, StoreError, Summary,
+        Cursor, Filter, Lease, Record, RecordId, State, StoreError, StoredStep, Summary,
         steps::{Owner, decode},
     },
     task::Background,
@@ -34,6 +40,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// How many recoveries of one search run at the same time.
 const RECOVERIES: usize = 16;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How often the warning is repeated while no more records come.
 const REMINDER: Duration = Duration::from_secs(60 * 60);
@@ -57,7 +65,8 @@ struct Engines {
 struct Searcher {
     engines: Arc<Engines>,
     turns: Arc<Semaphore>,
-    /// Whether all turns were taken for so long that this search no longer waits for one.
+    /// The records for which there was no turn. While there are any, the search waits for no turn until its next pause.
+    waiting: Vec<Due>,
     is_stuck: bool,
     found: HalfDone,
     /// The records among them that no retry and no recovery has finished in time.
@@ -78,7 +87,8 @@ impl Search {
     pub(in crate::run) fn keep_running(&self) {
         self.task.keep_running(|| {
             let (engines, turns) = (Arc::clone(&self.engines), Arc::new(Semaphore::new(RECOVERIES)));
-            Searcher { engines, turns, is_stuck: false, found: HalfDone::default(), overdue: 0 }.go_on()
+            Searcher { engines, turns, waiting: Vec::new(), is_stuck: false, found: HalfDone::default(), overdue: 0 }
+                .go_on()
         });
     }
 }
@@ -121,12 +131,13 @@ impl Searcher {
                     observe::emit(&Event::HalfDoneOverdue(HalfDone { records: self.overdue, ..self.found }));
                 }
             }
-            let _ = timeout(engines.pause(), has_new_owner).await;
+            let _ = timeout(engines.pause(), select(pin!(self.start_waiting()), pin!(has_new_owner))).await;
         }
     }
 
     async fn search(&mut self) -> Result<(), StoreError> {
-        (self.is_stuck, self.found, self.overdue) = (false, HalfDone::default(), 0);
+        self.is_stuck = !mem::take(&mut self.waiting).is_empty();
+        (self.found, self.overdue) = (HalfDone::default(), 0);
         let mut after = None;
         loop {
             let start = Instant::now();
@@ -164,38 +175,67 @@ impl Searcher {
         if engine.executions.local_owner(&id, record.token).is_some() {
             return Ok(());
         }
-        let mut lists = Vec::from_iter(record.steps.clone());
-        if engine.keeps_receipts().await? {
-            let receipts = engine.with_timeout("lookup", engine.store.receipts(&id, record.token)).await?;
-            lists.extend(receipts.into_iter().flatten());
-        }
-        if lists.iter().map(decode).collect::<Result<Vec<_>, _>>()?.iter().all(Vec::is_empty) {
+        let receipts = engine.receipts(&id, record.token).await?.unwrap_or_default();
+        let lists = Vec::from_iter(record.steps.iter().chain(&receipts));
+        let steps = lists.iter().map(|list| decode(list)).collect::<Result<Vec<_>, _>>()?;
+        if !steps.iter().flatten().any(StoredStep::may_have_taken_effect) {
+            // Its claim could not know that the run would crash before its first step.
+            let is_kept_in_vain = (UNTIL_FINISHED / 2..=UNTIL_FINISHED).contains(&summary.expires_in);
+            if is_kept_in_vain && since >= engine.policy.retention.max(LATE_RETRIES) {
+                let _ = engine.release(&id).await;
+            }
             return Ok(());
         }
-        let Some(owner) = lists.iter().find_map(Owner::of).and_then(|owner| self.engines.owning(&owner.name)) else {
+        // Version 0.1.3 keeps a half-done record only for seven days.
+        if summary.expires_in < DAY && since + summary.expires_in > LATE_RETRIES - DAY {
+            let lease = Lease { term: Duration::ZERO, unsettled: UNTIL_FINISHED };
+            let _ = engine.with_timeout("renew", engine.store.renew(&id, record.token, lease, None)).await?;
+        }
+        let Some(owner) = lists.into_iter().find_map(Owner::of).and_then(|owner| self.engines.owning(&owner.name))
+        else {
             self.count(summary, engine.policy.recover_after);
             return Ok(());
         };
+        let (Record { token, fingerprint, attempt, .. }, age) = (record, summary.known_age().unwrap_or(since));
+        let due = Due {
+            engine: Arc::downgrade(&owner),
+            id,
+            token,
+            fingerprint,
+            attempt,
+            age,
+            since,
+            found_at: Instant::now(),
+        };
         // A first recovery is no reason for a warning, unless it is late.
-        let is_started = owner.is_due(record.attempt, since) && self.start(&owner, id, record).await;
-        let is_first = is_started && summary.attempt == 1;
+        let is_first = owner.is_due(attempt, since) && self.start(due).await && attempt == 1;
         self.count(summary, if is_first { Duration::MAX } else { owner.policy.recover_after });
         Ok(())
     }
 
-    /// Starts a recovery in a task of its own, so that neither its panic nor its end concerns the search.
-    async fn start(&mut self, engine: &Arc<Engine>, id: RecordId, record: Record) -> bool {
+    /// Starts a recovery, or lets it wait if no turn becomes free in time.
+    async fn start(&mut self, due: Due) -> bool {
         let longest = if self.is_stuck { Duration::ZERO } else { self.engines.pause() };
-        let Ok(Ok(turn)) = timeout(longest, Arc::clone(&self.turns).acquire_owned()).await else {
-            self.is_stuck = true;
-            return false;
-        };
-        let recovery = Arc::clone(engine).recover(id, record);
-        tokio::spawn(async move {
-            recovery.await;
-            drop(turn);
-        });
-        true
+        if let Ok(Ok(turn)) = timeout(longest, Arc::clone(&self.turns).acquire_owned()).await {
+            spawn(due, turn);
+            return true;
+        }
+        self.is_stuck = true;
+        // The records with the fewest attempts go first, so those whose recovery always hangs keep no other from its turn.
+        let place = self.waiting.partition_point(|other| Reverse(other.attempt) < Reverse(due.attempt));
+        self.waiting.insert(place, due);
+        self.waiting.drain(..self.waiting.len().saturating_sub(PAGE));
+        false
+    }
+
+    /// Gives each turn that becomes free to a record that waits. Never returns.
+    async fn start_waiting(&mut self) {
+        while !self.waiting.is_empty()
+            && let Ok(turn) = Arc::clone(&self.turns).acquire_owned().await
+        {
+            self.waiting.pop().into_iter().zip([turn]).for_each(|(due, turn)| spawn(due, turn));
+        }
+        pending().await
     }
 
     fn count(&mut self, summary: &Summary, overdue_after: Duration) {
@@ -203,4 +243,12 @@ impl Searcher {
         self.found = HalfDone { records: self.found.records + 1, oldest: self.found.oldest.max(age) };
         self.overdue += u64::from(age >= overdue_after);
     }
+}
+
+/// Runs a recovery in a task of its own, so that neither its panic nor its end concerns the search.
+fn spawn(due: Due, turn: OwnedSemaphorePermit) {
+    tokio::spawn(async move {
+        due.recover().await;
+        drop(turn);
+    });
 }

@@ -5,7 +5,11 @@ use std::convert::Infallible;
 use serde_core::{Serialize, de::DeserializeOwned};
 
 use super::{call::Call, error::StepError};
-use crate::{fingerprint::Digest, run::Attempt, store::StoredStep};
+use crate::{
+    fingerprint::Digest,
+    run::{Attempt, watch::Part},
+    store::StoredStep,
+};
 
 /// Steps, which never run again once they have finished.
 impl Attempt {
@@ -168,9 +172,7 @@ impl Attempt {
     ///
     /// Fails if the store does, or if another run has taken over the key.
     pub async fn steps(&self) -> Result<Vec<StoredStep>, StepError<Infallible>> {
-        let Some(run) = &self.run else { return Ok(Vec::new()) };
-        run.load_steps().await?;
-        Ok(run.journal().visible().collect())
+        self.read_steps(None).await
     }
 
     /// Returns the result of a step or receipt, or `None` if it has not finished. It does not run the step.
@@ -183,7 +185,7 @@ impl Attempt {
     /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result
     /// of this type.
     pub async fn step_result<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StepError<Infallible>> {
-        let finished = self.steps().await?.into_iter().find(|step| step.name() == name && step.is_finished());
+        let finished = self.read_steps(Some(name)).await?.pop().filter(StoredStep::is_finished);
         // Without the text of the error, because that quotes the result.
         let unreadable = || StepError::Changed(format!("the step {name:?} has finished without a result of this type"));
         let read =
@@ -206,6 +208,12 @@ impl Attempt {
         Digest::of_two(record.as_bytes(), name.as_bytes()).digits(32)
     }
 
+    async fn read_steps(&self, name: Option<&str>) -> Result<Vec<StoredStep>, StepError<Infallible>> {
+        let Some(run) = &self.run else { return Ok(Vec::new()) };
+        run.load_steps().await?;
+        Ok(run.journal().read(name))
+    }
+
     async fn run_step<T, E, W, F>(&self, name: String, is_item: bool, work: W) -> Result<T, StepError<E>>
     where
         T: Serialize + DeserializeOwned,
@@ -216,7 +224,7 @@ impl Attempt {
         if !self.is_protected() {
             return work.await.map_err(StepError::Failed);
         }
-        let call = Call::new(self, &name, is_item).ok_or(StepError::Lost)?;
+        let call = Call::new(self, &name, is_item, Part::Step).ok_or(StepError::Lost)?;
         // Boxed, because each future around the work would contain it again.
         let result = call.run(Box::pin(work)).await;
         call.report(result)

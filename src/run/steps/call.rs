@@ -7,15 +7,21 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     error::{Failure, StepError},
-    journal::{Called, Journal, Next, name_hash},
+    journal::{Called, Circumstances, Journal, Next},
     saving::unconfirmed,
 };
 use crate::{
     observe::{self, Event},
-    run::{Attempt, Encoded, Ownership, ownership::Stage},
+    run::{
+        Attempt, Encoded, Ownership,
+        clock::now,
+        ownership::Stage,
+        watch::{Part, Watch},
+    },
     store::{
         StoreError, TransactionMonitor,
-        monitor::{Part, Use, Watch},
+        monitor::{Hold, Use},
+        steps::{Mark, OUTERMOST, name_hash},
     },
 };
 
@@ -25,7 +31,7 @@ const MAX_NAME_LENGTH: usize = 255;
 /// The room for all results of a run, unless the limit for responses is higher.
 const RESULTS_LIMIT: usize = 1024 * 1024;
 
-/// How long a new step waits for steps that an earlier attempt has finished and this one has not begun yet. Other tasks
+/// How long a new step waits for steps of an earlier attempt that this one has not come back to yet. Other tasks
 /// of the run may be about to begin them.
 const MISSING_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,6 +46,8 @@ struct Enclosing {
     name_hash: String,
     /// The steps within an item are left out together with it.
     is_item: bool,
+    /// Whether it or a step around it is a receipt, whose transaction the steps within it may use.
+    is_in_receipt: bool,
     /// The next step around it, which may belong to another run.
     outer: Option<Arc<Self>>,
 }
@@ -59,20 +67,27 @@ pub(super) struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.call.run.journal().end(self.call.name, !self.has_returned);
+        let Call { run, name, .. } = self.call;
+        let has_transaction = run.has_begun_transaction();
+        let mut journal = run.journal();
+        // Otherwise it would look as if the work had begun its transaction after this step had failed.
+        if has_transaction && !journal.is_finished(name) {
+            journal.mark(name, Mark::Concurrent);
+        }
+        journal.end(name, self.has_returned);
     }
 }
 
 impl<'a> Call<'a> {
     /// Returns `None` if the run has ended or has no record.
-    pub(super) fn new(attempt: &'a Attempt, name: &'a str, is_item: bool) -> Option<Self> {
+    pub(super) fn new(attempt: &'a Attempt, name: &'a str, is_item: bool, part: Part) -> Option<Self> {
         let run = attempt.run.as_ref().filter(|run| run.is_running())?;
         let innermost = ENCLOSING.try_with(Arc::clone).ok();
         let enclosing =
             successors(innermost.as_ref(), |step| step.outer.as_ref()).find(|step| Arc::ptr_eq(&step.run, run));
-        let within = enclosing.map_or("-", |step| &step.name_hash).to_owned();
+        let within = enclosing.map_or(OUTERMOST, |step| &step.name_hash).to_owned();
         let is_item = is_item || enclosing.is_some_and(|step| step.is_item);
-        Some(Self { attempt, run, name, called: Called { name, within, is_item } })
+        Some(Self { attempt, run, name, called: Called { name, within, is_item, is_receipt: part == Part::Receipt } })
     }
 
     /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
@@ -91,7 +106,10 @@ impl<'a> Call<'a> {
     where
         T: Serialize + DeserializeOwned,
     {
-        let Some(mut running) = self.begin(Part::Step).await? else {
+        let Some(mut running) = self.begin().await? else {
+            if self.run.journal().find(self.name).is_some_and(|step| step.marks.has(Mark::InTransaction)) {
+                observe::emit(&Event::StepMayBeUndone(&self.attempt.id, self.name));
+            }
             return self.decode(&self.deliver().await?).map(Ok);
         };
         let (result, used) = self.watch(Part::Step).run(self.enclose(work)).await;
@@ -102,10 +120,16 @@ impl<'a> Call<'a> {
             (Ok(value), Use::Own) => {
                 // The commit stores the response, and without it the step has to run again. So there is nothing to save.
                 drop(running);
-                return self.run.journal().deliver(self.name).map(|_| Ok(value));
+                let mut journal = self.run.journal();
+                journal.mark(self.name, Mark::Tolerated);
+                return journal.deliver(self.name).map(|_| Ok(value));
             }
-            (Ok(value), Use::None) => value,
+            (Ok(value), Use::None | Use::Unknown) => value,
         };
+        if used == Use::Unknown || ENCLOSING.try_with(|outer| outer.is_in_receipt).unwrap_or_default() {
+            self.run.journal().mark(self.name, Mark::InTransaction);
+            self.run.warn_of_transaction_around(Some(self.name));
+        }
         // The user's serialization may panic.
         running.has_returned = false;
         let (json, flaw) = self.encode(&value);
@@ -126,33 +150,30 @@ impl<'a> Call<'a> {
     pub(super) fn enclose<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         let (run, name_hash) = (Arc::clone(self.run), name_hash(self.name));
         let outer = ENCLOSING.try_with(Arc::clone).ok();
-        ENCLOSING.scope(Arc::new(Enclosing { run, name_hash, is_item: self.called.is_item, outer }), work)
+        let (is_item, is_in_receipt) = (self.called.is_item, outer.as_ref().is_some_and(|outer| outer.is_in_receipt));
+        let is_in_receipt = is_in_receipt || self.called.is_receipt;
+        ENCLOSING.scope(Arc::new(Enclosing { run, name_hash, is_item, is_in_receipt, outer }), work)
     }
 
     /// Begins the step. Returns `None` if it has finished before.
-    pub(super) async fn begin(&self, part: Part) -> Result<Option<Running<'_>>, Failure> {
+    pub(super) async fn begin(&self) -> Result<Option<Running<'_>>, Failure> {
         let (run, name, policy) = (self.run, self.name, &self.run.engine.policy);
-        run.journal().is_used = true;
+        run.journal().note_call();
         if name.is_empty() || name.len() > MAX_NAME_LENGTH {
             let why = format!("the name of a step has 1 to {MAX_NAME_LENGTH} bytes, and this one has {}", name.len());
             return Err(Failure::Changed(why));
         }
-        if run.monitor.as_ref().is_some_and(TransactionMonitor::has_write_lock) {
+        if run.hold() == Hold::WriteLock {
             const WHY: &str = "in this database, a step has to finish before the transaction begins, because only one \
                                connection can write";
             return Err(Failure::Store(StoreError::rejected(WHY)));
         }
-        run.load_steps().await.inspect_err(|_| run.journal().unread.push(name.to_owned()))?;
-        let must_announce: fn(&Journal, &str) -> bool = match part {
-            // Retries have to be refused before a new step of a recovery can take effect.
-            _ if policy.is_recovering => Journal::is_unnamed,
-            Part::Receipt => Journal::has_many_unnamed_before,
-            // After a crash in the first step, the next attempt has to know that an error is no final response.
-            _ if policy.tracks_half_done() => |journal, _| !journal.is_in_record,
-            _ => |_, _| false,
-        };
+        run.load_steps().await.inspect_err(|_| run.journal().note_unread(name))?;
+        self.check_age()?;
         let (begun, mut is_synced) = (Instant::now(), false);
         loop {
+            let around =
+                Circumstances { max_steps: policy.max_steps, now: now(), has_snapshot: run.hold() == Hold::Snapshot };
             let (next, is_owner) = {
                 let mut journal = run.journal();
                 let state = journal.state();
@@ -161,10 +182,13 @@ impl<'a> Call<'a> {
                 }
                 // Otherwise another run may have finished this step.
                 let is_owner = state.has_lease() && (is_synced || !state.is_shared);
-                match journal.next(&self.called, policy.max_steps) {
-                    Ok(Next::Work) if journal.unconfirmed.is_some() => return Err(unconfirmed()),
-                    Ok(Next::Work) if is_owner && !must_announce(&journal, name) => {
+                match journal.next(&self.called, around) {
+                    Ok(Next::Work | Next::Announce) if journal.has_unconfirmed_write() => return Err(unconfirmed()),
+                    Ok(Next::Work) if is_owner => {
                         journal.begin(name);
+                        let overtaken = journal.overtaken_by(name);
+                        drop(journal);
+                        overtaken.inspect(|step| observe::emit(&Event::StepOvertaken(&run.id, step)));
                         return Ok(Some(Running { call: self, has_returned: false }));
                     }
                     next => (next, is_owner),
@@ -172,11 +196,11 @@ impl<'a> Call<'a> {
             };
             match next {
                 Ok(Next::Deliver) => return Ok(None),
-                Ok(Next::Work) if is_owner => self.save(must_announce).await?,
-                Ok(Next::Work) if is_synced && begun.elapsed() >= policy.store_timeout => {
+                Ok(Next::Announce) if is_owner => self.save(Journal::is_unnamed).await?,
+                Ok(Next::Work | Next::Announce) if is_synced && begun.elapsed() >= policy.store_timeout => {
                     return Err(Failure::Store(StoreError::unavailable("it is slower than the lease allows")));
                 }
-                Ok(Next::Work) => {
+                Ok(Next::Work | Next::Announce) => {
                     self.save(|_, _| true).await?;
                     is_synced = true;
                 }
@@ -184,10 +208,12 @@ impl<'a> Call<'a> {
                     sleep((begun.elapsed() / 4).max(Duration::from_millis(2))).await;
                     is_synced = false;
                 }
-                Ok(Next::WaitFor(finished)) => {
+                Ok(Next::WaitFor(earlier)) => {
+                    let how = if run.journal().is_finished(&earlier) { "finished" } else { "begun" };
                     return Err(Failure::Changed(format!(
-                        "an earlier attempt has finished the step {finished:?}, and this one begins {name:?} without it; \
-                         use `Attempt::item` in a loop, or `Attempt::skip_step` to leave a step out"
+                        "an earlier attempt has {how} the step {earlier:?}, and this one begins {name:?} without it; make \
+                         the choice between them within a step, use `Attempt::item` in a loop, or `Attempt::skip_step` to \
+                         leave a step out"
                     )));
                 }
                 Err(failure) => {
@@ -197,6 +223,25 @@ impl<'a> Call<'a> {
                 }
             }
         }
+    }
+
+    /// Refuses to repeat an unfinished step whose key the gateway may have forgotten, or warns of it.
+    fn check_age(&self) -> Result<(), Failure> {
+        let (policy, name) = (&self.run.engine.policy, self.name);
+        let begun_at = self.run.journal().find(name).and_then(|step| step.begun_at).filter(|_| !self.called.is_receipt);
+        let age = begun_at.map(|time| Duration::from_millis(now().saturating_sub(time)));
+        if age.is_none_or(|age| age < policy.repeat_steps_for) {
+            return Ok(());
+        }
+        observe::emit(&Event::StepTooOld { id: &self.attempt.id, name, is_refused: policy.refuses_old_steps });
+        if !policy.refuses_old_steps {
+            return Ok(());
+        }
+        Err(Failure::Changed(format!(
+            "the step {name:?} began more than {:?} ago and has not finished, so its gateway may have forgotten its key; \
+             look up what it has done, and settle the key",
+            policy.repeat_steps_for
+        )))
     }
 
     /// Writes the steps, if this step needs it.
@@ -214,7 +259,7 @@ impl<'a> Call<'a> {
     pub(super) async fn deliver(&self) -> Result<String, Failure> {
         self.save(Journal::is_unsaved).await?;
         let mut journal = self.run.journal();
-        if journal.is_unsaved(self.name) && journal.unconfirmed.is_some() {
+        if journal.is_unsaved(self.name) && journal.has_unconfirmed_write() {
             return Err(unconfirmed());
         }
         journal.deliver(self.name)?.ok_or_else(|| {

@@ -16,11 +16,8 @@ use super::{
 };
 use crate::{
     observe::{self, Event},
-    run::{Attempt, Function, ownership::Stage},
-    store::{
-        ReceiptStatement, StoreError, TransactionMonitor,
-        monitor::{Part, Use},
-    },
+    run::{Attempt, Function, ownership::Stage, watch::Part},
+    store::{ReceiptStatement, StoreError, TransactionMonitor, monitor::Use},
 };
 
 /// Creates the SQL statement that saves the result of your own transaction.
@@ -185,7 +182,7 @@ impl Attempt {
         if !self.is_protected() {
             return Err(StepError::Store(StoreError::unavailable("this run has no record for a receipt")));
         }
-        let call = Call::new(self, &name, is_item).ok_or(StepError::Lost)?;
+        let call = Call::new(self, &name, is_item, Part::Receipt).ok_or(StepError::Lost)?;
         // Boxed, because each future around the work would contain it again.
         let result = Box::pin(call.commit(work)).await;
         call.report(result)
@@ -198,7 +195,9 @@ impl<T: Serialize + DeserializeOwned> Receipt<T> {
     /// The statement fails if the run has lost its key, if this name has committed before, or if the result cannot be
     /// stored. **Never commit after it has failed.** Only PostgreSQL prevents that by itself.
     pub fn statement(&self, result: &T) -> ReceiptStatement {
-        let Some(call) = Call::new(&self.attempt, &self.name, false) else { return ReceiptStatement::refused() };
+        let Some(call) = Call::new(&self.attempt, &self.name, false, Part::Receipt) else {
+            return ReceiptStatement::refused();
+        };
         let statement = if (self.has_used_transaction.0)() { Err(call.misused()) } else { call.statement(result) };
         let mut issue = lock(&self.issue);
         match statement {
@@ -258,13 +257,13 @@ impl Call<'_> {
         T: DeserializeOwned,
         F: Future<Output = Result<T, E>>,
     {
-        self.run.journal().is_used = true;
+        self.run.journal().note_call();
         if !self.run.engine.keeps_receipts().await.map_err(|error| self.store_failed(error))? {
             return Err(self.no_receipt(
                 "the store keeps none; use a SQL store, run its `migrate_receipts`, and let it read that table",
             ));
         }
-        if let Some(mut running) = self.begin(Part::Receipt).await? {
+        if let Some(mut running) = self.begin().await? {
             let (open, watch) = (Open(Arc::new(Mutex::new(Issue::Unused))), self.watch(Part::Receipt));
             let receipt = Receipt {
                 attempt: self.attempt.clone(),
@@ -280,7 +279,7 @@ impl Call<'_> {
                 self.run.journal().void(self.name);
             }
             // Also without a statement, because the work may have failed on what another run has committed.
-            let read = self.run.read_receipts(Some(&self.attempt.stable_key(self.name))).await;
+            let read = self.run.read_receipt(&self.attempt.stable_key(self.name)).await;
             running.has_returned = true;
             Failure::unless_applied(read)?;
             if used == Use::Foreign {
@@ -296,6 +295,9 @@ impl Call<'_> {
                     (_, None) => Err(self.no_receipt("it returned `Ok` without calling `Receipt::statement`")),
                 };
             }
+            if used == Use::Unknown {
+                self.run.warn_of_transaction_around(Some(self.name));
+            }
             if error.is_some() {
                 observe::emit(&Event::ReceiptOverError(&self.attempt.id, self.name));
             }
@@ -308,6 +310,13 @@ impl Call<'_> {
     }
 
     fn statement<T: Serialize + DeserializeOwned>(&self, result: &T) -> Result<ReceiptStatement, Failure> {
+        if let Some(reaction) = self.run.journal().reaction_to(self.name) {
+            return Err(Failure::Changed(format!(
+                "an earlier attempt went on to the step {reaction:?} after the transaction {:?} had failed, so that \
+                 transaction can no longer commit; make the decision within a step, or use `Attempt::skip_step`",
+                self.name
+            )));
+        }
         let (json, flaw) = self.encode(result);
         if let Some(flaw) = flaw {
             return Err(self.no_receipt(format_args!("its result {flaw}")));

@@ -14,7 +14,8 @@ use crate::{
         writes::{FIRST_PAUSE, Reclaimed},
     },
     store::{
-        Claim, Fenced, StoreError, Token, TransactionMonitor,
+        Claim, Fenced, RecordId, StoreError, Token,
+        monitor::Hold,
         steps::{Owner, decode},
     },
 };
@@ -26,38 +27,38 @@ pub(super) fn unconfirmed() -> Failure {
 impl Ownership {
     /// Adds the steps of earlier attempts to the journal, once.
     pub(in crate::run) async fn load_steps(&self) -> Result<(), Failure> {
-        if self.journal().is_incomplete {
-            let _saving = self.saving.lock().await;
-            if self.journal().is_incomplete {
-                Failure::unless_applied(self.read_steps().await)?;
-            }
-        }
-        Ok(())
+        if self.journal().is_unread() { self.read_steps_if(Journal::is_unread).await } else { Ok(()) }
+    }
+
+    /// Reads the steps, if that is still needed when no write of them is under way.
+    pub(in crate::run) async fn read_steps_if(&self, is_needed: fn(&Journal) -> bool) -> Result<(), Failure> {
+        let _saving = self.saving.lock().await;
+        if is_needed(&self.journal()) { Failure::unless_applied(self.read_steps().await) } else { Ok(()) }
     }
 
     /// Adds the steps and receipts of the record to the journal, if the record is ours.
     async fn read_steps(&self) -> Result<Fenced, StoreError> {
         let record = self.engine.look_up(&self.id).await?;
         let Some(record) = record.filter(|record| record.token == self.token()) else { return Ok(Fenced::Lost) };
-        if let Some(steps) = &record.steps {
-            let mut journal = self.journal();
-            journal.merge(decode(steps)?);
-            if Owner::is_recovering(Some(steps)) {
-                journal.keep_from_retries();
-            }
+        let list = record.steps.as_ref().map(decode).transpose()?;
+        let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(Fenced::Lost) };
+        let receipts = receipts.iter().map(decode).collect::<Result<_, _>>()?;
+        let mut journal = self.journal();
+        journal.merge_record(list, receipts);
+        if Owner::is_recovering(record.steps.as_ref()) {
+            journal.keep_from_retries();
         }
-        if self.engine.keeps_receipts().await? && self.read_receipts(None).await? == Fenced::Lost {
-            return Ok(Fenced::Lost);
-        }
-        self.journal().is_incomplete = false;
         Ok(Fenced::Applied)
     }
 
-    /// Adds the receipts of the record to the journal, or at least the one with this name, if the record is ours.
-    pub(super) async fn read_receipts(&self, name_hash: Option<&str>) -> Result<Fenced, StoreError> {
-        let (store, id, token) = (&self.engine.store, &self.id, self.token());
-        let read = name_hash.map_or_else(|| store.receipts(id, token), |name| store.find_receipt(id, token, name));
-        let Some(receipts) = self.engine.with_timeout("lookup", read).await? else { return Ok(Fenced::Lost) };
+    /// Adds at least the receipt with this name to the journal, if the record is ours.
+    pub(super) async fn read_receipt(&self, name_hash: &str) -> Result<Fenced, StoreError> {
+        let read = self.engine.store.find_receipt(&self.id, self.token(), name_hash);
+        self.merge_receipts(self.engine.with_timeout("lookup", read).await?)
+    }
+
+    fn merge_receipts(&self, receipts: Option<Vec<StoredResponse>>) -> Result<Fenced, StoreError> {
+        let Some(receipts) = receipts else { return Ok(Fenced::Lost) };
         let receipts = receipts.iter().map(decode).collect::<Result<_, _>>()?;
         self.journal().merge_receipts(receipts);
         Ok(Fenced::Applied)
@@ -68,9 +69,11 @@ impl Ownership {
         let _held = self.hold_writes().await;
         let commits = self.journal().commits_in_doubt();
         // Where only one connection can write, the transaction of the run keeps all others out until it completes the record.
-        let is_fenced =
-            self.monitor.as_ref().is_some_and(TransactionMonitor::has_write_lock) || self.replace_token().await;
-        if is_fenced && self.read_receipts(None).await.is_ok_and(|read| read == Fenced::Applied) {
+        if self.hold() != Hold::WriteLock && !self.replace_token().await {
+            return;
+        }
+        let receipts = self.engine.receipts(&self.id, self.token()).await;
+        if let Ok(Fenced::Applied) = receipts.and_then(|receipts| self.merge_receipts(receipts)) {
             self.journal().rule_out(&commits);
         }
     }
@@ -94,7 +97,7 @@ impl Ownership {
         let mut state = self.state();
         state.claim.token = new.token;
         state.set_tenure(Tenure::Since(sent));
-        self.monitor.iter().for_each(|monitor| monitor.set_new_token(new.token));
+        self.monitor.iter().for_each(|monitor| monitor.activity().new_token = Some(new.token));
         true
     }
 
@@ -132,7 +135,7 @@ impl Ownership {
         } else {
             let (stored, snapshot) = {
                 let journal = self.journal();
-                (journal.encode(journal.is_used), journal.snapshot())
+                (journal.encode(journal.has_calls()), journal.snapshot())
             };
             let (write, sent) =
                 (engine.store.renew(&self.id, claim.token, claim.lease, stored.as_ref()), Instant::now());
@@ -160,9 +163,13 @@ impl Ownership {
     /// Returns the steps that the last write of an interrupted run carries. If another run has had the record, they
     /// could erase its steps, and [`save_shared_steps`](Self::save_shared_steps) writes them instead.
     pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
-        let journal = self.journal();
+        let (has_transaction, mut journal) = (self.has_begun_transaction(), self.journal());
+        if has_transaction {
+            journal.go_on();
+        }
+        journal.list_receipts();
         // The next attempt, or the search, has to know whether this one has begun anything.
-        let keeps_all = self.engine.policy.tracks_half_done() && (journal.is_used || self.has_begun_transaction());
+        let keeps_all = self.engine.policy.tracks_half_done && (journal.has_calls() || has_transaction);
         journal.encode(keeps_all).filter(|_| !journal.state().is_shared)
     }
 
@@ -176,6 +183,18 @@ impl Ownership {
 }
 
 impl Engine {
+    /// Returns the receipts of a record, or `None` if it no longer has this token.
+    pub(in crate::run) async fn receipts(
+        &self,
+        id: &RecordId,
+        token: Token,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        if !self.keeps_receipts().await? {
+            return Ok(Some(Vec::new()));
+        }
+        self.with_timeout("lookup", self.store.receipts(id, token)).await
+    }
+
     /// This is not observed as a store call, because a store nearly always knows it.
     pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?

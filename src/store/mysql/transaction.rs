@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::Extensions;
-use sqlx::{AssertSqlSafe, Error, MySql, MySqlConnection, Transaction};
+use sqlx::{AssertSqlSafe, Error, MySql, MySqlConnection, Row, Transaction};
 use tokio::time::sleep;
 
 use super::{
@@ -44,6 +44,9 @@ const REFUSE_LATER_WRITES: &str = "set session transaction read only; \
 /// commits an open transaction, so it follows the commit or the rollback.
 const ALLOW_WRITES: &str = "set session transaction read write; set session autocommit = @tower_idempotency_autocommit";
 
+/// Counts the statements of the session that write, including those within routines. It needs no right.
+const COUNT_WRITES: &str = "show session status where variable_name regexp '^Com_(insert|update|delete|replace|load)'";
+
 /// The size of the longest statement without its response, in bytes.
 const STATEMENT_OVERHEAD: usize = 8192;
 
@@ -70,6 +73,13 @@ impl TransactionalStore for MySqlStore {
 impl Transact<MySql> for Table {
     fn home(&self) -> Option<&Home> {
         Some(&self.connections.home)
+    }
+
+    async fn count_writes(&self, connection: &mut MySqlConnection, _: bool) -> Result<i64, Error> {
+        let rows = sqlx::raw_sql(COUNT_WRITES).fetch_all(connection).await?;
+        rows.iter()
+            .map(|row| row.try_get_unchecked::<&str, _>(1)?.parse::<i64>().map_err(|error| Error::Decode(error.into())))
+            .sum()
     }
 
     async fn begin(&self) -> Result<Transaction<'static, MySql>, Error> {

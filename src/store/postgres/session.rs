@@ -50,6 +50,8 @@ pub(super) struct PgDialect {
     /// The statement that lets the session of a handler write again, or `None` if a pooler shares sessions, which must
     /// then stay as they are. This is unknown before the first transaction.
     pub(super) restore_writes: Arc<OnceLock<Option<&'static str>>>,
+    /// Whether their transactions keep one snapshot by default.
+    pub(super) has_snapshots: Arc<AtomicBool>,
 }
 
 /// What the store knows about its table.
@@ -73,6 +75,7 @@ impl PgDialect {
             timed_out: Arc::default(),
             takes_roles: Arc::default(),
             restore_writes: Arc::default(),
+            has_snapshots: Arc::default(),
         }
     }
 }

@@ -16,18 +16,20 @@ use super::{
     records::parameters,
     session::{Resolved, Table, is_forbidden},
     statements::handlers::{
-        ALLOW_WRITES, DESCRIBE_SESSION, IF_READ_ONLY, KEEP_ROLE, MARK_RUN, REFUSE_LATER_WRITES, RESET_WRITES, TERMINATE,
+        ALLOW_WRITES, COUNT_WRITES, DESCRIBE_SESSION, IF_READ_ONLY, KEEP_ROLE, MARK_RUN, REFUSE_LATER_WRITES,
+        RESET_WRITES, TERMINATE,
     },
 };
 use crate::store::{
     Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
     batch::Call,
     home::Home,
+    monitor::Hold,
     sql::{
         code,
         logging::{can_mute, muted},
         rows::Columns,
-        server::send_ending,
+        server::{Isolation, send_ending},
         transaction::{Completion, Transact, ended_early, prepare},
     },
 };
@@ -105,6 +107,7 @@ impl Table {
         let row = sqlx::raw_sql(DESCRIBE_SESSION).fetch_one(&self.transaction_pool.application).await?;
         self.dialect.takes_roles.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(row.try_get(0)?);
         let (is_own, is_set) = (row.try_get::<Option<bool>, _>(1)?, row.try_get::<Option<bool>, _>(2)?);
+        self.dialect.has_snapshots.store(row.try_get(3)?, Relaxed);
         let restore = if is_set == Some(true) { ALLOW_WRITES } else { RESET_WRITES };
         self.dialect.restore_writes.get_or_init(|| (is_own == Some(true)).then_some(restore));
         Ok(())
@@ -134,6 +137,17 @@ impl TransactionalStore for PostgresStore {
 impl Transact<Postgres> for Table {
     fn home(&self) -> Option<&Home> {
         Some(&self.connections.home)
+    }
+
+    fn hold(&self) -> Hold {
+        let is_strict = |level| matches!(level, Isolation::RepeatableRead | Isolation::Serializable);
+        let has_snapshot = self.isolation.map_or(self.dialect.has_snapshots.load(Relaxed), is_strict);
+        if has_snapshot { Hold::Snapshot } else { Hold::Nothing }
+    }
+
+    /// A new transaction is not asked, because after a query the handler could no longer choose the isolation level.
+    async fn count_writes(&self, connection: &mut PgConnection, is_new: bool) -> Result<i64, Error> {
+        if is_new { Ok(0) } else { sqlx::raw_sql(COUNT_WRITES).fetch_one(connection).await?.try_get(0) }
     }
 
     async fn begin(&self) -> Result<Transaction<'static, Postgres>, Error> {

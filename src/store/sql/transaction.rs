@@ -1,20 +1,25 @@
 //! The transaction of one run. It begins when the handler first uses it, and the layer ends it.
 
 use std::{
-    fmt, io,
+    fmt, io, mem,
     ops::{Deref, DerefMut},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use sqlx::{Connection, Database};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::{Instant, timeout},
+};
 
 use super::TransactionError;
 use crate::{
-    store::{RecordId, Token, TransactionMonitor},
+    observe::{self, Event},
+    store::{RecordId, Token, TransactionMonitor, monitor::Hold},
     task::sync::to_end,
 };
 
@@ -24,6 +29,12 @@ mod run;
 use database::Open;
 pub(crate) use database::{Completion, Transact, ended_early};
 pub(crate) use run::prepare;
+
+/// How often a `begin` that waits for a guard asks whether the work waits for anything else.
+const DEADLOCK_CHECK: Duration = Duration::from_secs(2);
+
+/// How long it waits at most for a guard that is not used.
+const LONGEST_IDLE: Duration = Duration::from_secs(30);
 
 /// The transaction of a guarded run. It commits together with the response for the key, or not at all.
 ///
@@ -74,6 +85,8 @@ struct Shared<DB: Database> {
     ended: AtomicBool,
     /// Set if the server or the driver has ended the transaction. The run then begins no other, and commits nothing.
     lost: AtomicBool,
+    /// Whether the engine may ask if the transaction has written.
+    counts_writes: bool,
     monitor: TransactionMonitor,
     slot: Arc<Mutex<Option<Open<DB>>>>,
 }
@@ -102,8 +115,30 @@ impl<DB: Database> Shared<DB> {
 
     /// Rolls back. This fails if the transaction had ended, whatever the handler has made of that.
     async fn roll_back(self: Arc<Self>, transaction: Open<DB>) -> Result<(), sqlx::Error> {
-        self.monitor.set_write_lock(false);
+        self.monitor.activity().hold = Hold::Nothing;
         transaction.undo().await.inspect_err(|_| self.set_lost())
+    }
+
+    /// Waits for the guard that exists, unless it will never be dropped.
+    async fn lock(&self) -> Result<OwnedMutexGuard<Option<Open<DB>>>, sqlx::Error> {
+        let (mut uses, mut used_at) = (self.monitor.activity().uses, Instant::now());
+        loop {
+            if let Ok(slot) = timeout(DEADLOCK_CHECK, Arc::clone(&self.slot).lock_owned()).await {
+                return Ok(slot);
+            }
+            let (before, is_in_task) =
+                (mem::replace(&mut uses, self.monitor.activity().uses), self.monitor.activity().stray_uses > 0);
+            if uses != before {
+                used_at = Instant::now();
+            } else if used_at.elapsed() >= LONGEST_IDLE || !is_in_task && self.monitor.is_only_wait().await {
+                // The guard may have been dropped in the very poll that found nothing else to wait for.
+                return Arc::clone(&self.slot).try_lock_owned().map_err(|_| {
+                    self.monitor.set_failed(true);
+                    observe::emit(&Event::TransactionHeld(&self.id));
+                    sqlx::Error::InvalidArgument(TransactionMonitor::HELD.to_owned())
+                });
+            }
+        }
     }
 
     /// Takes the transaction out of its slot, unless it is in use.
@@ -113,7 +148,7 @@ impl<DB: Database> Shared<DB> {
 }
 
 impl<DB: Database> SqlTransaction<DB> {
-    /// Returns the transaction, and begins it on first use. Waits while another guard exists.
+    /// Returns the transaction, and begins it on first use. If another task or branch has a guard, this waits for it.
     ///
     /// Never commit it yourself, because the layer commits it if the response is successful. **An early `return Ok(..)`
     /// commits too**, while sqlx alone would roll back. To undo the writes, return an error or call
@@ -123,7 +158,9 @@ impl<DB: Database> SqlTransaction<DB> {
     /// # Errors
     ///
     /// Fails if no connection is available, if the run has ended, or if the server or the driver is known to have ended
-    /// its transaction.
+    /// its transaction. Fails after 2 seconds if the calling code itself still has a guard, and after 30 seconds if any
+    /// other guard is neither used nor dropped.
+    ///
     /// It also fails inside a receipt or a nested run, and after such a call it keeps failing. A rollback would undo
     /// their writes, but a retry would skip them.
     ///
@@ -131,7 +168,7 @@ impl<DB: Database> SqlTransaction<DB> {
     ///
     /// If the future is dropped, the transaction is unchanged.
     pub async fn begin(&self) -> Result<TransactionGuard<DB>, TransactionError> {
-        let mut slot = Arc::clone(&self.run.slot).lock_owned().await;
+        let mut slot = self.run.lock().await?;
         if self.run.has_ended() {
             return Err(sqlx::Error::Io(io::Error::other("the run of this transaction has ended")).into());
         }
@@ -144,10 +181,10 @@ impl<DB: Database> SqlTransaction<DB> {
         }
         if slot.is_none() {
             // Otherwise a connection could return to its pool with an open transaction, or with the settings for one.
-            let begun = to_end(Open::begin(Arc::clone(&self.run.database))).await;
+            let begun = to_end(Open::begin(Arc::clone(&self.run.database), self.run.counts_writes)).await;
             self.run.monitor.set_failed(begun.is_err());
             *slot = Some(begun?);
-            self.run.monitor.set_write_lock(self.run.database.blocks_writes());
+            self.run.monitor.activity().hold = self.run.database.hold();
         }
         self.run.monitor.record_use();
         Ok(TransactionGuard { slot: Some(slot), run: Arc::clone(&self.run) })
@@ -268,6 +305,7 @@ impl<DB: Database> Deref for TransactionGuard<DB> {
 impl<DB: Database> DerefMut for TransactionGuard<DB> {
     fn deref_mut(&mut self) -> &mut DB::Connection {
         self.run.monitor.record_use();
+        self.run.monitor.activity().is_lent = true;
         let connection = self.slot.as_deref_mut().and_then(Option::as_mut).expect(TAKEN).connection_mut();
         self.run.watch(connection);
         connection
@@ -279,6 +317,7 @@ impl<DB: Database> Drop for TransactionGuard<DB> {
         if let Some(transaction) = self.slot.as_deref_mut().and_then(Option::as_mut) {
             self.run.watch(transaction.connection_mut());
         }
+        self.run.monitor.activity().is_lent = false;
         drop(self.slot.take());
         // After the end of the run, only this guard can end the transaction. The flag is read after the slot is free,
         // and the layer looks at the slot after it has set the flag, so one of the two always sees the other.

@@ -15,6 +15,7 @@ use super::{
 use crate::store::{
     Committed, RecordId, StoreError, StoreTransaction, Token, TransactionalStore,
     batch::Call,
+    monitor::Hold,
     sql::transaction::{Completion, Transact, ended_early, prepare},
 };
 
@@ -26,8 +27,12 @@ impl TransactionalStore for SqliteStore {
 
 #[async_trait]
 impl Transact<Sqlite> for Table {
-    fn blocks_writes(&self) -> bool {
-        true
+    fn hold(&self) -> Hold {
+        Hold::WriteLock
+    }
+
+    async fn count_writes(&self, connection: &mut SqliteConnection, _: bool) -> Result<i64, Error> {
+        sqlx::query_scalar("select total_changes()").fetch_one(connection).await
     }
 
     /// The savepoint exists for as long as the transaction does. Until the layer ends the run, the commit hook prevents

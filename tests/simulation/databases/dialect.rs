@@ -85,6 +85,19 @@ pub(super) fn receipt_troubles(kind: Kind) -> &'static [Trouble] {
     }
 }
 
+/// Returns the statement that makes an interrupted record 25 hours older.
+pub(super) fn age(kind: Kind, key: &str) -> String {
+    let time = match kind {
+        Kind::Postgres => "interval '25 hours'",
+        Kind::MySql => "interval 25 hour",
+        Kind::Sqlite => "25 * 3600 * 1000",
+    };
+    format!(
+        "update idempotency_keys set created_at = created_at - {time}, updated_at = updated_at - {time},
+         lease_until = lease_until - {time} where idempotency_key = '{key}' and status = 'STARTED'"
+    )
+}
+
 /// Returns the statement with which a session ends itself.
 pub(super) fn hang_up(kind: Kind) -> &'static str {
     if kind == Kind::MySql { "kill connection_id()" } else { "select pg_terminate_backend(pg_backend_pid())" }

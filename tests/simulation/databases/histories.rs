@@ -3,22 +3,26 @@
 //!
 //! `TOWER_IDEMPOTENCY_SEED=7 scripts/test simulation::databases` repeats one history on each database.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower_idempotency::store::TransactionalStore;
 
 use super::{
-    dialect::{Dialect, receipt_troubles, run_troubles, tables},
+    dialect::{Dialect, age, receipt_troubles, run_troubles, tables},
     world::{Database, FAILED_SAVEPOINT},
 };
 use crate::{
     simulation::{
+        books::HOUR,
         client::{Answer, Front, Instance, Setup},
         ledger::Ledger,
         program::Shape,
+        recovery::Recovery,
         report::{Report, seeds},
+        warnings,
+        world::World,
     },
     support::{
         mysql, postgres, rounds,
@@ -30,7 +34,14 @@ use crate::{
 /// How often a key is delivered while there are troubles, unless it gets a final response sooner.
 const TROUBLED_DELIVERIES: usize = 4;
 
-async fn history<DB: Dialect>(database: Arc<Database<DB>>, setup: &Arc<Setup>, ledger: &Ledger) {
+async fn history<DB: Dialect>(
+    pool: &Pool<DB>,
+    store: &Arc<dyn TransactionalStore>,
+    setup: &Arc<Setup>,
+    ledger: &Ledger,
+) {
+    let world = |ledger, key| Arc::new(Database::new(pool.clone(), Arc::clone(store), ledger, key)) as Arc<dyn World>;
+    let database = world(ledger.clone(), setup.key.clone());
     let instance = Instance::start(Arc::clone(setup), database.clone());
     let deliver = async || {
         let first_run = ledger.lock().runs.len();
@@ -46,13 +57,28 @@ async fn history<DB: Dialect>(database: Arc<Database<DB>>, setup: &Arc<Setup>, l
         ledger.lock().reliable_answer(answer, first_run, setup.front != Front::Once);
         answer
     };
-    for _ in 0..TROUBLED_DELIVERIES {
-        if deliver().await != Answer::TryAgain {
+    let mut answer = Answer::TryAgain;
+    for _ in 0..if setup.recovery.is_some() { 1 } else { TROUBLED_DELIVERIES } {
+        answer = deliver().await;
+        if answer != Answer::TryAgain {
             break;
         }
     }
+    let (is_late, gives_up) = (ledger.roll("client", 2) == 1, ledger.roll("client", 3) == 1);
     ledger.lock().is_healed = true;
     ledger.note("the troubles stop".to_owned());
+    if setup.program.sale().is_some() {
+        if is_late {
+            ledger.let_time_pass(25 * HOUR);
+            DB::send(&mut pool.acquire().await.unwrap(), &age(DB::KIND, &setup.key)).await.unwrap();
+        }
+        let is_open = answer == Answer::TryAgain && ledger.lock().runs[0].has_step;
+        while setup.recovery.is_some() && is_open && !ledger.lock().has_recovery {
+            sleep(Duration::from_millis(10)).await;
+        }
+        instance.layer.drain(PATIENCE).await;
+        return instance.close_sale(gives_up, world).await;
+    }
     // The second delivery shows whether the response to the first was stored.
     let mut answers = Vec::new();
     for _ in 0..2 {
@@ -67,12 +93,16 @@ async fn judge<DB: Dialect>(pool: Pool<DB>) {
     DB::migrate_receipts(&pool).await;
     DB::send(&mut pool.acquire().await.unwrap(), &tables(DB::KIND)).await.unwrap();
     let store: Arc<dyn TransactionalStore> = DB::store(pool.clone());
-    let mut report = Report::default();
-    for seed in seeds(rounds(1500)) {
+    let (mut report, _listening) = (Report::default(), warnings::listen());
+    for seed in seeds(rounds(2500)) {
         let shape = Shape { has_clock: false, writes_last: DB::KIND == Kind::Sqlite };
-        let (setup, ledger) = (Arc::new(Setup::generate(seed, shape)), Ledger::new(seed));
-        let database = Database::new(pool.clone(), Arc::clone(&store), ledger.clone(), setup.key.clone());
-        let has_ended = timeout(2 * PATIENCE, history(Arc::new(database), &setup, &ledger)).await.is_ok();
+        let (setup, ledger) = (Setup::generate(seed, shape), Ledger::new(seed));
+        // A recovery takes real time, so few sales have one.
+        let recovery = [Recovery::Finish, Recovery::Undo].get(seed as usize % 8).copied();
+        let recovery = recovery.filter(|_| setup.program.sale().is_some());
+        let setup = Arc::new(setup.recovering(recovery));
+        warnings::report_to(&ledger);
+        let has_ended = timeout(2 * PATIENCE, history(&pool, &store, &setup, &ledger)).await.is_ok();
         ledger.lock().require(has_ended, "every run ends");
         report.add(seed, &setup, &ledger);
         if !has_ended {

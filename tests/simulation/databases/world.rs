@@ -44,20 +44,6 @@ impl<DB: Dialect> Database<DB> {
         Self { pool, store, ledger, history, turn, late_commits, aborted }
     }
 
-    /// Waits for the commits that are on their way, and tells the ledger which rows there are.
-    pub(super) async fn read_rows(&self) {
-        let late_commits = mem::take(&mut *self.late_commits.lock().unwrap());
-        for commit in late_commits {
-            commit.await.unwrap();
-        }
-        let select = format!("select entry from writes where history = '{}' order by entry", self.history);
-        let entries = DB::send(&mut self.pool.acquire().await.unwrap(), &select).await.unwrap();
-        let rows = entries.iter().map(|entry| entry.split_once('@').unwrap());
-        let mut ledger = self.ledger.lock();
-        ledger.rows = rows.map(|(name, run)| Row { name: name.to_owned(), run: run.parse().ok() }).collect();
-        ledger.has_effect |= ledger.rows.iter().any(|row| row.run.is_none());
-    }
-
     fn insert(&self, entry: &str, trouble: Option<Trouble>) -> String {
         let parent = if trouble == Some(Trouble::DeferredConstraint) { "7" } else { "null" };
         format!("insert into writes values ('{}', '{entry}', {parent})", self.history)
@@ -225,6 +211,19 @@ impl<DB: Dialect> World for Database<DB> {
     }
 
     async fn hazard(&self) {}
+
+    async fn read_rows(&self) {
+        let late_commits = mem::take(&mut *self.late_commits.lock().unwrap());
+        for commit in late_commits {
+            commit.await.unwrap();
+        }
+        let select = format!("select entry from writes where history = '{}' order by entry", self.history);
+        let entries = DB::send(&mut self.pool.acquire().await.unwrap(), &select).await.unwrap();
+        let rows = entries.iter().map(|entry| entry.split_once('@').unwrap());
+        let mut ledger = self.ledger.lock();
+        ledger.rows = rows.map(|(name, run)| Row { name: name.to_owned(), run: run.parse().ok() }).collect();
+        ledger.has_effect |= ledger.rows.iter().any(|row| row.run.is_none());
+    }
 
     async fn work(&self) {
         tokio::task::yield_now().await;

@@ -128,11 +128,14 @@ impl Run {
         match result {
             Ok(value) => {
                 ledger.finished.insert(name.to_owned(), self.attempt.key().as_str().to_owned());
-                ledger.runs[self.number].has_progress = true;
+                (ledger.runs[self.number].has_progress, ledger.runs[self.number].has_step) = (true, true);
                 Ok(value)
             }
             Err(StepError::Failed(failure)) => Err(failure),
-            Err(_) => {
+            Err(error) => {
+                // It would commit beside the refund or the other payment that has replaced it.
+                let is_replaced = matches!(error, StepError::Changed(why) if why.contains("can no longer commit"));
+                ledger.is_held_up |= is_replaced && ledger.given_up.contains(name);
                 (ledger.may_be_unknown, ledger.runs[self.number].is_in_doubt) = (true, true);
                 Err(Failure::Ours)
             }

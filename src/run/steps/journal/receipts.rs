@@ -1,6 +1,6 @@
 //! Receipts in the journal. They finish only by a merge of what the store has.
 
-use super::{Commit, Journal, Saved, Stage};
+use super::{Commit, Journal, Saved, Step, Work};
 use crate::{
     response::StoredResponse,
     store::{StoredStep, steps::encode},
@@ -11,7 +11,7 @@ const MOST_NAMES: usize = 4;
 
 impl Journal {
     /// Returns whether a receipt would have to name too many earlier steps.
-    pub(in crate::run::steps) fn has_many_unnamed_before(&self, name: &str) -> bool {
+    pub(super) fn has_many_unnamed_before(&self, name: &str) -> bool {
         self.positions.get(name).is_some_and(|index| self.unnamed.range(..*index).nth(MOST_NAMES).is_some())
     }
 
@@ -20,8 +20,8 @@ impl Journal {
     pub(in crate::run::steps) fn encode_receipt(&mut self, name: &str, result: Option<String>) -> StoredResponse {
         let index = self.position(name);
         let begun = |index: usize| {
-            let StoredStep { name, is_item, within, .. } = &self.steps[index].stored;
-            StoredStep { is_item: *is_item, within: within.clone(), ..StoredStep::begun(name) }
+            let StoredStep { ref name, is_item, ref within, marks, begun_at, .. } = self.steps[index].stored;
+            StoredStep { is_item, within: within.clone(), marks, begun_at, ..StoredStep::begun(name) }
         };
         let own = StoredStep { order: Some(self.finished), result, ..begun(index) };
         encode(
@@ -42,14 +42,14 @@ impl Journal {
             // Only the list can say that it is void.
             if !step.stored.is_void {
                 step.saved = Saved::InReceipt;
-            } else if step.has_run {
+            } else if step.work != Work::NotBegun {
                 step.saved = Saved::NotYet;
             }
         }
     }
 
     pub(in crate::run::steps) fn is_finished(&self, name: &str) -> bool {
-        self.find(name).is_some_and(|step| step.stored.is_finished())
+        self.find(name).is_some_and(StoredStep::is_finished)
     }
 
     /// Records that a transaction may commit from now on.
@@ -72,21 +72,20 @@ impl Journal {
 
     /// Returns whether the work may believe that a transaction has not committed. Another run can make that false.
     pub(in crate::run) fn has_declined_commit(&self) -> bool {
-        self.steps.iter().any(|step| step.commit != Commit::None && step.stage != Stage::Running)
+        self.steps.iter().any(|step| step.commit != Commit::None && !step.work.is_running())
     }
 
     /// Returns the positions of the commits in doubt whose work has ended, so it makes no further statement.
     pub(in crate::run::steps) fn commits_in_doubt(&self) -> Vec<usize> {
-        let in_doubt =
-            |index: &usize| self.steps[*index].commit == Commit::InDoubt && self.steps[*index].stage != Stage::Running;
-        (0..self.steps.len()).filter(in_doubt).collect()
+        let is_in_doubt = |step: &Step| step.commit == Commit::InDoubt && !step.work.is_running();
+        (0..self.steps.len()).filter(|index| is_in_doubt(&self.steps[*index])).collect()
     }
 
     /// Records that these transactions can no longer commit, and that all receipts are merged.
     pub(in crate::run::steps) fn rule_out(&mut self, commits: &[usize]) {
         for index in commits {
             let step = &mut self.steps[*index];
-            if !step.stored.is_finished() && step.stage != Stage::Running {
+            if !step.stored.is_finished() && !step.work.is_running() {
                 step.commit = Commit::Declined;
             }
         }

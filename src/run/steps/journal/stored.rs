@@ -1,10 +1,43 @@
 //! The journal and the list of steps in the record.
 
-use super::{Journal, Saved, Stage, Step};
+use super::{Journal, Origin, Role, Saved, Step, Visit, Work};
 use crate::{
     response::StoredResponse,
-    store::{StoredStep, steps::encode},
+    run::ending::Effects,
+    store::{
+        StoredStep,
+        steps::{Mark, encode},
+    },
 };
+
+/// What a run knows about the list in its record.
+#[derive(Debug)]
+pub(super) struct Record {
+    content: Content,
+    /// Whether the latest write has failed, so it may still arrive.
+    has_failed_write: bool,
+    /// How many finished steps a write contained that timed out. In a store that keeps no versions, it may still arrive
+    /// and replace a later one, so this run can promise no further step. The next attempt has another token.
+    unconfirmed: Option<usize>,
+    /// Whether the list repeats the receipts, because the store may lose them.
+    lists_receipts: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Content {
+    /// The steps of earlier attempts still have to be read.
+    Unread,
+    Nothing,
+    /// The store shows that this key has begun something.
+    Something,
+}
+
+impl Record {
+    pub(super) fn new(is_rerun: bool) -> Self {
+        let content = if is_rerun { Content::Unread } else { Content::Nothing };
+        Self { content, has_failed_write: false, unconfirmed: None, lists_receipts: false }
+    }
+}
 
 /// What a write of the list contains.
 pub(in crate::run::steps) struct Snapshot {
@@ -15,9 +48,30 @@ pub(in crate::run::steps) struct Snapshot {
 }
 
 impl Journal {
+    pub(in crate::run::steps) fn is_unread(&self) -> bool {
+        self.record.content == Content::Unread
+    }
+
+    pub(in crate::run) fn is_in_record(&self) -> bool {
+        self.record.content == Content::Something
+    }
+
+    pub(in crate::run) fn has_failed_write(&self) -> bool {
+        self.record.has_failed_write
+    }
+
+    pub(in crate::run) fn has_unconfirmed_write(&self) -> bool {
+        self.record.unconfirmed.is_some()
+    }
+
+    /// Makes each later write of the list contain the results of the receipts too.
+    pub(in crate::run) fn list_receipts(&mut self) {
+        self.record.lists_receipts = true;
+    }
+
     /// Returns whether a step has finished, and the store has not confirmed that yet.
     pub(in crate::run::steps) fn is_unsaved(&self, name: &str) -> bool {
-        self.find(name).is_some_and(|step| step.saved == Saved::NotYet)
+        self.positions.get(name).is_some_and(|index| self.steps[*index].saved == Saved::NotYet)
     }
 
     pub(in crate::run::steps) fn has_unsaved(&self) -> bool {
@@ -27,16 +81,14 @@ impl Journal {
     /// Returns what the record keeps, or `None` if it has to stay as it is. Unless `keeps_all` is set, steps that have
     /// only failed are not worth a write.
     pub(in crate::run::steps) fn encode(&self, keeps_all: bool) -> Option<StoredResponse> {
-        let has_effect = |step: &Step| {
-            step.stored.is_finished() || step.is_in_doubt || matches!(step.stage, Stage::Running | Stage::Delivered)
-        };
-        if self.is_incomplete || !(keeps_all || self.has_commit_in_doubt() || self.steps.iter().any(has_effect)) {
+        if self.is_unread() || !(keeps_all || self.steps.iter().any(|step| step.effects() > Effects::None)) {
             return None;
         }
         // A receipt is listed only to show its place before a step, so the list does not grow with each of them.
         let in_list = self.steps.iter().filter(|step| step.saved != Saved::InReceipt);
         let last = in_list.filter_map(|step| step.stored.order).max();
-        let is_listed = |step: &&Step| step.saved != Saved::InReceipt || step.stored.order < last;
+        let is_listed =
+            |step: &&Step| self.record.lists_receipts || step.saved != Saved::InReceipt || step.stored.order < last;
         // Both numbers only grow, also from one attempt to the next.
         let version = u32::try_from(self.steps.len() + self.finished).unwrap_or(u32::MAX);
         Some(
@@ -52,8 +104,8 @@ impl Journal {
     }
 
     pub(in crate::run::steps) fn mark_saved(&mut self, written: &Snapshot) {
-        (self.is_in_record, self.has_failed_write) = (true, false);
-        if self.unconfirmed.is_some_and(|finished| finished != written.finished) {
+        (self.record.content, self.record.has_failed_write) = (Content::Something, false);
+        if self.record.unconfirmed.is_some_and(|finished| finished != written.finished) {
             return;
         }
         self.unnamed = self.unnamed.split_off(&written.steps);
@@ -65,8 +117,8 @@ impl Journal {
     }
 
     pub(in crate::run::steps) fn mark_failed(&mut self, written: &Snapshot, has_timed_out: bool) {
-        self.has_failed_write = true;
-        self.unconfirmed = self.unconfirmed.or(has_timed_out.then_some(written.finished));
+        self.record.has_failed_write = true;
+        self.record.unconfirmed = self.record.unconfirmed.or(has_timed_out.then_some(written.finished));
     }
 
     /// Drops the largest result that is not saved yet. Its step stays finished. Returns whether there was one.
@@ -77,32 +129,65 @@ impl Journal {
         dropped.inspect(|result| self.size -= result.len()).is_some()
     }
 
+    /// Adds what the record has: its list, if there is one, and its receipts.
+    pub(in crate::run::steps) fn merge_record(
+        &mut self,
+        list: Option<Vec<StoredStep>>,
+        receipts: Vec<Vec<StoredStep>>,
+    ) {
+        if self.is_unread() {
+            self.record.content = Content::Nothing;
+        }
+        list.into_iter().for_each(|list| self.merge(list));
+        self.merge_receipts(receipts);
+        for name in self.skipped.clone() {
+            self.skip(&name);
+        }
+    }
+
+    /// Notes that the unfinished steps of earlier attempts began no later than `latest`. Those whose time is unknown,
+    /// because an earlier release has written them, count as begun at `unknown`.
+    pub(in crate::run) fn date(&mut self, latest: u64, unknown: Option<u64>) {
+        for step in self.steps.iter_mut().filter(|step| step.origin == Origin::AnotherRun && !step.stored.is_finished())
+        {
+            step.stored.begun_at = Some(step.stored.begun_at.or(unknown).unwrap_or(latest).min(latest));
+        }
+    }
+
     /// Adds the steps of other runs. A step that has finished here or there stays finished.
-    pub(in crate::run::steps) fn merge(&mut self, others: Vec<StoredStep>) {
-        self.is_in_record = true;
-        let missing = self.missing.len();
+    pub(super) fn merge(&mut self, others: Vec<StoredStep>) {
+        self.record.content = Content::Something;
         for other in others {
+            let is_new = !self.positions.contains_key(&other.name);
             let index = self.position(&other.name);
             self.unnamed.remove(&index);
-            let Step { stored, stage, .. } = &mut self.steps[index];
-            stored.is_void |= other.is_void;
-            if stored.is_finished() {
+            let step = &mut self.steps[index];
+            step.stored.is_void |= other.is_void;
+            if step.stored.is_finished() {
                 continue;
             }
+            // What this run has made of the failure of its own call is no longer true.
+            let is_overtaken = other.is_finished() && self.role != Role::Plain && step.work == Work::Returned;
+            if is_overtaken && step.visit == Visit::Called {
+                (step.visit, step.work) = (Visit::Unseen, Work::NotBegun);
+            }
+            if is_new || other.is_finished() && step.visit == Visit::Unseen {
+                step.origin = Origin::AnotherRun;
+                self.expected.extend((!other.is_item).then_some(index));
+            }
+            let stored = &mut step.stored;
+            let is_receipt = other.marks.has(Mark::Receipt) && (is_new || stored.marks.has(Mark::Receipt));
+            stored.marks.add_all(other.marks);
+            if !is_receipt {
+                stored.marks.take(Mark::Receipt);
+            }
+            stored.begun_at = stored.begun_at.into_iter().chain(other.begun_at).min();
             stored.is_item = other.is_item;
             if stored.within.is_empty() || other.is_finished() && !other.within.is_empty() {
                 stored.within = other.within;
             }
             if let Some(order) = other.order {
-                if *stage == Stage::Unseen && !other.is_item && !self.is_recovery {
-                    self.missing.insert((order, index));
-                }
                 self.set_result(index, order, other.result);
-            }
-        }
-        if self.missing.len() > missing {
-            for name in self.skipped.clone() {
-                self.skip(&name);
             }
         }
     }

@@ -29,18 +29,25 @@ pub(super) const IN_TRANSACTION: &str = r"(
 pub(super) const RESTORE_SETTINGS: &str = "({has_role})::int4, set_config('lock_timeout', m.lock_timeout, true), \
     case when $7::text <> '' then set_config('role', $7::text, true) end";
 
-/// Describes the sessions of handlers with three values.
+/// Describes the sessions of handlers with four values.
 ///
 /// 1. Whether they could take another role. Most applications connect as a role that cannot. For them, the next two
 ///    statements are left out, each of which costs as much as a plain insert.
 /// 2. Whether they belong to the application alone. sqlx sends `extra_float_digits` when it logs in, and a pooler that
 ///    shares sessions logs in without it.
 /// 3. Whether the application has set their default for writes, so that `reset` would not restore it.
+/// 4. Whether their transactions keep one snapshot by default.
 pub(crate) const DESCRIBE_SESSION: &str = r"
 select r.rolsuper or exists (select from pg_auth_members m where m.member = r.oid),
     (select source = 'client' from pg_settings where name = 'extra_float_digits'),
-    (select source = 'session' from pg_settings where name = 'default_transaction_read_only')
+    (select source = 'session' from pg_settings where name = 'default_transaction_read_only'),
+    current_setting('default_transaction_isolation') in ('repeatable read', 'serializable')
 from pg_roles r where r.rolname = session_user";
+
+/// Counts the tables that this transaction has written to. Reads take weaker locks, even with `for update`.
+pub(crate) const COUNT_WRITES: &str = r"
+select count(*) from pg_locks
+where pid = pg_backend_pid() and locktype = 'relation' and mode not in ('AccessShareLock', 'RowShareLock')";
 
 /// Follows the start of a handler's transaction, and makes all later transactions of the session read-only. The setting
 /// is committed, so it outlasts a rollback. The chained transaction is like the first one, so it can write.

@@ -15,6 +15,7 @@ use crate::{
         Committed, StoreError,
         batch::{Call, check_length},
         home::Home,
+        monitor::Hold,
     },
 };
 
@@ -35,10 +36,13 @@ pub(crate) trait Transact<DB: Database>: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether an open transaction blocks all other writes of the store, including the renewal of its own lease.
-    fn blocks_writes(&self) -> bool {
-        false
+    /// Returns how an open transaction gets in the way of other writes of the store, including the renewal of its lease.
+    fn hold(&self) -> Hold {
+        Hold::Nothing
     }
+
+    /// Returns a number that grows when this transaction writes. `is_new` says that it has just begun.
+    async fn count_writes(&self, connection: &mut DB::Connection, is_new: bool) -> Result<i64, sqlx::Error>;
 
     /// Takes a connection and begins. This is never dropped half way.
     async fn begin(&self) -> Result<Transaction<'static, DB>, sqlx::Error>;
@@ -81,14 +85,23 @@ pub(super) struct Open<DB: Database> {
     /// Always `Some` until the transaction is being ended.
     transaction: Option<Transaction<'static, DB>>,
     database: Arc<dyn Transact<DB>>,
+    /// The count of writes at its start, if the engine may ask for it.
+    writes_before: Option<i64>,
 }
 
 const OPEN: &str = "the transaction is there until it is being ended";
 
 impl<DB: Database> Open<DB> {
-    pub(super) async fn begin(database: Arc<dyn Transact<DB>>) -> Result<Self, sqlx::Error> {
+    pub(super) async fn begin(database: Arc<dyn Transact<DB>>, counts_writes: bool) -> Result<Self, sqlx::Error> {
         let thread = database.home().and_then(Home::thread);
-        let begin = async move { Ok(Self { transaction: Some(database.begin().await?), database }) };
+        let begin = async move {
+            let mut open = Self { transaction: Some(database.begin().await?), database, writes_before: None };
+            if counts_writes {
+                open.writes_before =
+                    Some(open.database.count_writes(open.transaction.as_mut().expect(OPEN), true).await?);
+            }
+            Ok(open)
+        };
         match thread {
             Some(thread) => thread.0.spawn(begin).await.map_err(|error| sqlx::Error::Io(error.into()))?,
             None => begin.await,
@@ -101,6 +114,10 @@ impl<DB: Database> Open<DB> {
 
     pub(super) fn connection_mut(&mut self) -> &mut DB::Connection {
         self.transaction.as_mut().expect(OPEN)
+    }
+
+    pub(super) async fn has_written(&mut self) -> Result<bool, sqlx::Error> {
+        Ok(self.writes_before != Some(self.database.count_writes(self.transaction.as_mut().expect(OPEN), false).await?))
     }
 
     /// See [`Transact::undo`]. This must not be dropped half way.

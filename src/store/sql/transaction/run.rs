@@ -1,7 +1,9 @@
 //! The layer's side of a transaction: it prepares one for each run, and then commits it or rolls it back.
 
 use std::{
+    error::Error,
     fmt,
+    iter::successors,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -11,7 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use http::Extensions;
-use sqlx::Database;
+use sqlx::{Database, error::DatabaseError};
 use tokio::time::timeout;
 
 use super::{Shared, SqlTransaction, Transact};
@@ -20,6 +22,7 @@ use crate::{
     store::{
         Committed, RecordId, StoreError, StoreTransaction, Token, TransactionMonitor,
         batch::{Call, Write},
+        monitor::WriteCheck,
     },
     task::sync::{to_end, to_end_with},
 };
@@ -40,9 +43,21 @@ pub(crate) fn prepare<DB: Database>(
         token,
         ended: AtomicBool::new(false),
         lost: AtomicBool::new(false),
+        counts_writes: extensions.get::<WriteCheck>().is_some(),
         monitor: TransactionMonitor::of(extensions),
         slot: Arc::default(),
     });
+    if let Some(check) = extensions.get_mut::<WriteCheck>() {
+        let slot = Arc::clone(&shared.slot);
+        check.0 = Some(Arc::new(move || {
+            let slot = Arc::clone(&slot).try_lock_owned();
+            Box::pin(to_end(async move {
+                let mut slot = slot.map_err(StoreError::unavailable)?;
+                let Some(transaction) = slot.as_mut() else { return Ok(true) };
+                transaction.has_written().await.map_err(StoreError::unavailable)
+            }))
+        }));
+    }
     extensions.insert(SqlTransaction { run: Arc::clone(&shared) });
     Box::new(Run { shared })
 }
@@ -70,7 +85,7 @@ impl<DB: Database> StoreTransaction for Run<DB> {
         let Some(transaction) = transaction else { return Ok(Committed::Untouched) };
         let completion = Call::new(
             &shared.id,
-            Write::Complete(shared.monitor.new_token().unwrap_or(shared.token), response.clone(), retention),
+            Write::Complete(shared.monitor.activity().new_token.unwrap_or(shared.token), response.clone(), retention),
         );
         // The layer drops a call that takes too long, and the connection must be restored before it is used again.
         let committed =
@@ -78,6 +93,7 @@ impl<DB: Database> StoreTransaction for Run<DB> {
         if matches!(committed, Ok(Committed::Ended)) {
             shared.set_lost();
         }
+        shared.monitor.activity().is_aborted = committed.as_ref().is_err_and(is_aborted);
         committed
     }
 
@@ -94,6 +110,13 @@ impl<DB: Database> StoreTransaction for Run<DB> {
     fn is_untouched(&self) -> bool {
         !self.shared.is_lost() && self.shared.slot.try_lock().is_ok_and(|slot| slot.is_none())
     }
+}
+
+/// Returns whether PostgreSQL has refused a statement because an earlier one had failed.
+fn is_aborted(error: &StoreError) -> bool {
+    let mut causes = successors(error.source(), |error| (**error).source());
+    let database = causes.find_map(|error| error.downcast_ref::<Box<dyn DatabaseError>>());
+    database.and_then(|error| error.code()).is_some_and(|code| code == "25P02")
 }
 
 impl<DB: Database> Drop for Run<DB> {

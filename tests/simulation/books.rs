@@ -1,0 +1,233 @@
+//! The world of a shop, and the books of its gateway, by which each sale is judged.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    client::{Front, Setup},
+    handler::Failure,
+    ledger::{Entries, Ledger},
+};
+
+pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
+
+/// How long the gateway remembers a key.
+const MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// What every test has to see happen to sales.
+pub(super) const EVENTS: [&str; 14] = [
+    "the stock changes",
+    "the price changes",
+    "the wallet changes",
+    "another request creates a row",
+    "a one-time code is used twice",
+    "a deployment renames a step",
+    "the gateway loses a reply",
+    "the gateway repeats its 500",
+    "the gateway refuses other parameters",
+    "the gateway forgets a key",
+    "the client gives up",
+    "the client orders again",
+    "a sale is refunded",
+    "a sale is recovered",
+];
+
+/// What handlers read.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Facts {
+    pub(super) is_sold_out: bool,
+    pub(super) surcharge: u32,
+    pub(super) is_wallet_full: bool,
+    pub(super) has_conflict: bool,
+    pub(super) is_code_used: bool,
+    pub(super) is_token_expired: bool,
+    pub(super) is_cache_warm: bool,
+    pub(super) is_deployed: bool,
+}
+
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Books {
+    pub(super) facts: Facts,
+    /// The time that has passed while nothing ran.
+    now: Duration,
+    keys: BTreeMap<String, Kept>,
+    /// How often each charge was refunded. Its ID is its position.
+    pub(super) charges: Vec<usize>,
+    /// The row under the unique index of a shop that books without a transaction of ours.
+    pub(super) unique_row: Option<String>,
+    /// Whether the gateway has answered with a 500 that it will repeat.
+    pub(super) has_stored_error: bool,
+    /// Whether a client was told of a success, or of a final refusal.
+    pub(crate) was_sold: bool,
+    pub(crate) was_refused: bool,
+    /// Whether the engine has logged a warning that names a step.
+    pub(super) has_warning: bool,
+    /// Whether the key is still half done at the end.
+    pub(super) is_half_done: bool,
+}
+
+/// What the gateway keeps for a key.
+#[derive(Debug, Clone)]
+struct Kept {
+    since: Duration,
+    request: Request,
+    reply: Reply,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Request {
+    Charge { cents: u32 },
+    Refund { charge: usize },
+}
+
+/// The ID of the charge, or `None` if the card is declined. After an error, the caller does not know what has happened.
+pub(super) type Reply = Result<Option<usize>, ()>;
+
+/// The row of a recovery that keeps a booking out.
+pub(super) const CANCELLED: &str = "cancelled";
+
+/// Returns the row that books a ticket, which is paid by this charge or from the wallet.
+pub(super) fn booking(charge: Option<usize>) -> String {
+    charge.map_or("book:wallet".to_owned(), |charge| format!("book:{charge}"))
+}
+
+impl Ledger {
+    /// Lets other customers, and those who run the shop, do something.
+    pub(super) fn let_the_world_change(&self) {
+        let luck = self.roll("world", 16);
+        let mut entries = self.lock();
+        let is_healed = entries.is_healed;
+        let facts = &mut entries.books.facts;
+        facts.is_token_expired &= !is_healed;
+        let (what, fact) = match luck {
+            ..4 => return,
+            4..7 => ("the stock changes", &mut facts.is_sold_out),
+            7..10 => ("the wallet changes", &mut facts.is_wallet_full),
+            10 => ("another request creates a row", &mut facts.has_conflict),
+            11 => ("the token changes", &mut facts.is_token_expired),
+            12 => ("the cache changes", &mut facts.is_cache_warm),
+            13 | 14 => ("a deployment", &mut facts.is_deployed),
+            _ => {
+                facts.surcharge += 1;
+                ("the price changes", &mut false)
+            }
+        };
+        *fact = !*fact;
+        drop(entries);
+        self.note(what.to_owned());
+        self.occurs(what);
+    }
+
+    pub(crate) fn let_time_pass(&self, time: Duration) {
+        self.note(format!("{} hours pass", time.as_secs() / 3600));
+        self.lock().books.now += time;
+    }
+
+    pub(super) fn call_gateway(&self, key: String, request: Request) -> Reply {
+        let luck = self.roll("gateway", 16);
+        let mut entries = self.lock();
+        let (what, reply) = entries.books.call(key, request, luck);
+        entries.has_effect |= !entries.books.charges.is_empty();
+        drop(entries);
+        self.note(format!("{request:?}: {what}, {reply:?}"));
+        self.occurs(what);
+        reply
+    }
+
+    /// Returns the ledger for the next key of a customer who believes a refusal. Nothing goes wrong this time.
+    pub(crate) fn for_another_order(&self) -> Self {
+        self.occurs("the client orders again");
+        let (next, charges) = (Self::new(0), self.lock().books.charges.clone());
+        next.lock().books = Books { charges, ..Books::default() };
+        next.lock().is_healed = true;
+        next
+    }
+}
+
+impl Books {
+    fn call(&mut self, key: String, request: Request, luck: u64) -> (&'static str, Reply) {
+        let now = self.now;
+        match self.keys.get(&key) {
+            _ if luck == 15 => return ("the request is lost", Err(())),
+            Some(kept) if now - kept.since >= MEMORY => {}
+            Some(kept) if kept.request != request => return ("the gateway refuses other parameters", Err(())),
+            Some(kept) if kept.reply.is_err() => return ("the gateway repeats its 500", Err(())),
+            Some(_) if luck >= 12 => return ("the gateway loses a reply", Err(())),
+            Some(kept) => return ("the gateway repeats its reply", kept.reply),
+            None => {}
+        }
+        let done = match request {
+            Request::Charge { .. } if luck == 7 => None,
+            Request::Charge { .. } => {
+                self.charges.push(0);
+                Some(self.charges.len() - 1)
+            }
+            Request::Refund { charge } => {
+                self.charges[charge] += 1;
+                Some(charge)
+            }
+        };
+        let reply = if luck == 8 { Err(()) } else { Ok(done) };
+        self.has_stored_error |= reply.is_err();
+        match self.keys.insert(key, Kept { since: now, request, reply }) {
+            _ if luck > 8 => ("the gateway loses a reply", Err(())),
+            Some(_) => ("the gateway forgets a key", reply),
+            None => ("the gateway acts", reply),
+        }
+    }
+
+    /// Returns whether the engine has to assume that the gateway has forgotten a key.
+    pub(super) fn is_late(&self) -> bool {
+        self.now >= MEMORY - HOUR
+    }
+
+    /// Returns how many charges are not refunded.
+    pub(super) fn standing(&self) -> usize {
+        self.charges.iter().filter(|refunds| **refunds == 0).count()
+    }
+}
+
+impl Entries {
+    fn bookings(&self) -> Vec<String> {
+        let rows = self.rows.iter().map(|row| &row.name).chain(&self.books.unique_row);
+        rows.filter(|row| row.starts_with("book:")).cloned().collect()
+    }
+
+    /// Judges a sale when nothing is on its way any more. `is_half_done` says whether operators are shown its key.
+    pub(crate) fn close_books(&mut self, setup: &Setup, is_half_done: bool) {
+        let (sale, bookings, books) = (setup.program.sale().unwrap(), self.bookings(), self.books.clone());
+        self.note(format!(
+            "bookings {bookings:?}, refunds of each charge {:?}, half done: {is_half_done}",
+            books.charges
+        ));
+        self.books.is_half_done = is_half_done;
+        // Without `recover`, a retry may repeat a step at any time.
+        let is_late_repeat = books.is_late() && setup.recovery.is_none();
+        // A handler may state that its error is final, and the result of a `Once` does not show that it is one.
+        let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
+            run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
+        });
+        if books.has_warning && (sale.is_ambiguous() || is_late_repeat || is_stated) {
+            return;
+        }
+        let uses = |(charge, refunds)| refunds + bookings.iter().filter(|row| **row == booking(Some(charge))).count();
+        let uses: Vec<usize> = books.charges.iter().enumerate().map(uses).collect();
+        let payments = books.standing() + bookings.iter().filter(|row| **row == booking(None)).count();
+        let rules = [
+            (payments <= 1, "a customer never pays twice"),
+            (bookings.len() <= 1, "an order is booked once"),
+            (uses.iter().all(|uses| *uses <= 1), "a charge is booked or refunded once"),
+            (is_half_done || !uses.contains(&0), "each charge is booked, refunded or reported as half done"),
+            (!books.was_sold || bookings.len() == 1, "a client who is told of a success has a booking"),
+            (!books.was_refused || payments == 0, "a client who is told of a refusal has not paid"),
+        ];
+        for (holds, promise) in rules {
+            self.require(holds, promise);
+        }
+    }
+
+    /// Judges the order that a customer has placed after a refusal.
+    pub(crate) fn close_second_order(&mut self, second: &Self) {
+        let is_paid_once = second.books.was_sold && second.books.standing() == 1 && self.bookings().is_empty();
+        self.require(is_paid_once || self.books.has_warning, "a client who orders again after a refusal pays once");
+    }
+}

@@ -1,0 +1,103 @@
+//! Generates the handler of a shop, whose world changes between attempts and whose gateway keeps books.
+
+use fastrand::Rng;
+
+/// How a shop sells a ticket. Most ways read the world outside of steps, so a retry may take another path.
+#[derive(Debug)]
+pub(crate) struct Sale {
+    /// What it checks before it takes money.
+    pub(super) checks: Vec<Check>,
+    pub(super) order: Order,
+    /// Whether it takes the money from the wallet if that has enough.
+    pub(super) has_wallet: bool,
+    /// Whether it warms a cold cache in a step whose failure it ignores.
+    pub(super) has_optional_step: bool,
+    pub(super) charge: Charge,
+    pub(super) second_check: Option<SecondCheck>,
+    pub(super) booking: Booking,
+    /// The step to which a deployment gives another name.
+    pub(super) renamed: Option<&'static str>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    Stock,
+    /// Checking it uses it up.
+    OneTimeCode,
+    /// Another request may create a row that conflicts with this one.
+    Conflict,
+    Token,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    /// Each attempt reads the price.
+    Unsaved,
+    /// A step saves the price.
+    Price,
+    /// A step makes all checks and choices, and saves them.
+    Decided,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Charge {
+    Step,
+    Item,
+    /// A step chooses how to pay, and a step within it charges.
+    Nested,
+}
+
+/// Where it notices after the charge that the show is sold out. It then refunds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SecondCheck {
+    InStep,
+    Outside,
+    /// The transaction with the receipt fails.
+    InReceipt,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Booking {
+    Transaction,
+    Receipt,
+    /// In a step, under a unique index.
+    Step,
+    /// The same outside of any step.
+    Bare,
+}
+
+impl Sale {
+    pub(super) fn generate(rng: &mut Rng) -> Self {
+        let all = [Check::Stock, Check::OneTimeCode, Check::Conflict, Check::Token];
+        let bookings = [Booking::Transaction, Booking::Transaction, Booking::Receipt, Booking::Receipt];
+        let booking = rng.choice([&bookings[..], &[Booking::Step, Booking::Bare]].concat()).unwrap();
+        let checks = [SecondCheck::InStep, SecondCheck::Outside, SecondCheck::InReceipt];
+        let is_possible = |check: &SecondCheck| *check != SecondCheck::InReceipt || booking == Booking::Receipt;
+        let charge = rng.choice([Charge::Step, Charge::Step, Charge::Item, Charge::Nested]).unwrap();
+        // Nothing can notice that an item has another name.
+        let is_noticed = |name: &&str| *name != "charge" || charge != Charge::Item;
+        Self {
+            checks: all.into_iter().filter(|_| rng.u8(..3) == 0).collect(),
+            order: rng.choice([Order::Unsaved, Order::Price, Order::Decided]).unwrap(),
+            has_wallet: rng.bool(),
+            has_optional_step: rng.u8(..5) == 0,
+            charge,
+            second_check: checks.get(rng.usize(..5)).copied().filter(is_possible),
+            booking,
+            renamed: ["order", "charge", "charge", "refund"].get(rng.usize(..16)).copied().filter(is_noticed),
+        }
+    }
+
+    /// Returns whether every attempt takes the same path, as the guide advises.
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.order == Order::Decided
+            && !self.has_optional_step
+            && self.renamed.is_none()
+            && self.second_check.is_none_or(|check| check == SecondCheck::InStep)
+    }
+
+    /// Returns whether a success over a charge looks like that of a correct handler, so the engine can only warn.
+    pub(super) fn is_ambiguous(&self) -> bool {
+        self.booking == Booking::Bare || self.charge == Charge::Item
+    }
+}
