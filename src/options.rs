@@ -65,7 +65,7 @@ pub(crate) fn resolve(options: &RunOptions) -> Policy {
         purges: is_recommended && !options.without_purge,
         searches,
         searches_unused: searches,
-        recovery: options.recover.clone(),
+        recovery: options.recover.as_ref().map(|recovery| Arc::clone(&recovery.owner)),
         recover_after: options.recover_after.unwrap_or(default.recover_after),
         repeat_steps_for: options.repeat_steps_for.unwrap_or(default.repeat_steps_for),
         refuses_old_steps: options.recover.is_some(),

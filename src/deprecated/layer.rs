@@ -117,8 +117,9 @@ impl<S: TransactionalStore> Transactional<S> for IdempotencyLayer<S> {
         let mut layer = self.clone();
         // Without it, the layer was created transactional.
         if let Some(store) = self.shared.options.typed_store.clone() {
-            let engine = Arc::make_mut(&mut Arc::make_mut(&mut layer.shared).engine);
-            engine.transactions = Some(store.downcast::<S>().expect("`S` is the type of the store"));
+            let store = store.downcast::<S>().expect("`S` is the type of the store");
+            let runs = &mut Arc::make_mut(&mut Arc::make_mut(&mut layer.shared).engine).runs;
+            *runs = runs.with_engine(|engine| engine.transactions = Some(store));
         }
         // The copy of the engine needs its own place in the search.
         layer.change(|_| ())

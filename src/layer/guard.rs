@@ -11,9 +11,10 @@ use crate::{
     layer::{
         body::Body,
         caller::ScopeSource,
-        framing::frame,
+        capture::whole,
+        framing::{frame, unmark},
         grpc,
-        handling::{HandlerStage, Handling, Produced},
+        handling::{Buffered, Handled, Produced, handle},
         keyless,
         outcome::Outcome,
         refusal::RefusalFormat,
@@ -25,7 +26,7 @@ use crate::{
     observe,
     reject::Rejection,
     response::REPLAYED,
-    run::{Claimant, Performed, Reply},
+    run::{Claimant, Reply, Start},
     task::MustFinish,
 };
 
@@ -57,9 +58,9 @@ where
         },
         false => body,
     };
-    let (mut claimant, data, trailers) = 'keyed: {
+    let (mut claimant, request) = 'keyed: {
         let body = match read(&shared, &head, body, must_finish).await {
-            Ok((Some(claimant), data, trailers)) => break 'keyed (claimant, data, trailers),
+            Ok((Some(claimant), data, trailers)) => break 'keyed (claimant, Buffered { head, data, trailers }),
             Ok((None, data, trailers)) => Body::buffered(data, trailers),
             Err(rejection) => return Ok(refuse(&shared, &rejection, is_head)),
         };
@@ -68,30 +69,49 @@ where
         return Ok(Box::pin(inner.call(Request::from_parts(*head, body))).await?.map(Body::passed));
     };
 
-    let mut handling = Handling { shared: &shared, inner, is_head, stage: HandlerStage::Waiting(head, data, trailers) };
-    let (run, is_stored) = match claimant.perform(&mut handling).await {
-        Performed::Unguarded => (None, false),
-        Performed::Worked { run, is_stored } => (Some(run), is_stored),
-        Performed::Verdict(response) => {
-            let (mut head, data) = response.into_parts();
-            let data = frame(&mut head, data, is_head);
-            return Ok(Response::from_parts(head, Body::buffered(data, None)));
-        }
-        Performed::Reply(reply) => return Ok(respond(&shared, &claimant, reply, is_head)),
+    let mut run = 'ours: {
+        let encode = |response: &mut Response<Bytes>| {
+            unmark(response.headers_mut());
+            whole(&shared.rules, response)
+        };
+        let start = claimant.start(request.outer_claim(), &request.recognize(&shared), &encode).await;
+        let attempt = match start {
+            Start::Run(run) => break 'ours run,
+            Start::Unprotected => Some(claimant.unprotected()),
+            Start::Nested => None,
+            Start::Asked(response) => {
+                let (mut head, data) = response.into_parts();
+                let data = frame(&mut head, data, is_head);
+                return Ok(Response::from_parts(head, Body::buffered(data, None)));
+            }
+            Start::Reply(reply) => return Ok(respond(&shared, &claimant, reply, is_head)),
+        };
+        let called = Box::pin(inner.call(request.into_request(attempt)));
+        let mut response = called.await?;
+        unmark(response.headers_mut());
+        return Ok(response.map(Body::unmarked));
     };
-    let (head, produced, progress) = match handling.stage {
-        HandlerStage::Responded(head, produced, progress) => (head, produced, progress),
-        HandlerStage::Failed(error) => return Err(error),
-        HandlerStage::Waiting(..) | HandlerStage::Running => unreachable!("the handler has returned"),
+    let (report, mut handled) = 'worked: {
+        let stopped = match run.work(handle(&shared, &mut inner, request, is_head, &run)).await {
+            Ok(worked) => break 'worked worked,
+            Err(stopped) => stopped,
+        };
+        let reply = Box::pin(run.stop(stopped)).await;
+        return Ok(respond(&shared, &claimant, reply, is_head));
     };
+    let is_stored = match run.end_with(report, || handled.iter_mut().for_each(Handled::let_go)).await {
+        Ok(is_stored) => is_stored,
+        Err(reply) => return Ok(respond(&shared, &claimant, reply, is_head)),
+    };
+    let Handled { head, produced, progress } = handled?;
     if is_stored {
         shared.warnings.of_stored(&shared.rules, &claimant.id, &head, progress);
     }
-    let body = match (produced, run) {
-        (Produced::Body(body), _) => body,
-        (Produced::Flowing(flow), Some(run)) => stream::start(Arc::clone(&shared), run, &head, *flow),
+    let body = match produced {
+        Produced::Body(body) => body,
+        Produced::Flowing(flow) => stream::start(Arc::clone(&shared), run, &head, *flow),
         // The flow was dropped because the commit seemed to fail, but it succeeded.
-        _ => return Ok(refuse(&shared, &Rejection::NotReplayable { status: head.status }, is_head)),
+        Produced::Dropped => return Ok(refuse(&shared, &Rejection::NotReplayable { status: head.status }, is_head)),
     };
     Ok(Response::from_parts(head, body))
 }
@@ -155,9 +175,9 @@ where
         shared.warnings.of_delivery(rules, head, id.as_ref());
         let fingerprint = || hashing.finish(&rules.fingerprint, head, &data);
         let claimant = match id {
-            Some(id) => Some(Claimant::new(&shared.engine, id, fingerprint(), must_finish)),
+            Some(id) => Some(Claimant::new(shared.engine.started(), id, fingerprint(), must_finish)),
             None => keyless::identify(rules, head)?
-                .map(|id| Claimant::new(&keyless::engine(&shared.engine), id, fingerprint(), must_finish)),
+                .map(|id| Claimant::new(&keyless::runs(shared.engine.started()), id, fingerprint(), must_finish)),
         };
         return Ok((claimant, data, trailers));
     };

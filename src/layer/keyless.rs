@@ -10,7 +10,7 @@ use crate::{
     observe,
     random::random_uuid,
     reject::Rejection,
-    run::{Attempt, Engine},
+    run::{Attempt, Runs},
     store::RecordId,
 };
 
@@ -31,8 +31,6 @@ pub(super) fn identify(rules: &Rules, head: &request::Parts) -> Result<Option<Re
 }
 
 /// Returns an engine whose records expire soon, unless they may be half done. It shares everything else.
-pub(super) fn engine(keyed: &Engine) -> Arc<Engine> {
-    let mut engine = keyed.for_runs_without_retries();
-    engine.policy.retention = engine.policy.retention.min(RETENTION);
-    Arc::new(engine)
+pub(super) fn runs(keyed: &Runs) -> Arc<Runs> {
+    keyed.without_retries(|policy| policy.retention = policy.retention.min(RETENTION))
 }

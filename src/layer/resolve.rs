@@ -13,21 +13,21 @@ use crate::{
         rules::Rules,
     },
     options::{self, RunOptions, SetUp},
-    run::Policy,
+    run::{Policy, Recovery},
 };
 
 /// The maximum time for which a response is held back by default, until it is complete.
 const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
 
-/// Returns the rules for HTTP and those for the engine.
-pub(super) fn resolve(options: &Options) -> (Rules, Policy) {
+/// Returns the rules for HTTP, those for the engine, and the function for half-done work.
+pub(super) fn resolve(options: &Options) -> (Rules, Policy, Option<Recovery>) {
     let mut run = run_options(options);
     let rules = rules(options, run.set_up, options::resolve(&run).lease);
     run.recover = options.recover.as_ref().map(|recover| (recover.0)(rules.clone()));
     let mut policy = options::resolve(&run);
     // A layer that is never applied is only a pattern for its clones, unless it has work to recover.
     policy.searches_unused &= policy.recovery.is_some();
-    (rules, policy)
+    (rules, policy, run.recover)
 }
 
 /// Returns what the user and the preset have said about runs, apart from the recovery.

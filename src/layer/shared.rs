@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     layer::{options::Options, resolve::resolve, rules::Rules, warnings::Warnings},
     observe,
-    run::Engine,
+    run::{Engine, Runner},
 };
 
 #[derive(Debug, Clone)]
@@ -13,7 +13,7 @@ pub(crate) struct Shared {
     /// Only setters use these. Requests follow the rules.
     pub(crate) options: Options,
     pub(crate) rules: Rules,
-    pub(crate) engine: Arc<Engine>,
+    pub(crate) engine: Arc<Runner>,
     pub(super) warnings: Arc<Warnings>,
     /// Whether actix-web is about to stop, so no more runs may start on its workers.
     #[cfg(feature = "actix-web")]
@@ -23,11 +23,11 @@ pub(crate) struct Shared {
 impl Shared {
     pub(super) fn new(engine: Engine) -> Self {
         let options = Options::default();
-        let (rules, policy) = resolve(&options);
+        let (rules, policy, recovery) = resolve(&options);
         Self {
             options,
             rules,
-            engine: engine.with_policy(policy),
+            engine: Runner::new(engine).with_policy(policy, recovery),
             warnings: Arc::default(),
             #[cfg(feature = "actix-web")]
             is_stopping: Arc::default(),
@@ -36,8 +36,8 @@ impl Shared {
 
     pub(super) fn change(&mut self, change: impl FnOnce(&mut Options)) {
         change(&mut self.options);
-        let (rules, policy) = resolve(&self.options);
-        (self.rules, self.engine) = (rules, self.engine.with_policy(policy));
+        let (rules, policy, recovery) = resolve(&self.options);
+        (self.rules, self.engine) = (rules, self.engine.with_policy(policy, recovery));
     }
 
     /// Checks the rules, which are final now, and starts the background tasks.
@@ -54,7 +54,7 @@ impl Shared {
         if self.rules.warns_of_cookies && observe::is_heard() {
             self.warnings.of_cookies(&self.rules);
         }
-        self.engine.keep_tasks_running();
+        self.engine.started();
     }
 
     #[cfg(feature = "actix-web")]

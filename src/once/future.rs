@@ -22,8 +22,8 @@ use crate::{
     observe::{self, Event},
     reject::Rejection,
     response::StoredResponse,
-    run::{Attempt, Claimant, Encoded, Ending, Engine, Meaning, Performed, Recognize, Reply, Report, Run, Work},
-    store::{RecordId, StoreError, Token},
+    run::{Attempt, Claimant, Encoded, Ending, Engine, Meaning, Reply, Report, Runner, Start},
+    store::{RecordId, StoreError},
     task::{MustFinish, RunToEndFuture},
 };
 
@@ -103,7 +103,7 @@ impl<T, E> OnceFuture<T, E> {
     }
 
     pub(super) fn new<W, F>(
-        engine: Arc<Engine>,
+        engine: Arc<Runner>,
         id: Result<RecordId, KeyError>,
         fingerprint: Fingerprint,
         work: W,
@@ -119,20 +119,16 @@ impl<T, E> OnceFuture<T, E> {
         let ran = async move {
             let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
             observe::identified(&id);
-            let mut job = Job { engine, work: Some(work), is_nothing: test, result: None };
-            let mut claimant = Claimant::new(&job.engine, id, fingerprint, finishing);
+            let mut claimant = Claimant::new(engine.started(), id, fingerprint, finishing);
             // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
             claimant.waits_for_lease = true;
-            let (ran, cause) = match claimant.perform(&mut job).await {
-                Performed::Unguarded | Performed::Worked { .. } => {
-                    (job.result.expect("the work has returned").map(Ran::Now), None)
-                }
-                Performed::Verdict(response) => (read(response.into_body()), None),
-                Performed::Reply(Reply::Stored(stored)) => {
+            let (ran, cause) = match perform(&mut claimant, &engine, work, &test).await {
+                Ok(ran) => (ran, None),
+                Err(Reply::Stored(stored)) => {
                     observe::set_outcome(observe::Outcome::Replayed);
                     (read(stored.body()), None)
                 }
-                Performed::Reply(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
+                Err(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
             };
             ran.map_err(|error| explain(error, Some(&claimant), cause))
         };
@@ -154,50 +150,42 @@ impl<T, E> fmt::Debug for OnceFuture<T, E> {
     }
 }
 
-/// The work of one call, and then its result.
-struct Job<W, T, E> {
-    engine: Arc<Engine>,
-    work: Option<W>,
-    is_nothing: Arc<OnceLock<Test<E>>>,
-    result: Option<Result<T, OnceError<E>>>,
-}
-
-const ONCE: &str = "the engine runs the work at most once";
-
-impl<T, E, W, F> Work for Job<W, T, E>
+/// Claims the record and does the work. Returns `Err` for a reply in place of its result.
+async fn perform<T, E, F>(
+    claimant: &mut Claimant,
+    engine: &Engine,
+    work: impl FnOnce(Attempt) -> F,
+    is_nothing: &OnceLock<Test<E>>,
+) -> Result<Result<Ran<T>, OnceError<E>>, Reply>
 where
     T: Serialize + DeserializeOwned,
-    W: FnOnce(Attempt) -> F,
     F: Future<Output = Result<T, E>>,
 {
-    fn identity(&self) -> (Option<Token>, impl Recognize) {
-        (None, |_, _| None)
-    }
-
-    fn encode(&self, response: &mut Response<Bytes>) -> StoredResponse {
-        StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)
-    }
-
-    async fn run_unguarded(&mut self, attempt: Option<Attempt>) {
-        let attempt = attempt.expect("no layer has the record of a call");
-        self.result = Some(self.work.take().expect(ONCE)(attempt).await.map_err(OnceError::Failed));
-    }
-
-    async fn run(&mut self, run: &Run) -> Report {
-        let attempt = run.attempt();
-        let id = attempt.id.clone();
-        let (report, result) = match self.work.take().expect(ONCE)(attempt).await {
+    let keep_type =
+        |response: &mut Response<Bytes>| StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE);
+    let mut run = match claimant.start(None, &|_, _| None, &keep_type).await {
+        Start::Run(run) => run,
+        Start::Unprotected | Start::Nested => {
+            return Ok(Box::pin(work(claimant.unprotected())).await.map(Ran::Now).map_err(OnceError::Failed));
+        }
+        Start::Asked(response) => return Ok(read(response.into_body())),
+        Start::Reply(reply) => return Err(reply),
+    };
+    let job = async {
+        match work(run.attempt()).await {
             Ok(result) => {
-                let (stored, result) = encode(&self.engine, &id, result);
+                let (stored, result) = encode(engine, run.id(), result);
                 (Report::new(Ending::Complete(stored), Meaning::Success), result)
             }
-            Err(error) if self.is_nothing.get().is_some_and(|test| test(&error)) => {
+            Err(error) if is_nothing.get().is_some_and(|test| test(&error)) => {
                 (Report::new(Ending::Release, Meaning::Verdict), Err(OnceError::Failed(error)))
             }
             Err(error) => (Report::interrupted(), Err(OnceError::Failed(error))),
-        };
-        self.result = Some(result);
-        report
+        }
+    };
+    match run.work(job).await {
+        Ok((report, result)) => run.end(report).await.map(|_| result.map(Ran::Now)),
+        Err(stopped) => Err(run.stop(stopped).await),
     }
 }
 

@@ -7,7 +7,7 @@ use http::Extensions;
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
-    run::Ownership,
+    run::ownership::Ownership,
     store::{RecordId, TransactionMonitor},
 };
 

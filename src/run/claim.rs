@@ -1,14 +1,21 @@
-//! The start of a run: its claim, and what the result of that claim means.
+//! The start of a run: its claim, and its wait for another owner.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
 use super::{
-    Ending, Engine, Execution, Ownership, Reply, Report, Run,
-    executions::Registered,
+    attempt::Attempt,
+    decision::{Contender, Decision, Reply, decide},
+    ending::{Ending, Report},
+    engine::RENEWALS_PER_LEASE,
+    executions::{Execution, Registered},
     leases,
-    policy::{OnAbandoned, OnOutage, Policy},
+    ownership::Ownership,
+    policy::OnOutage,
+    rerun::Encode,
+    running::{Run, Start},
+    runs::Runs,
     waiters::Place,
 };
 use crate::{
@@ -16,7 +23,7 @@ use crate::{
     observe::{self, Outcome},
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token, steps::Owner},
+    store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token},
     task::MustFinish,
 };
 
@@ -28,7 +35,7 @@ const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
 
 /// A caller that wants to run a key.
 pub(crate) struct Claimant {
-    pub(super) engine: Arc<Engine>,
+    runs: Arc<Runs>,
     pub(crate) id: RecordId,
     pub(super) claim: Claim,
     /// The attempt of its run, or 0 while it has none.
@@ -51,45 +58,12 @@ pub(crate) trait Recognize: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> 
 
 impl<F: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
 
-/// How a run starts.
-pub(super) enum Start {
-    /// The record is ours. Do the work, then end the run.
-    Run(Run),
-    /// The store is unavailable. Do the work without protection.
-    Unprotected,
-    /// A layer around this one has claimed the record for the same request. Do the work, and leave the record to that
-    /// layer.
-    Nested,
-    /// Do nothing, and send this reply.
-    Reply(Reply),
-}
-
-/// What the result of a claim means.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
-    Run { attempt: u32 },
-    Replay(StoredResponse),
-    Refuse(Rejection),
-    Contend(Contender),
-}
-
-/// The other run that has the record.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Contender {
-    /// An owner whose work is running. Claim again after it has ended.
-    Owner(Token),
-    /// An interrupted run. The next claim may take over its record.
-    Abandoned(Token),
-    /// Another run took over our claim before we knew that it had succeeded. The next claim shows which run it is.
-    Successor,
-}
-
 impl Claimant {
     /// The fingerprint distinguishes its work from other work with the same key.
-    pub(crate) fn new(engine: &Arc<Engine>, id: RecordId, fingerprint: Fingerprint, must_finish: MustFinish) -> Self {
-        let (engine, claim) = (Arc::clone(engine), Claim::new(Token::random(), fingerprint, engine.policy.lease()));
+    pub(crate) fn new(runs: &Arc<Runs>, id: RecordId, fingerprint: Fingerprint, must_finish: MustFinish) -> Self {
+        let (runs, claim) = (Arc::clone(runs), Claim::new(Token::random(), fingerprint, runs.policy.lease()));
         Self {
-            engine,
+            runs,
             id,
             claim,
             attempt: 0,
@@ -108,8 +82,31 @@ impl Claimant {
 
     /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
     /// this one for the same request, if there is one.
-    pub(super) async fn start(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
-        self.engine.keep_tasks_running();
+    // Each request allocates this future, so rare parts are boxed, here and in what it calls. See `guard`.
+    pub(crate) async fn start(
+        &mut self,
+        outer: Option<Token>,
+        recognize: &dyn Recognize,
+        encode: &Encode<'_>,
+    ) -> Start {
+        let start = match self.contend(outer, recognize).await {
+            Start::Run(run) if self.attempt > 1 => Box::pin(run.resume(self.idle_secs, encode)).await,
+            start => start,
+        };
+        let Start::Run(mut run) = start else { return start };
+        if run.prepare_transaction().is_ok() {
+            return Start::Run(run);
+        }
+        let _ = Box::pin(run.end(Report::nothing_done())).await;
+        refusal(Rejection::StoreUnavailable)
+    }
+
+    /// Returns what work without a record sees.
+    pub(crate) fn unprotected(&self) -> Attempt {
+        Attempt::unprotected(&self.id, self.claim.fingerprint)
+    }
+
+    async fn contend(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
         let (mut deadline, mut takeovers, mut place) = (None, 0, Place::default());
         let start = loop {
             let contender = match self.claim(outer, recognize).await {
@@ -120,7 +117,7 @@ impl Claimant {
                 Ok(Start::Unprotected) => return Start::Unprotected,
                 Ok(start) => break start,
                 // Another run was faster, and the next search shows what it has left.
-                Err(_) if self.engine.policy.is_recovering => break refusal(Rejection::InFlight),
+                Err(_) if self.runs.policy.is_recovering => break refusal(Rejection::InFlight),
                 Err(contender) => contender,
             };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
@@ -134,7 +131,7 @@ impl Claimant {
                 Contender::Owner(token) => {
                     self.execution = None;
                     self.must_finish.set(false);
-                    if deadline <= Instant::now() || !place.enter(&self.engine) {
+                    if deadline <= Instant::now() || !place.enter(&self.runs.waiters, self.runs.policy.max_waiters) {
                         break refusal(Rejection::InFlight);
                     }
                     if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
@@ -143,14 +140,24 @@ impl Claimant {
                 }
             }
         };
-        place.leave(&start);
+        place.leave(if let Start::Reply(Reply::Stored(response)) = &start { Some(response) } else { None });
         self.execution = None;
         start
     }
 
+    /// Waits until it is worth claiming again. Returns the response if another retry has found it meanwhile.
+    async fn wait(&self, place: &mut Place, owner: Token, deadline: Instant) -> Option<StoredResponse> {
+        let request = (self.id.clone(), self.claim.fingerprint);
+        if let ControlFlow::Break(found) = place.queue_up(&self.runs.waiters, request, deadline).await {
+            return found;
+        }
+        self.runs.wait_for(&self.id, owner, deadline).await;
+        None
+    }
+
     fn longest_wait(&self, contender: &Contender) -> Duration {
-        let is_local = |owner| self.engine.executions.find(&self.id, owner).is_some_and(|run| run.is_running());
-        match (self.engine.policy.wait, contender) {
+        let is_local = |owner| self.runs.executions.find(&self.id, owner).is_some_and(|run| run.is_running());
+        match (self.runs.policy.wait, contender) {
             (Some(wait), _) => wait,
             (None, Contender::Owner(owner)) if self.waits_for_lease && !is_local(*owner) => {
                 self.owner_lease().min(LONGEST_LEASE_WAIT)
@@ -165,7 +172,7 @@ impl Claimant {
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
         self.must_finish.set(true);
         let sent = Instant::now();
-        let claimed = match self.engine.with_timeout("claim", self.engine.store.claim(&self.id, &self.claim)).await {
+        let claimed = match self.runs.with_timeout("claim", self.runs.store.claim(&self.id, &self.claim)).await {
             Ok(Claimed::Existing(record)) if Some(record.token) == outer => {
                 self.must_finish.set(false);
                 observe::set_outcome(Outcome::Nested);
@@ -175,7 +182,7 @@ impl Claimant {
             Ok(acquired) => acquired,
             Err(error) => return Ok(self.failed(error)),
         };
-        self.attempt = match decide(claimed, &self.claim, &self.engine.policy) {
+        self.attempt = match decide(claimed, &self.claim, &self.runs.policy) {
             Decision::Run { attempt } => attempt,
             Decision::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
             Decision::Refuse(rejection) => return Ok(refusal(rejection)),
@@ -194,9 +201,9 @@ impl Claimant {
         // If this process is still running the key, only a renewal failed, or a retry that ran nothing took over the record.
         if matches!(record.state, State::Abandoned { .. })
             && record.token != self.claim.token
-            && let Some(token) = self.engine.executions.local_owner(&self.id, record.token)
+            && let Some(token) = self.runs.executions.local_owner(&self.id, record.token)
         {
-            (record.token, record.state) = (token, State::InFlight { lease_left: self.engine.policy.lease });
+            (record.token, record.state) = (token, State::InFlight { lease_left: self.runs.policy.lease });
         }
         match record.state {
             State::InFlight { lease_left } => self.owner_lease_secs = whole_secs(lease_left),
@@ -208,9 +215,9 @@ impl Claimant {
 
     /// Starts to renew the lease after a successful claim, and takes one of the turns for runs.
     async fn hold(&mut self, mut since: Instant) -> Result<Start, Contender> {
-        if since.elapsed() >= self.claim.lease.term / leases::RENEWALS_PER_LEASE {
+        if since.elapsed() >= self.claim.lease.term / RENEWALS_PER_LEASE {
             // The lease may have ended in the meantime.
-            since = match Box::pin(self.engine.confirm(&self.id, self.claim.token)).await {
+            since = match Box::pin(self.runs.confirm(&self.id, self.claim.token)).await {
                 Ok(confirmed) => confirmed.ok_or(Contender::Successor)?,
                 Err(error) => return Ok(self.failed(error)),
             };
@@ -221,7 +228,7 @@ impl Claimant {
         let ownership = self.ownership(Some(since));
         match self.execution().register(&ownership) {
             Registered::Added => {}
-            Registered::NeedsRenewer(task) => Box::pin(leases::start(&self.engine, task)).await,
+            Registered::NeedsRenewer(task) => Box::pin(leases::start(&self.runs, task)).await,
             Registered::AlreadyRunning(live) => return Err(Box::pin(self.give_back(live)).await),
         }
         observe::claimed(&self.id, self.attempt);
@@ -237,7 +244,7 @@ impl Claimant {
     /// Returns the record to a run of this process. The store lost it, or it expired while this process was paused.
     async fn give_back(&self, live: Arc<Ownership>) -> Contender {
         // If something fails here, the next renewal of the run repeats it.
-        if let Ok(Fenced::Applied) = self.engine.write(&self.id, &self.claim, &Ending::Abandon, None).await {
+        if let Ok(Fenced::Applied) = self.runs.write(&self.id, &self.claim, &Ending::Abandon, None).await {
             // Nothing ran under this claim, whether it was for the same request or for another one. With a later
             // attempt, others ran before.
             let _ = live.recover((self.attempt == 1).then_some(self.claim.token)).await;
@@ -250,7 +257,7 @@ impl Claimant {
         if let Some(execution) = self.execution.take_if(|_| error.is_unavailable()) {
             self.ownership(None).undo_failed_claim(execution);
         }
-        let rejection = match self.engine.policy.outage {
+        let rejection = match self.runs.policy.outage {
             _ if error.is_damaged() => Rejection::RecordDamaged,
             // This is no outage, and every retry would run unprotected too.
             _ if error.is_rejected() => Rejection::StoreRejected,
@@ -266,16 +273,16 @@ impl Claimant {
     }
 
     fn ownership(&self, since: Option<Instant>) -> Arc<Ownership> {
-        Arc::new(Ownership::new(&self.engine, self.id.clone(), self.claim.clone(), self.attempt, since))
+        Arc::new(Ownership::new(&self.runs.engine, self.id.clone(), self.claim.clone(), self.attempt, since))
     }
 
     fn execution(&mut self) -> &mut Execution {
-        self.execution.get_or_insert_with(|| self.engine.executions.enter())
+        self.execution.get_or_insert_with(|| self.runs.executions.enter())
     }
 
     /// Takes one of the turns for runs. Returns `false` if there is none left.
     pub(super) fn try_acquire_permit(&mut self) -> bool {
-        let Some(permits) = self.engine.policy.max_runs.clone() else { return true };
+        let Some(permits) = self.runs.policy.max_runs.clone() else { return true };
         let permit = &mut self.execution().permit;
         if permit.is_none() {
             *permit = permits.try_acquire_owned().ok();
@@ -290,51 +297,4 @@ pub(super) fn whole_secs(time: Duration) -> u32 {
 
 fn refusal(rejection: Rejection) -> Start {
     Start::Reply(rejection.into())
-}
-
-/// The fingerprint is compared before the state, so a mismatch is a mismatch in every state. Uses no clock and no store.
-pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision {
-    let Record { token, fingerprint, attempt, state, steps } = match claimed {
-        Claimed::Acquired { attempt } => return Decision::Run { attempt },
-        Claimed::Existing(record) => record,
-    };
-    let is_own = token == own.token;
-    match state {
-        _ if fingerprint != own.fingerprint => Decision::Refuse(Rejection::Mismatch),
-        // The claim succeeded, but its reply was lost.
-        State::InFlight { .. } if is_own => Decision::Run { attempt },
-        State::InFlight { .. } => Decision::Contend(Contender::Owner(token)),
-        // The handler could book what the recovery has begun to refund.
-        State::Abandoned { .. } if Owner::is_recovering(steps.as_ref()) => Decision::Refuse(Rejection::InFlight),
-        State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
-            Decision::Refuse(Rejection::OutcomeUnknown)
-        }
-        State::Abandoned { .. } => Decision::Contend(Contender::Abandoned(token)),
-        // The wrapper that decrypts it is missing.
-        State::Completed(response) if response.is_sealed() => Decision::Refuse(Rejection::RecordDamaged),
-        State::Completed(response) if response.is_replayable() => Decision::Replay(response),
-        State::Completed(response) => Decision::Refuse(Rejection::NotReplayable { status: response.status() }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The records of other runs are tested over HTTP.
-    #[test]
-    fn a_claim_whose_response_got_lost_is_recognized_by_its_token() {
-        for abandoned in [OnAbandoned::Rerun, OnAbandoned::Refuse] {
-            let policy = Policy { abandoned, ..Policy::default() };
-            let own = Claim::new(Token::random(), Fingerprint::from_bytes([1; 32]), policy.lease());
-            let decided = |state| {
-                let record = Record::new(own.token, own.fingerprint, 3, state);
-                decide(Claimed::Existing(record), &own, &policy)
-            };
-            let in_flight = State::InFlight { lease_left: Duration::from_secs(9) };
-            assert_eq!(decided(in_flight), Decision::Run { attempt: 3 });
-            let abandoned = State::Abandoned { since: Duration::ZERO };
-            assert_eq!(decided(abandoned), Decision::Contend(Contender::Abandoned(own.token)));
-        }
-    }
 }

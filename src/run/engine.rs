@@ -1,19 +1,17 @@
-//! What the runs of one layer share in this process: the store, the policy and the list of executions.
+//! The store as the runs of one layer call it: under their policy, and with a time limit for each call.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
 };
 
-use tokio::{sync::Semaphore, time::sleep};
-
-use super::{Executions, OnAbandoned, Policy, recovery::Search};
+use super::{ending::Ending, policy::Policy};
 use crate::{
-    observe,
-    purge::Purge,
+    observe::Throttle,
     response::StoredResponse,
-    store::{Store, StoreError, TransactionalStore},
-    task::Background,
+    store::{Claim, Fenced, Lease, Record, RecordId, Store, StoreError, Token, TransactionalStore},
     timeout::with_timeout,
 };
 
@@ -24,115 +22,101 @@ pub(super) const BACKLOG: usize = 1024;
 /// How many failed claims may wait to be freed. Each takes a task, but does not keep its request.
 const FAILED_CLAIMS: usize = 64 * BACKLOG;
 
-/// How long the search of an unused engine waits at most.
-const LONGEST_STANDBY: Duration = Duration::from_secs(60);
+/// A lease is renewed after this fraction of it: one third.
+pub(super) const RENEWALS_PER_LEASE: u32 = 3;
 
-/// What the runs of one layer and its clones share.
+/// The pause before a failed call is repeated for the first time.
+pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+/// What each run needs. Clones share everything except the policy.
 #[derive(Debug, Clone)]
 pub(crate) struct Engine {
     pub(crate) store: Arc<dyn Store>,
     /// The same store, if the writes of the work commit together with the completion.
     pub(crate) transactions: Option<Arc<dyn TransactionalStore>>,
     pub(crate) policy: Policy,
-    pub(crate) executions: Arc<Executions>,
     pub(super) backlog: Arc<Semaphore>,
     pub(super) failed_claims: Arc<Semaphore>,
     pub(super) freeing: Arc<Semaphore>,
-    /// How often its options were changed, so it is higher than that of each engine that it was made from.
-    pub(super) revision: u64,
-    purge: Option<Arc<Background>>,
-    search: Option<Arc<Search>>,
-    /// Set once the search knows this engine. A copy for a single run inherits that, so it is never added.
-    joined_search: OnceLock<()>,
-    /// The timer that starts the search if nothing uses this engine.
-    standby: Arc<Background>,
+    /// The warning about work that is saved within a transaction.
+    pub(super) in_transaction: Arc<Throttle>,
 }
 
 impl Engine {
     pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
-        observe::describe();
-        let room = |places| Arc::new(Semaphore::new(places));
+        let [backlog, failed_claims, freeing] =
+            [BACKLOG, FAILED_CLAIMS, BACKLOG].map(|places| Arc::new(Semaphore::new(places)));
         Self {
             store,
             transactions,
             policy: Policy::default(),
-            executions: Arc::default(),
-            backlog: room(BACKLOG),
-            failed_claims: room(FAILED_CLAIMS),
-            freeing: room(BACKLOG),
-            revision: 0,
-            purge: None,
-            search: None,
-            joined_search: OnceLock::new(),
-            standby: Arc::default(),
+            backlog,
+            failed_claims,
+            freeing,
+            in_transaction: Arc::default(),
         }
     }
 
-    /// Returns an engine with these rules. It shares the store and the runs with this one, and each background task that
-    /// both have.
-    pub(crate) fn with_policy(&self, policy: Policy) -> Arc<Self> {
-        let can_search = self.store.as_inspect().is_some();
-        if policy.searches && !self.policy.searches && !can_search {
-            observe::emit(&observe::Event::UnlistedStore);
-        }
-        if policy.expects_durable_store && !self.policy.expects_durable_store && self.store.is_in_memory() {
-            observe::emit(&observe::Event::ForgetfulStore);
-        }
-        let engine = Arc::new(Self {
-            revision: self.revision + 1,
-            purge: policy.purges.then(|| self.purge.clone().unwrap_or_default()),
-            search: (policy.searches && can_search).then(|| self.search.clone().unwrap_or_default()),
-            joined_search: OnceLock::new(),
-            standby: Arc::default(),
-            policy,
-            ..self.clone()
-        });
-        if engine.search.is_some() && engine.policy.searches_unused {
-            engine.stand_by();
-        }
-        engine
-    }
-
-    /// Starts the search after a while, because no work may come after a crash. What that crash has left is not due any
-    /// sooner. An engine that the next setter replaces drops its timer, so no recovery runs under unfinished options.
-    fn stand_by(self: &Arc<Self>) {
-        let pause = self.policy.lease.min(self.policy.recover_after).min(LONGEST_STANDBY);
-        let engine = Arc::downgrade(self);
-        self.standby.keep_running(|| async move {
-            sleep(pause).await;
-            if let Some(engine) = engine.upgrade() {
-                engine.keep_searching();
+    /// Writes the ending of a claim. An abandoned record keeps its steps, unless there are new `steps`.
+    pub(super) fn write<'a>(
+        &'a self,
+        id: &'a RecordId,
+        claim: &Claim,
+        ending: &'a Ending,
+        steps: Option<StoredResponse>,
+    ) -> impl Future<Output = Result<Fenced, StoreError>> + use<'a> {
+        let (token, ended) = (claim.token, Lease { term: Duration::ZERO, ..claim.lease });
+        let (written, operation, call) = match ending {
+            Ending::Complete(response) => {
+                (Some(response), "complete", self.store.complete(id, token, response, self.policy.retention))
             }
-        });
+            Ending::Release => (None, "release", self.store.release(id, token)),
+            Ending::Abandon => {
+                (None, "renew", Box::pin(async move { self.store.renew(id, token, ended, steps.as_ref()).await }) as _)
+            }
+        };
+        self.with_write_timeout(written, operation, call)
     }
 
-    /// Returns an engine for runs that are not retries, so no rule for retries applies. It keeps half-done records as long
-    /// as this one, and shares everything else.
-    pub(crate) fn for_runs_without_retries(&self) -> Self {
-        let mut engine = self.clone();
-        (engine.policy.unsettled, engine.policy.abandoned) = (Some(self.policy.lease().unsettled), OnAbandoned::Rerun);
-        engine
+    pub(super) async fn look_up(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        self.with_timeout("lookup", self.store.lookup(id)).await
     }
 
-    /// Starts the purge and the search for half-done work, if there are any and they are not running.
-    pub(crate) fn keep_tasks_running(self: &Arc<Self>) {
-        if let Some(purge) = &self.purge {
-            purge.keep_running(|| Purge::new(Arc::clone(&self.store)).forever());
+    /// Renews a lease that may have ended, before any work is done under it. Returns the latest possible start of the
+    /// new lease, or `None` if the record is lost. If the store takes too long for such a lease, it is asked again, for
+    /// at most the time limit of one call.
+    pub(super) async fn confirm(&self, id: &RecordId, token: Token) -> Result<Option<Instant>, StoreError> {
+        let lease = self.policy.lease();
+        let begun = Instant::now();
+        loop {
+            let sent = Instant::now();
+            if self.with_timeout("renew", self.store.renew(id, token, lease, None)).await? == Fenced::Lost {
+                return Ok(None);
+            }
+            if sent.elapsed() < lease.term / RENEWALS_PER_LEASE {
+                return Ok(Some(sent));
+            }
+            if begun.elapsed() >= self.policy.store_timeout {
+                return Err(StoreError::unavailable("its responses take longer than the lease allows"));
+            }
         }
-        self.keep_searching();
     }
 
-    /// Does the same for an operator's command, which may be the only use of this engine.
-    pub(crate) fn started(self: &Arc<Self>) -> &Self {
-        self.keep_tasks_running();
-        self
-    }
-
-    fn keep_searching(self: &Arc<Self>) {
-        if let Some(search) = &self.search {
-            self.joined_search.get_or_init(|| search.add(self));
-            search.keep_running();
+    /// Returns the receipts of a record, or `None` if it no longer has this token.
+    pub(super) async fn receipts(
+        &self,
+        id: &RecordId,
+        token: Token,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        if !self.keeps_receipts().await? {
+            return Ok(Some(Vec::new()));
         }
+        self.with_timeout("lookup", self.store.receipts(id, token)).await
+    }
+
+    /// This is not observed as a store call, because a store nearly always knows it.
+    pub(super) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
     }
 
     /// Awaits a store call like [`with_timeout`], with the time limit of the policy.

@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Ownership, leases::Schedule, ownership::Stage, waiters::Waiters};
+use super::ownership::{Ownership, RunStage, Schedule};
 use crate::{
     observe,
     store::{RecordId, Token},
@@ -26,9 +26,6 @@ pub(crate) struct Executions {
     held: Mutex<Held>,
     live: AtomicUsize,
     idle: Notify,
-    pub(super) waiters: Waiters,
-    /// The warning about work that is saved within a transaction.
-    pub(super) in_transaction: observe::Throttle,
 }
 
 #[derive(Default)]
@@ -98,9 +95,9 @@ impl Executions {
         let is_owner = |run: &Arc<Ownership>| {
             let state = run.state();
             match state.stage {
-                Stage::Running => run.id == *id,
-                Stage::Freeing => state.claim.token == token,
-                Stage::Ended => false,
+                RunStage::Running => run.id == *id,
+                RunStage::Freeing => state.claim.token == token,
+                RunStage::Ended => false,
             }
         };
         self.lock().runs.find(id.table_hash, is_owner).map(|run| run.token())
@@ -188,7 +185,8 @@ mod tests {
         fingerprint::Fingerprint,
         key::{IdempotencyKey, Scope},
         run::{
-            Engine, Report,
+            ending::Report,
+            engine::Engine,
             ownership::{Noticed, Tenure},
         },
         store::Claim,

@@ -13,41 +13,38 @@ use std::{
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::{MutexGuard, Semaphore, oneshot},
+    sync::{Semaphore, oneshot},
     task::{JoinSet, yield_now},
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    Engine, Executions, Ownership, StepError,
-    ownership::{Stage, Tenure},
+    engine::RENEWALS_PER_LEASE,
+    executions::Executions,
+    ownership::{Ownership, RunStage, Schedule, Tenure},
+    runs::Runs,
+    step_error::StepError,
     writes::Reclaimed,
 };
 use crate::{
     observe::{self, Event},
-    store::{Claim, Fenced, RecordId, StoreError, Token},
+    store::{Claim, Fenced},
     task::RuntimeId,
 };
-
-/// The leases that one task renews: those of one runtime with one term.
-pub(super) type Schedule = (RuntimeId, Duration);
 
 /// The maximum number of renewals that start at the same time. A slow renewal passes its turn on, so if a part of the
 /// store hangs, the other leases are still renewed.
 const CONCURRENT: usize = 1024;
 
-/// A lease is renewed after this fraction of it: one third.
-pub(super) const RENEWALS_PER_LEASE: u32 = 3;
-
 /// Starts to renew the leases of this runtime's executions.
 ///
 /// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
 /// not polled would lose its key.
-pub(super) async fn start(engine: &Arc<Engine>, dropped: oneshot::Receiver<()>) {
+pub(super) async fn start(runs: &Runs, dropped: oneshot::Receiver<()>) {
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
-    let awake = has_workers.then(|| keep_awake(engine.policy.lease / (4 * RENEWALS_PER_LEASE)));
-    let schedule = (RuntimeId::current(), engine.policy.lease);
-    tokio::spawn(run(Arc::downgrade(&engine.executions), schedule, dropped, awake));
+    let awake = has_workers.then(|| keep_awake(runs.policy.lease / (4 * RENEWALS_PER_LEASE)));
+    let schedule = (RuntimeId::current(), runs.policy.lease);
+    tokio::spawn(run(Arc::downgrade(&runs.executions), schedule, dropped, awake));
     // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
     // would start the task.
     yield_now().await;
@@ -86,7 +83,7 @@ impl Ownership {
     async fn renew(self: Arc<Self>, permits: Arc<Semaphore>) {
         let permit = permits.acquire().await;
         let _renewing = self.renewing.lock().await;
-        if self.state().stage == Stage::Ended {
+        if self.state().stage == RunStage::Ended {
             return;
         }
         if self.state().slow_at.take_if(|at| *at <= Instant::now()).is_some() {
@@ -121,7 +118,7 @@ impl Ownership {
             Ok(Err(_)) | Err(_) => Some(soon),
         };
         let mut state = self.state();
-        state.renew_at = next.filter(|_| state.stage != Stage::Ended);
+        state.renew_at = next.filter(|_| state.stage != RunStage::Ended);
     }
 
     /// Takes the record back after a lost renewal. If the store fails, it counts as ours until the next renewal.
@@ -134,35 +131,6 @@ impl Ownership {
         match self.save_steps(|_| true).await {
             Err(StepError::Lost) => Reclaimed::Taken,
             Ok(()) | Err(_) => Reclaimed::Ours,
-        }
-    }
-
-    /// Waits for the renewal and the write of steps that are under way, and keeps further ones back. Waits for each at most
-    /// for the time limit of one call, because it may be on a runtime that is blocked.
-    pub(super) async fn hold_writes(&self) -> [Option<MutexGuard<'_, ()>>; 2] {
-        let longest = self.engine.policy.store_timeout;
-        [timeout(longest, self.renewing.lock()).await.ok(), timeout(longest, self.saving.lock()).await.ok()]
-    }
-}
-
-impl Engine {
-    /// Renews a lease that may have ended, before any work is done under it. Returns the latest possible start of the
-    /// new lease, or `None` if the record is lost. If the store takes too long for such a lease, it is asked again, for
-    /// at most the time limit of one call.
-    pub(super) async fn confirm(&self, id: &RecordId, token: Token) -> Result<Option<Instant>, StoreError> {
-        let lease = self.policy.lease();
-        let begun = Instant::now();
-        loop {
-            let sent = Instant::now();
-            if self.with_timeout("renew", self.store.renew(id, token, lease, None)).await? == Fenced::Lost {
-                return Ok(None);
-            }
-            if sent.elapsed() < lease.term / RENEWALS_PER_LEASE {
-                return Ok(Some(sent));
-            }
-            if begun.elapsed() >= self.policy.store_timeout {
-                return Err(StoreError::unavailable("its responses take longer than the lease allows"));
-            }
         }
     }
 }

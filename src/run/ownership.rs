@@ -7,15 +7,14 @@ use std::{
 };
 
 use tokio::{
-    sync::{Mutex as AsyncMutex, Semaphore},
-    time::Instant,
+    sync::{Mutex as AsyncMutex, MutexGuard as AsyncGuard, Semaphore},
+    time::{Instant, timeout},
 };
 
 use super::{
-    Ending, Engine, Meaning, Report,
-    ending::{self, ClientGets, Debt, Effects, Known},
-    leases::{RENEWALS_PER_LEASE, Schedule},
-    steps::{Journal, Role},
+    ending::{self, ClientGets, Debt, Effects, Ending, Known, Meaning, Report},
+    engine::{Engine, RENEWALS_PER_LEASE},
+    journal::{Journal, Role},
 };
 use crate::{
     observe::{self, Event},
@@ -26,6 +25,9 @@ use crate::{
 /// A run is unusually long after so many leases, but not before this time.
 const SLOW_LEASES: u32 = 4;
 const SHORTEST_SLOW: Duration = Duration::from_secs(60);
+
+/// The leases that one task renews: those of one runtime with one term.
+pub(super) type Schedule = (RuntimeId, Duration);
 
 /// What a run owns, from its claim to its last write.
 pub(crate) struct Ownership {
@@ -41,13 +43,13 @@ pub(crate) struct Ownership {
     /// Held during a renewal, and during a read or write of the steps. If both are needed, they are locked in this order.
     pub(super) renewing: AsyncMutex<()>,
     pub(super) saving: AsyncMutex<()>,
-    state: Mutex<State>,
+    state: Mutex<RunState>,
 }
 
-pub(super) struct State {
+pub(super) struct RunState {
     /// Contains the token, which every write carries. Only the resolution of a commit in doubt changes it.
     pub(super) claim: Claim,
-    pub(super) stage: Stage,
+    pub(super) stage: RunStage,
     pub(super) tenure: Tenure,
     pub(super) renew_at: Option<Instant>,
     /// Whether another run had the record in the meantime. That run may have taken effect.
@@ -64,7 +66,7 @@ pub(super) struct State {
 
 /// The progress of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum RunStage {
     /// The handler is running, or its response is being stored.
     Running,
     /// Nothing was executed under this claim, and the key is being freed.
@@ -103,7 +105,7 @@ pub(super) struct Noticed {
 }
 
 /// Access to the journal of a run. It locks the whole state.
-pub(super) struct JournalGuard<'a>(MutexGuard<'a, State>);
+pub(super) struct JournalGuard<'a>(MutexGuard<'a, RunState>);
 
 impl Ownership {
     /// `since` is when the lease began. Without it, the claim has failed but may exist in the store, and is being freed.
@@ -117,8 +119,8 @@ impl Ownership {
             monitor: engine.transactions.is_some().then(TransactionMonitor::default),
             renewing: AsyncMutex::default(),
             saving: AsyncMutex::default(),
-            state: Mutex::new(State {
-                stage: if since.is_some() { Stage::Running } else { Stage::Freeing },
+            state: Mutex::new(RunState {
+                stage: if since.is_some() { RunStage::Running } else { RunStage::Freeing },
                 tenure: since.map_or(Tenure::Unknown, Tenure::Since),
                 renew_at: since.map(|since| since + claim.lease.term / RENEWALS_PER_LEASE),
                 slow_at: since.map(|since| since + (claim.lease.term * SLOW_LEASES).max(SHORTEST_SLOW)),
@@ -132,7 +134,7 @@ impl Ownership {
     }
 
     // A panic cannot leave it in an inconsistent state, because no code of the user runs under the lock.
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, RunState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -142,7 +144,7 @@ impl Ownership {
         state.journal.get_or_insert_with(|| {
             let policy = &self.engine.policy;
             let role = if policy.tracks_half_done { Role::Handler } else { Role::Plain };
-            let owner = policy.recovery.as_ref().map(|own| Owner { name: own.owner.clone(), is_recovering: false });
+            let owner = policy.recovery.as_ref().map(|name| Owner { name: name.clone(), is_recovering: false });
             Box::new(Journal::new(if policy.is_recovering { Role::Recovery } else { role }, self.attempt > 1, owner))
         });
         JournalGuard(state)
@@ -157,7 +159,7 @@ impl Ownership {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.state().stage == Stage::Running
+        self.state().stage == RunStage::Running
     }
 
     /// Returns whether a transaction with a receipt may have committed without the work knowing it.
@@ -224,7 +226,7 @@ impl Ownership {
             // A stream may last for as long as its client listens.
             Ending::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
             // Another run of the key may begin as soon as the store allows it.
-            Ending::Release => state.stage = Stage::Freeing,
+            Ending::Release => state.stage = RunStage::Freeing,
             Ending::Abandon => state.stop(),
         }
         drop(state);
@@ -255,24 +257,31 @@ impl Ownership {
 
     /// Warns that this step, or this run itself, is saved although a transaction around it can undo its writes.
     pub(super) fn warn_of_transaction_around(&self, step: Option<&str>) {
-        self.engine.executions.in_transaction.emit(&Event::SavedInTransaction(&self.id, step));
+        self.engine.in_transaction.emit(&Event::SavedInTransaction(&self.id, step));
     }
 
     pub(super) fn has_begun_transaction(&self) -> bool {
         self.monitor.as_ref().is_some_and(TransactionMonitor::has_begun)
     }
 
+    /// Waits for the renewal and the write of steps that are under way, and keeps further ones back. Waits for each at most
+    /// for the time limit of one call, because it may be on a runtime that is blocked.
+    pub(super) async fn hold_writes(&self) -> [Option<AsyncGuard<'_, ()>>; 2] {
+        let longest = self.engine.policy.store_timeout;
+        [timeout(longest, self.renewing.lock()).await.ok(), timeout(longest, self.saving.lock()).await.ok()]
+    }
+
     /// Resolves when this run ends or loses its record. Returns `None` if that has already happened.
     pub(super) fn watch(&self) -> Option<impl Future<Output = ()> + use<>> {
         let mut state = self.state();
-        let is_awaited = state.stage != Stage::Ended && state.tenure != Tenure::Taken;
+        let is_awaited = state.stage != RunStage::Ended && state.tenure != Tenure::Taken;
         let waiters =
             is_awaited.then(|| Arc::clone(state.waiters.get_or_insert_with(|| Arc::new(Semaphore::new(0)))))?;
         Some(async move { drop(waiters.acquire().await) })
     }
 }
 
-impl State {
+impl RunState {
     /// Returns whether the lease is running, as far as this process knows.
     pub(super) fn has_lease(&self) -> bool {
         matches!(self.tenure, Tenure::Since(since) if since.elapsed() < self.claim.lease.term)
@@ -291,7 +300,7 @@ impl State {
 
     /// Ends the renewals, and lets no step begin.
     pub(super) fn stop(&mut self) {
-        (self.stage, self.renew_at) = (Stage::Ended, None);
+        (self.stage, self.renew_at) = (RunStage::Ended, None);
     }
 
     pub(super) fn wake_waiters(&mut self) {
@@ -302,7 +311,7 @@ impl State {
 }
 
 impl JournalGuard<'_> {
-    pub(super) fn state(&self) -> &State {
+    pub(super) fn state(&self) -> &RunState {
         &self.0
     }
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::Response;
 use tokio::sync::Semaphore;
 
-use super::Recovery;
 use crate::{
     key::{IdempotencyKey, Scope},
     store::{Lease, RecordId},
@@ -43,7 +42,8 @@ pub(crate) struct Policy {
     pub(crate) searches: bool,
     /// Whether that search begins even if the engine is never used.
     pub(crate) searches_unused: bool,
-    pub(crate) recovery: Option<Recovery>,
+    /// The mark of the records that the recovery function gets, if there is one.
+    pub(crate) recovery: Option<Arc<str>>,
     pub(crate) recover_after: Duration,
     pub(crate) repeat_steps_for: Duration,
     /// Whether an unfinished step that is older than that is refused. Otherwise it is repeated with a warning.

@@ -3,24 +3,24 @@
 //! A record is half done if it is abandoned and has a step or a receipt. A step that has only begun counts too, because it
 //! may have taken effect.
 
-mod search;
-
 use std::{
     pin::pin,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select};
-use http::Response;
 use tokio::time::{Instant, sleep_until};
 use tower::BoxError;
 
-pub(super) use self::search::Search;
 use super::{
-    Attempt, Claimant, Ending, Engine, Function, Meaning, OnOutage, Ownership, Recognize, Report, Run, Work,
-    claim::whole_secs, ownership::Tenure,
+    attempt::Attempt,
+    claim::{Claimant, whole_secs},
+    ending::{Ending, Meaning, Report},
+    ownership::{Ownership, Tenure},
+    policy::{Function, OnOutage},
+    running::{Run, Start},
+    runs::Runs,
 };
 use crate::{
     fingerprint::{Digest, Fingerprint},
@@ -37,7 +37,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
 const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 /// How long a client that has not come back in time may still come.
-const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub(super) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 type Recover = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxError>> + Send + Sync;
 
@@ -45,21 +45,30 @@ type Recover = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxE
 #[derive(Debug, Clone)]
 pub(crate) struct Recovery {
     /// Marks the steps of the records that the function gets.
-    pub(super) owner: Arc<str>,
+    pub(crate) owner: Arc<str>,
     function: Function<Recover>,
 }
 
+/// A layer or a `Once` as the search knows it.
+#[derive(Debug)]
+pub(super) struct Searched {
+    pub(super) runs: Arc<Runs>,
+    pub(super) recovery: Option<Recovery>,
+    /// How often its options were changed, so it is higher than that of each one that it was made from.
+    pub(super) revision: u64,
+}
+
 /// A half-done record whose turn for a recovery has come.
-struct Due {
-    engine: Weak<Engine>,
-    id: RecordId,
-    token: Token,
-    fingerprint: Fingerprint,
-    attempt: u32,
+pub(super) struct Due {
+    pub(super) owner: Weak<Searched>,
+    pub(super) id: RecordId,
+    pub(super) token: Token,
+    pub(super) fingerprint: Fingerprint,
+    pub(super) attempt: u32,
     /// How old the record was when it was found, and for how long it had been abandoned.
-    age: Duration,
-    since: Duration,
-    found_at: Instant,
+    pub(super) age: Duration,
+    pub(super) since: Duration,
+    pub(super) found_at: Instant,
 }
 
 impl Recovery {
@@ -72,10 +81,10 @@ impl Recovery {
     }
 }
 
-impl Engine {
+impl Searched {
     /// Returns whether a record has been abandoned for long enough. The record alone decides, so all instances agree.
-    fn is_due(&self, attempt: u32, since: Duration) -> bool {
-        let first = self.policy.recover_after;
+    pub(super) fn is_due(&self, attempt: u32, since: Duration) -> bool {
+        let first = self.runs.policy.recover_after;
         let pause = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
         since >= pause.min(LONGEST_PAUSE).max(first)
     }
@@ -83,40 +92,36 @@ impl Engine {
 
 impl Due {
     /// Takes over the record, unless another run is faster, and calls the user's function.
-    async fn recover(self) {
-        let Some(mut engine) = self.engine.upgrade().map(|engine| engine.for_runs_without_retries()) else { return };
-        let (policy, waited) = (&mut engine.policy, self.found_at.elapsed());
-        let Some(mut recovery) = policy.recovery.clone() else { return };
-        (policy.is_recovering, policy.outage, policy.record_age) = (true, OnOutage::Refuse, Some(self.age + waited));
-        policy.retention = policy.retention.max(LATE_RETRIES);
-        policy.run_timeout.get_or_insert(TIME_LIMIT);
-        let mut claimant = Claimant::new(&Arc::new(engine), self.id, self.fingerprint, MustFinish::default());
+    pub(super) async fn recover(self) {
+        let Some(owner) = self.owner.upgrade() else { return };
+        let (Some(recovery), waited) = (&owner.recovery, self.found_at.elapsed()) else { return };
+        let runs = owner.runs.without_retries(|policy| {
+            (policy.is_recovering, policy.outage, policy.record_age) =
+                (true, OnOutage::Refuse, Some(self.age + waited));
+            policy.retention = policy.retention.max(LATE_RETRIES);
+            policy.run_timeout.get_or_insert(TIME_LIMIT);
+        });
+        let mut claimant = Claimant::new(&runs, self.id, self.fingerprint, MustFinish::default());
         (claimant.claim.replaces, claimant.idle_secs) = (Some(self.token), whole_secs(self.since + waited));
         // If it has no turn, it leaves the record as it is.
         if claimant.try_acquire_permit() {
-            observe::request(async move {
-                observe::identified(&claimant.id);
-                claimant.perform(&mut recovery).await;
-            })
-            .await;
+            observe::request(recovery.perform(claimant)).await;
         }
     }
 }
 
-impl Work for Recovery {
-    fn identity(&self) -> (Option<Token>, impl Recognize) {
-        (None, |_, _| None)
+impl Recovery {
+    async fn perform(&self, mut claimant: Claimant) {
+        observe::identified(&claimant.id);
+        let start = claimant.start(None, &|_, _| None, &|response| StoredResponse::of(response)).await;
+        let Start::Run(mut run) = start else { return };
+        match run.work(self.call(&run)).await {
+            Ok(report) => drop(run.end(report).await),
+            Err(stopped) => drop(run.stop(stopped).await),
+        }
     }
 
-    fn encode(&self, _: &mut Response<Bytes>) -> StoredResponse {
-        unreachable!("a recovery asks no callback")
-    }
-
-    async fn run_unguarded(&mut self, _: Option<Attempt>) {
-        unreachable!("a recovery has no layer around it, and never runs during an outage")
-    }
-
-    async fn run(&mut self, run: &Run) -> Report {
+    async fn call(&self, run: &Run) -> Report {
         // The record was released or has expired since it was found, so the claim has created a new one.
         if run.ownership.attempt == 1 {
             return Report::nothing_done();

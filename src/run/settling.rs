@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Ending, Engine};
+use super::{ending::Ending, runs::Runs};
 use crate::{
     response::StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token},
@@ -37,7 +37,7 @@ impl From<Fenced> for Settled {
     }
 }
 
-impl Engine {
+impl Runs {
     /// Stores a response for an abandoned record.
     pub(crate) async fn settle(&self, id: &RecordId, stored: StoredResponse) -> Result<Settled, StoreError> {
         match self.abandoned(id).await? {

@@ -2,10 +2,10 @@
 
 use http::StatusCode;
 
-use super::engine::Engine;
+use super::runs::Runs;
 use crate::{
     response::StoredResponse,
-    store::{Record, RecordId, State, StoreError},
+    store::{RecordId, State, StoreError},
 };
 
 /// What became of a key, as [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
@@ -34,7 +34,7 @@ pub enum KeyStatus<T> {
     },
 }
 
-impl Engine {
+impl Runs {
     pub(crate) async fn status<T>(
         &self,
         id: &RecordId,
@@ -52,16 +52,5 @@ impl Engine {
             State::Completed(stored) if stored.is_replayable() => KeyStatus::Completed(decode(stored)?),
             State::Completed(stored) => KeyStatus::NotReplayable { status: stored.status() },
         })
-    }
-
-    /// Reads a record. It counts as in flight while its run continues in this process, because then only a renewal failed.
-    pub(super) async fn current_record(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        let mut record = self.look_up(id).await?;
-        if let Some(Record { token, state: state @ State::Abandoned { .. }, .. }) = &mut record
-            && self.executions.local_owner(id, *token).is_some()
-        {
-            *state = State::InFlight { lease_left: self.policy.lease };
-        }
-        Ok(record)
     }
 }

@@ -2,11 +2,6 @@
 
 mod attempt;
 mod call;
-mod error;
-mod journal;
 mod receipt;
-mod saving;
-mod state;
 
-pub use self::{error::StepError, receipt::Receipt};
-pub(super) use self::{journal::Journal, state::Role};
+pub use self::receipt::Receipt;

@@ -1,6 +1,7 @@
 //! What a run notices while its work is polled: the time limit, a deadlock, and writes in the transaction of another run.
 
 use std::{
+    any::Any,
     pin::Pin,
     sync::{
         Arc,
@@ -9,12 +10,14 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
+use futures_util::FutureExt;
 use pin_project_lite::pin_project;
 use tokio::time::{Sleep, sleep_until};
 
 use super::{
-    Ownership, Run,
     ending::Effects,
+    ownership::Ownership,
+    running::Run,
     watch::{Part, Watch},
 };
 use crate::{
@@ -23,9 +26,21 @@ use crate::{
         TransactionMonitor,
         monitor::{Stall, Use},
     },
+    task::Catch,
 };
 
+/// Why work has no result.
+pub(crate) enum Stopped {
+    TimedOut,
+    Panicked(Box<dyn Any + Send>),
+}
+
 impl Run {
+    /// Does the work. If it has no result, the caller has to [`stop`](Self::stop) the run.
+    pub(crate) fn work<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Stopped>> {
+        Catch { future: self.supervise(work) }.map(|caught| caught.map_err(Stopped::Panicked)?.ok_or(Stopped::TimedOut))
+    }
+
     /// Awaits a part of the work. Returns `None` if the run has taken too long, and the caller has to abandon it.
     pub(crate) fn supervise<F: Future>(&self, work: F) -> Supervised<'_, F> {
         let run = &*self.ownership;

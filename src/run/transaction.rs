@@ -8,19 +8,15 @@ use std::{
 
 use http::Extensions;
 
-use super::{Attempt, Ending, Reply, Report, Run, ownership::Noticed};
+use super::{
+    attempt::Attempt,
+    running::{Run, Transaction},
+};
 use crate::{
     observe::{self, Outcome},
-    reject::Rejection,
     response::StoredResponse,
-    store::{Committed, Fenced, Record, State, StoreError, StoreTransaction, monitor::WriteCheck},
+    store::{Committed, StoreError, monitor::WriteCheck},
 };
-
-/// The transaction of a run: the engine's side, and what the store has added for the work.
-pub(super) struct Transaction {
-    own: Box<dyn StoreTransaction>,
-    access: Extensions,
-}
 
 impl Run {
     /// Prepares the transaction if the layer is transactional. It begins when the work first uses it.
@@ -80,29 +76,6 @@ impl Run {
             observe::set_outcome(Outcome::Completed);
         }
         committed
-    }
-
-    /// Ends a run whose commit has not reported a success. Succeeds if the record shows that it has committed.
-    pub(super) async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
-        // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
-        // may have taken effect elsewhere.
-        self.ownership.decide(Report::interrupted(), Noticed::default());
-        let superseding = match self.write_last(Ending::Abandon, false).await {
-            Fenced::Applied => None,
-            Fenced::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {
-                Some(Record { token, state: State::Completed(_), .. }) if token == self.ownership.token() => {
-                    observe::set_outcome(Outcome::Completed);
-                    return Ok(());
-                }
-                record => {
-                    self.ownership.report_loss();
-                    let other = record.filter(|record| record.token != self.ownership.token());
-                    other.and_then(|record| self.ownership.reply_of(record))
-                }
-            },
-        };
-        // The response would claim that something was done, so it must not be sent.
-        Err(superseding.unwrap_or(Reply::Refused(Rejection::NotCommitted, cause)))
     }
 
     /// Rolls back the transaction of the work, if there is an open one.

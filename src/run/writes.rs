@@ -5,22 +5,24 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Ending, Engine, Execution, OnAbandoned, Ownership, Reply, Run,
-    claim::{Decision, decide},
-    ownership::Stage,
-    steps::Journal,
+    decision::{Decision, Reply, decide},
+    ending::Ending,
+    engine::FIRST_PAUSE,
+    executions::Execution,
+    journal::Journal,
+    ownership::{Ownership, RunStage},
+    policy::OnAbandoned,
+    step_error::Failure,
 };
 use crate::{
     observe::{self, Event, Outcome},
     reject::Rejection,
-    response::StoredResponse,
     store::{
-        Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token,
+        Claimed, Fenced, Record, State, StoreError, Token,
         steps::{Owner, decode},
     },
 };
 
-pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// How many more times to look for a failed claim, each time after the time limit for a store call.
@@ -34,55 +36,6 @@ pub(super) enum Reclaimed {
     Taken,
     /// The key has a response, or was freed and used for another request.
     Over,
-}
-
-impl Run {
-    /// Writes the ending, and returns whether another run has the record. If the store fails, the write is retried in the
-    /// background, and the execution continues there. Only the lease of work that was interrupted is left to run out.
-    ///
-    /// At most [`BACKLOG`](super::engine::BACKLOG) complete responses wait for the store. For further ones, and for a
-    /// response that the store rejects, only the fact is stored that there was a response.
-    pub(super) async fn write_last(&mut self, mut ending: Ending, is_interrupted: bool) -> Fenced {
-        let run = &*self.ownership;
-        if let Ending::Abandon = ending {
-            Box::pin(run.prepare_abandoning()).await;
-        }
-        let mut written = run.write(&ending).await;
-        let mut fenced = *written.as_ref().unwrap_or(&Fenced::Applied);
-        if fenced == Fenced::Lost && !matches!(ending, Ending::Release) {
-            written = Box::pin(run.write_again(&ending)).await;
-            // From now on, another run may have the key, and its response takes precedence.
-            fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
-        }
-        let mut execution = self.execution.take();
-        let outcome = match (&ending, written) {
-            (Ending::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
-            (Ending::Complete(_), Ok(_)) => Outcome::Completed,
-            (Ending::Abandon, _) if is_interrupted => Outcome::Abandoned,
-            (_, Ok(_)) => Outcome::Released,
-            (_, Err(error)) => {
-                let permit = Arc::clone(&run.engine.backlog).try_acquire_owned().ok();
-                if error.is_rejected() || permit.is_none() {
-                    ending.reduce();
-                }
-                // The run is over, so another one may have its turn.
-                execution.iter_mut().for_each(|execution| execution.permit = None);
-                let (run, pending) =
-                    (Arc::clone(&self.ownership), (fenced == Fenced::Applied).then(observe::Level::pending));
-                tokio::spawn(async move {
-                    // When a drain ends with this execution, the gauge must be at 0.
-                    let _until_then = (pending, execution, permit);
-                    sleep(FIRST_PAUSE).await;
-                    if run.retry(ending, run.engine.policy.retention).await.is_none() {
-                        observe::emit(&Event::GivenUp(&run.id));
-                    }
-                });
-                if fenced == Fenced::Applied { Outcome::Pending } else { Outcome::Superseded }
-            }
-        };
-        observe::ran(&run.id, run.attempt, outcome);
-        fenced
-    }
 }
 
 impl Ownership {
@@ -111,6 +64,33 @@ impl Ownership {
                 sleep(policy.store_timeout).await;
             }
         });
+    }
+
+    /// Writes the steps and renews the lease, if that is still needed when it is this write's turn. Takes back a lost
+    /// record if it can. Repeats this for at most the time limit of one call.
+    pub(super) async fn save_steps(&self, is_needed: impl FnOnce(&Journal) -> bool) -> Result<(), Failure> {
+        let _saving = self.saving.lock().await;
+        if !is_needed(&self.journal()) {
+            return Ok(());
+        }
+        let (begun, mut is_recovered) = (Instant::now(), false);
+        // The run may end in the meantime.
+        while self.is_running() {
+            match self.write_steps().await {
+                Ok(Fenced::Applied) => return Ok(()),
+                Ok(Fenced::Lost) if is_recovered => break,
+                Ok(Fenced::Lost) => match self.recover(None).await.map_err(Failure::Store)? {
+                    Reclaimed::Ours => is_recovered = true,
+                    Reclaimed::Taken | Reclaimed::Over => break,
+                },
+                Err(error) if error.is_rejected() && self.journal().shrink() => {}
+                Err(error) if !error.is_rejected() && begun.elapsed() < self.engine.policy.store_timeout => {
+                    sleep(FIRST_PAUSE).await;
+                }
+                Err(error) => return Err(Failure::Store(error)),
+            }
+        }
+        Err(Failure::Lost)
     }
 
     /// Takes back the record of a run that continues, so that no other run begins beside it. `replaces` is a claim under
@@ -157,7 +137,7 @@ impl Ownership {
         Some(reply)
     }
 
-    fn write<'a>(&'a self, ending: &'a Ending) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
+    pub(super) fn write<'a>(&'a self, ending: &'a Ending) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
         let (mut claim, mut steps) = (self.claim(), None);
         if let Ending::Abandon = ending {
             steps = self.final_steps();
@@ -169,7 +149,7 @@ impl Ownership {
         self.engine.write(&self.id, &claim, ending, steps)
     }
 
-    async fn prepare_abandoning(&self) {
+    pub(super) async fn prepare_abandoning(&self) {
         // A renewal that is under way could revive the lease.
         drop(self.hold_writes().await);
         self.save_shared_steps().await;
@@ -177,7 +157,7 @@ impl Ownership {
 
     /// Ends a run that has lost its record, if it can get the record back. If the record is gone, the next run still has
     /// to learn of this one.
-    async fn write_again(&self, ending: &Ending) -> Result<Fenced, StoreError> {
+    pub(super) async fn write_again(&self, ending: &Ending) -> Result<Fenced, StoreError> {
         let has_response = matches!(ending, Ending::Complete(_));
         if !has_response && self.could_erase_steps() {
             return Ok(Fenced::Lost);
@@ -250,14 +230,14 @@ impl Ownership {
     fn share(&self) -> bool {
         let mut state = self.state();
         let is_unsafe = |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write();
-        let may_share = state.stage != Stage::Freeing && !state.journal.as_deref().is_some_and(is_unsafe);
+        let may_share = state.stage != RunStage::Freeing && !state.journal.as_deref().is_some_and(is_unsafe);
         state.is_shared |= may_share;
         may_share
     }
 
     /// Retries a write until the store accepts it, for at most `longest`. Returns its result, or `None` if the store
     /// never responded.
-    async fn retry(&self, mut ending: Ending, longest: Duration) -> Option<Fenced> {
+    pub(super) async fn retry(&self, mut ending: Ending, longest: Duration) -> Option<Fenced> {
         let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
         loop {
             let permit = match ending {
@@ -282,32 +262,5 @@ impl Ownership {
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
-    }
-}
-
-impl Engine {
-    /// Writes the ending of a claim. An abandoned record keeps its steps, unless there are new `steps`.
-    pub(super) fn write<'a>(
-        &'a self,
-        id: &'a RecordId,
-        claim: &Claim,
-        ending: &'a Ending,
-        steps: Option<StoredResponse>,
-    ) -> impl Future<Output = Result<Fenced, StoreError>> + use<'a> {
-        let (token, ended) = (claim.token, Lease { term: Duration::ZERO, ..claim.lease });
-        let (written, operation, call) = match ending {
-            Ending::Complete(response) => {
-                (Some(response), "complete", self.store.complete(id, token, response, self.policy.retention))
-            }
-            Ending::Release => (None, "release", self.store.release(id, token)),
-            Ending::Abandon => {
-                (None, "renew", Box::pin(async move { self.store.renew(id, token, ended, steps.as_ref()).await }) as _)
-            }
-        };
-        self.with_write_timeout(written, operation, call)
-    }
-
-    pub(super) async fn look_up(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.with_timeout("lookup", self.store.lookup(id)).await
     }
 }

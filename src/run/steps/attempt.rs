@@ -4,10 +4,10 @@ use std::convert::Infallible;
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
-use super::{call::Call, error::StepError};
+use super::call::Call;
 use crate::{
     fingerprint::Digest,
-    run::{Attempt, watch::Part},
+    run::{attempt::Attempt, step_error::StepError, watch::Part},
     store::StoredStep,
 };
 
@@ -67,13 +67,17 @@ impl Attempt {
     /// path after a failure, such as a second gateway, return the failure as an `Ok` value. The next attempt then takes
     /// the same path.
     ///
+    /// With [`recommended`](crate::IdempotencyLayer::recommended) or [`recover`](crate::IdempotencyLayer::recover), a
+    /// step counts as soon as it has begun, and each later attempt has to [come back to it](crate::guide::gateways).
+    ///
     /// # Transactions
     ///
     /// A step that uses the [transaction](Self::transaction) of the run counts as finished only if the transaction
     /// commits. Otherwise it runs again. So call a gateway in one step, and write in another or outside of steps.
     ///
     /// A step uses the transaction if it calls `begin` or borrows the guard (`&mut *tx`), or if a spawned task does so
-    /// meanwhile. **A connection that you borrowed before the step is not noticed**, so pass the guard into the step.
+    /// meanwhile. A write through a connection that you borrowed before the step is not noticed, so pass the guard into
+    /// the step. The layer logs a warning for each step that could have made such a write.
     ///
     /// A [receipt](Self::commit_once) or a nested `Once` must not use the transaction, because a retry would skip it
     /// even if its writes had been rolled back. If one does, it fails, and the transaction does not commit.
@@ -87,7 +91,8 @@ impl Attempt {
     /// if that is higher. If a result breaks one of these rules, its step counts as finished but returns
     /// [`StepError::BadResult`].
     ///
-    /// Each step costs one write to the store, and each attempt after the first costs one read. Each write contains all
+    /// Each step costs one write to the store, or two with `recommended` or `recover`. Each attempt after the first costs
+    /// one read. Each write contains all
     /// results of the run, so keep them short, and see [`max_steps`](crate::IdempotencyLayer::max_steps). Results are
     /// stored until the run has a response, and after an interruption for the
     /// [retention](crate::IdempotencyLayer::retention).
@@ -155,7 +160,7 @@ impl Attempt {
     }
 
     /// Declares that this attempt leaves out a [`step`](Self::step) on purpose. Without this call, the next new step
-    /// would fail, because it could be the same step under another name. If the step has finished, it stays finished.
+    /// would fail, because it could be the same step under another name, and no error would be final. If the step has finished, it stays finished.
     pub fn skip_step(&self, name: &str) {
         if let Some(run) = &self.run {
             run.journal().skip(name);
@@ -165,8 +170,8 @@ impl Attempt {
     /// Returns the steps and receipts of all attempts so far, in the order in which they began. It runs none of them. A
     /// [recovery](crate::IdempotencyLayer::recover) learns from this what is left to do.
     ///
-    /// A step is saved when it finishes. So after a crash, the step that follows the listed ones may have taken effect
-    /// too.
+    /// Without `recommended` or `recover`, a step is saved only when it finishes. So after a crash, the step that follows
+    /// the listed ones may have taken effect too.
     ///
     /// # Errors
     ///

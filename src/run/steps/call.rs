@@ -5,17 +5,16 @@ use std::{iter::successors, sync::Arc, time::Duration};
 use serde_core::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    error::{Failure, StepError},
-    journal::{Called, Circumstances, Journal, Next},
-    saving::unconfirmed,
-};
 use crate::{
     observe::{self, Event},
     run::{
-        Attempt, Encoded, Ownership,
+        attempt::Attempt,
         clock::now,
-        ownership::Stage,
+        journal::{Called, Circumstances, Journal, Next},
+        ownership::{Ownership, RunStage},
+        result::Encoded,
+        saving::unconfirmed,
+        step_error::{Failure, StepError},
         watch::{Part, Watch},
     },
     store::{
@@ -177,7 +176,7 @@ impl<'a> Call<'a> {
             let (next, is_owner) = {
                 let mut journal = run.journal();
                 let state = journal.state();
-                if state.stage != Stage::Running {
+                if state.stage != RunStage::Running {
                     return Err(Failure::Lost);
                 }
                 // Otherwise another run may have finished this step.

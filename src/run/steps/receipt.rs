@@ -9,14 +9,17 @@ use std::{
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
-use super::{
-    call::Call,
-    error::{Failure, StepError},
-    journal::Journal,
-};
+use super::call::Call;
 use crate::{
     observe::{self, Event},
-    run::{Attempt, Function, ownership::Stage, watch::Part},
+    run::{
+        attempt::Attempt,
+        journal::Journal,
+        ownership::RunStage,
+        policy::Function,
+        step_error::{Failure, StepError},
+        watch::Part,
+    },
     store::{ReceiptStatement, StoreError, TransactionMonitor, monitor::Use},
 };
 
@@ -206,7 +209,7 @@ impl<T: Serialize + DeserializeOwned> Receipt<T> {
                 *issue = Issue::Issued;
                 let mut journal = call.run.journal();
                 // Another thread may have ended the run in the meantime.
-                if journal.state().stage == Stage::Running {
+                if journal.state().stage == RunStage::Running {
                     journal.expect_commit(&self.name);
                     return statement;
                 }

@@ -15,10 +15,13 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Due, LATE_RETRIES};
+use super::{
+    policy::UNTIL_FINISHED,
+    recovery::{Due, LATE_RETRIES, Searched},
+    runs::Runs,
+};
 use crate::{
     observe::{self, Event, HalfDone, HalfDoneGauges},
-    run::{Engine, policy::UNTIL_FINISHED},
     store::{
         Cursor, Filter, Lease, Record, RecordId, State, StoreError, StoredStep, Summary,
         steps::{Owner, decode},
@@ -48,7 +51,7 @@ const REMINDER: Duration = Duration::from_secs(60 * 60);
 
 /// One search for a layer and all that were made from it. It ends when this is dropped.
 #[derive(Debug, Default)]
-pub(in crate::run) struct Search {
+pub(super) struct Search {
     engines: Arc<Engines>,
     task: Background,
 }
@@ -56,7 +59,7 @@ pub(in crate::run) struct Search {
 /// The engines that share a search. Each can have options and a function of its own.
 #[derive(Debug, Default)]
 struct Engines {
-    list: Mutex<Vec<Weak<Engine>>>,
+    list: Mutex<Vec<Weak<Searched>>>,
     /// Ends the pause of the search, which may have passed over the records of that owner.
     has_new_owner: Notify,
 }
@@ -74,8 +77,8 @@ struct Searcher {
 }
 
 impl Search {
-    pub(in crate::run) fn add(&self, engine: &Arc<Engine>) {
-        let is_new = engine.policy.recovery.as_ref().is_some_and(|own| self.engines.owning(&own.owner).is_none());
+    pub(super) fn add(&self, engine: &Arc<Searched>) {
+        let is_new = engine.recovery.as_ref().is_some_and(|own| self.engines.owning(&own.owner).is_none());
         let mut engines = self.engines.lock();
         engines.retain(|other| other.strong_count() > 0);
         engines.push(Arc::downgrade(engine));
@@ -84,7 +87,7 @@ impl Search {
         }
     }
 
-    pub(in crate::run) fn keep_running(&self) {
+    pub(super) fn keep_running(&self) {
         self.task.keep_running(|| {
             let (engines, turns) = (Arc::clone(&self.engines), Arc::new(Semaphore::new(RECOVERIES)));
             Searcher { engines, turns, waiting: Vec::new(), is_stuck: false, found: HalfDone::default(), overdue: 0 }
@@ -95,23 +98,23 @@ impl Search {
 
 impl Engines {
     // No code of the user runs under the lock.
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Engine>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Searched>>> {
         self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn all(&self) -> Vec<Arc<Engine>> {
+    fn all(&self) -> Vec<Arc<Searched>> {
         self.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Returns the engine whose function gets the records with this mark. Among several, the one that keeps responses
     /// longest is safe for all. Otherwise a changed clone has the final options.
-    fn owning(&self, owner: &str) -> Option<Arc<Engine>> {
-        let owns = |engine: &Arc<Engine>| engine.policy.recovery.as_ref().is_some_and(|own| *own.owner == *owner);
-        self.all().into_iter().filter(owns).max_by_key(|engine| (engine.policy.retention, engine.revision))
+    fn owning(&self, owner: &str) -> Option<Arc<Searched>> {
+        let owns = |engine: &Arc<Searched>| engine.recovery.as_ref().is_some_and(|own| *own.owner == *owner);
+        self.all().into_iter().filter(owns).max_by_key(|engine| (engine.runs.policy.retention, engine.revision))
     }
 
     fn pause(&self) -> Duration {
-        self.all().iter().map(|engine| engine.policy.recover_after).fold(LONGEST_PAUSE, Duration::min)
+        self.all().iter().map(|engine| engine.runs.policy.recover_after).fold(LONGEST_PAUSE, Duration::min)
     }
 }
 
@@ -152,7 +155,7 @@ impl Searcher {
     /// Returns the position of the next page.
     async fn page(&mut self, after: Option<&Cursor>) -> Result<Option<Cursor>, StoreError> {
         let gone = || StoreError::unavailable("the layer is being changed or dropped");
-        let engine = self.engines.all().pop().ok_or_else(gone)?;
+        let engine = Arc::clone(&self.engines.all().pop().ok_or_else(gone)?.runs);
         let (list, filter) = (engine.store.as_inspect().ok_or_else(gone)?, Filter::new().abandoned());
         let page = with_timeout(|| PAGE_TIMEOUT, "list", list.list(&filter, after, PAGE)).await?;
         for summary in &page.records {
@@ -166,7 +169,7 @@ impl Searcher {
         Ok(page.next)
     }
 
-    async fn examine(&mut self, engine: &Arc<Engine>, summary: &Summary) -> Result<(), StoreError> {
+    async fn examine(&mut self, engine: &Runs, summary: &Summary) -> Result<(), StoreError> {
         let scope = summary.scope.clone().ok_or_else(|| StoreError::damaged("only a digest of its scope is stored"))?;
         let id = RecordId::new(scope, summary.key.clone());
         let Some(record @ Record { state: State::Abandoned { since }, .. }) = engine.look_up(&id).await? else {
@@ -198,7 +201,7 @@ impl Searcher {
         };
         let (Record { token, fingerprint, attempt, .. }, age) = (record, summary.known_age().unwrap_or(since));
         let due = Due {
-            engine: Arc::downgrade(&owner),
+            owner: Arc::downgrade(&owner),
             id,
             token,
             fingerprint,
@@ -209,7 +212,7 @@ impl Searcher {
         };
         // A first recovery is no reason for a warning, unless it is late.
         let is_first = owner.is_due(attempt, since) && self.start(due).await && attempt == 1;
-        self.count(summary, if is_first { Duration::MAX } else { owner.policy.recover_after });
+        self.count(summary, if is_first { Duration::MAX } else { owner.runs.policy.recover_after });
         Ok(())
     }
 

@@ -3,18 +3,18 @@
 //! A write replaces the whole list. So a run writes one list at a time, and if another run has had the record, it first
 //! adds the steps of that run.
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::{error::Failure, journal::Journal};
+use super::{
+    engine::FIRST_PAUSE,
+    journal::Journal,
+    ownership::{Ownership, Tenure},
+    step_error::Failure,
+};
 use crate::{
     response::StoredResponse,
-    run::{
-        Engine, Ownership,
-        ownership::Tenure,
-        writes::{FIRST_PAUSE, Reclaimed},
-    },
     store::{
-        Claim, Fenced, RecordId, StoreError, Token,
+        Claim, Fenced, StoreError, Token,
         monitor::Hold,
         steps::{Owner, decode},
     },
@@ -26,12 +26,12 @@ pub(super) fn unconfirmed() -> Failure {
 
 impl Ownership {
     /// Adds the steps of earlier attempts to the journal, once.
-    pub(in crate::run) async fn load_steps(&self) -> Result<(), Failure> {
+    pub(super) async fn load_steps(&self) -> Result<(), Failure> {
         if self.journal().is_unread() { self.read_steps_if(Journal::is_unread).await } else { Ok(()) }
     }
 
     /// Reads the steps, if that is still needed when no write of them is under way.
-    pub(in crate::run) async fn read_steps_if(&self, is_needed: fn(&Journal) -> bool) -> Result<(), Failure> {
+    pub(super) async fn read_steps_if(&self, is_needed: fn(&Journal) -> bool) -> Result<(), Failure> {
         let _saving = self.saving.lock().await;
         if is_needed(&self.journal()) { Failure::unless_applied(self.read_steps().await) } else { Ok(()) }
     }
@@ -65,7 +65,7 @@ impl Ownership {
     }
 
     /// Finds out whether the commits in doubt have happened. Those that have, or about which it learns nothing, stay in doubt.
-    pub(in crate::run) async fn resolve_commits(&self) {
+    pub(super) async fn resolve_commits(&self) {
         let _held = self.hold_writes().await;
         let commits = self.journal().commits_in_doubt();
         // Where only one connection can write, the transaction of the run keeps all others out until it completes the record.
@@ -101,34 +101,7 @@ impl Ownership {
         true
     }
 
-    /// Writes the steps and renews the lease, if that is still needed when it is this write's turn. Takes back a lost
-    /// record if it can. Repeats this for at most the time limit of one call.
-    pub(in crate::run) async fn save_steps(&self, is_needed: impl FnOnce(&Journal) -> bool) -> Result<(), Failure> {
-        let _saving = self.saving.lock().await;
-        if !is_needed(&self.journal()) {
-            return Ok(());
-        }
-        let (begun, mut is_recovered) = (Instant::now(), false);
-        // The run may end in the meantime.
-        while self.is_running() {
-            match self.write_steps().await {
-                Ok(Fenced::Applied) => return Ok(()),
-                Ok(Fenced::Lost) if is_recovered => break,
-                Ok(Fenced::Lost) => match self.recover(None).await.map_err(Failure::Store)? {
-                    Reclaimed::Ours => is_recovered = true,
-                    Reclaimed::Taken | Reclaimed::Over => break,
-                },
-                Err(error) if error.is_rejected() && self.journal().shrink() => {}
-                Err(error) if !error.is_rejected() && begun.elapsed() < self.engine.policy.store_timeout => {
-                    sleep(FIRST_PAUSE).await;
-                }
-                Err(error) => return Err(Failure::Store(error)),
-            }
-        }
-        Err(Failure::Lost)
-    }
-
-    async fn write_steps(&self) -> Result<Fenced, StoreError> {
+    pub(super) async fn write_steps(&self) -> Result<Fenced, StoreError> {
         let (engine, claim, is_shared) = (&self.engine, self.claim(), self.state().is_shared);
         let written = if is_shared && self.read_steps().await? == Fenced::Lost {
             Ok(Fenced::Lost)
@@ -162,7 +135,7 @@ impl Ownership {
 
     /// Returns the steps that the last write of an interrupted run carries. If another run has had the record, they
     /// could erase its steps, and [`save_shared_steps`](Self::save_shared_steps) writes them instead.
-    pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
+    pub(super) fn final_steps(&self) -> Option<StoredResponse> {
         let (has_transaction, mut journal) = (self.has_begun_transaction(), self.journal());
         if has_transaction {
             journal.go_on();
@@ -174,29 +147,10 @@ impl Ownership {
     }
 
     /// Tries once to save what an interrupted run has finished while another run had its record.
-    pub(in crate::run) async fn save_shared_steps(&self) {
+    pub(super) async fn save_shared_steps(&self) {
         let is_shared = self.state().is_shared;
         if is_shared && self.journal().has_unsaved() {
             let _ = self.write_steps().await;
         }
-    }
-}
-
-impl Engine {
-    /// Returns the receipts of a record, or `None` if it no longer has this token.
-    pub(in crate::run) async fn receipts(
-        &self,
-        id: &RecordId,
-        token: Token,
-    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        if !self.keeps_receipts().await? {
-            return Ok(Some(Vec::new()));
-        }
-        self.with_timeout("lookup", self.store.receipts(id, token)).await
-    }
-
-    /// This is not observed as a store call, because a store nearly always knows it.
-    pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
     }
 }

@@ -40,7 +40,7 @@ impl Record {
 }
 
 /// What a write of the list contains.
-pub(in crate::run::steps) struct Snapshot {
+pub(in crate::run) struct Snapshot {
     steps: usize,
     finished: usize,
     /// The positions of the results that were not saved, and whether they were void.
@@ -48,7 +48,7 @@ pub(in crate::run::steps) struct Snapshot {
 }
 
 impl Journal {
-    pub(in crate::run::steps) fn is_unread(&self) -> bool {
+    pub(in crate::run) fn is_unread(&self) -> bool {
         self.record.content == Content::Unread
     }
 
@@ -70,17 +70,17 @@ impl Journal {
     }
 
     /// Returns whether a step has finished, and the store has not confirmed that yet.
-    pub(in crate::run::steps) fn is_unsaved(&self, name: &str) -> bool {
+    pub(in crate::run) fn is_unsaved(&self, name: &str) -> bool {
         self.positions.get(name).is_some_and(|index| self.steps[*index].saved == Saved::NotYet)
     }
 
-    pub(in crate::run::steps) fn has_unsaved(&self) -> bool {
+    pub(in crate::run) fn has_unsaved(&self) -> bool {
         self.steps.iter().any(|step| step.saved == Saved::NotYet)
     }
 
     /// Returns what the record keeps, or `None` if it has to stay as it is. Unless `keeps_all` is set, steps that have
     /// only failed are not worth a write.
-    pub(in crate::run::steps) fn encode(&self, keeps_all: bool) -> Option<StoredResponse> {
+    pub(in crate::run) fn encode(&self, keeps_all: bool) -> Option<StoredResponse> {
         if self.is_unread() || !(keeps_all || self.steps.iter().any(|step| step.effects() > Effects::None)) {
             return None;
         }
@@ -97,13 +97,13 @@ impl Journal {
         )
     }
 
-    pub(in crate::run::steps) fn snapshot(&self) -> Snapshot {
+    pub(in crate::run) fn snapshot(&self) -> Snapshot {
         let unsaved = self.steps.iter().enumerate().filter(|(_, step)| step.saved == Saved::NotYet);
         let unsaved = unsaved.map(|(index, step)| (index, step.stored.is_void)).collect();
         Snapshot { steps: self.steps.len(), finished: self.finished, unsaved }
     }
 
-    pub(in crate::run::steps) fn mark_saved(&mut self, written: &Snapshot) {
+    pub(in crate::run) fn mark_saved(&mut self, written: &Snapshot) {
         (self.record.content, self.record.has_failed_write) = (Content::Something, false);
         if self.record.unconfirmed.is_some_and(|finished| finished != written.finished) {
             return;
@@ -116,13 +116,13 @@ impl Journal {
         }
     }
 
-    pub(in crate::run::steps) fn mark_failed(&mut self, written: &Snapshot, has_timed_out: bool) {
+    pub(in crate::run) fn mark_failed(&mut self, written: &Snapshot, has_timed_out: bool) {
         self.record.has_failed_write = true;
         self.record.unconfirmed = self.record.unconfirmed.or(has_timed_out.then_some(written.finished));
     }
 
     /// Drops the largest result that is not saved yet. Its step stays finished. Returns whether there was one.
-    pub(in crate::run::steps) fn shrink(&mut self) -> bool {
+    pub(in crate::run) fn shrink(&mut self) -> bool {
         let unsaved = self.steps.iter_mut().filter(|step| step.saved == Saved::NotYet);
         let results = unsaved.map(|step| &mut step.stored.result);
         let dropped = results.max_by_key(|result| result.as_ref().map(String::len)).and_then(Option::take);
@@ -130,11 +130,7 @@ impl Journal {
     }
 
     /// Adds what the record has: its list, if there is one, and its receipts.
-    pub(in crate::run::steps) fn merge_record(
-        &mut self,
-        list: Option<Vec<StoredStep>>,
-        receipts: Vec<Vec<StoredStep>>,
-    ) {
+    pub(in crate::run) fn merge_record(&mut self, list: Option<Vec<StoredStep>>, receipts: Vec<Vec<StoredStep>>) {
         if self.is_unread() {
             self.record.content = Content::Nothing;
         }

@@ -2,12 +2,12 @@
 
 use std::iter::successors;
 
-use super::{Called, Journal};
+use super::{
+    Called, Journal,
+    state::{Excuses, Origin, Role, Visit},
+};
 use crate::{
-    run::{
-        ending::Debt,
-        steps::state::{Excuses, Origin, Role, Visit},
-    },
+    run::ending::Debt,
     store::{
         StoredStep,
         steps::{Mark, OUTERMOST, name_hash},
@@ -37,7 +37,7 @@ impl Journal {
     }
 
     /// Returns the steps with this name, or all, as an attempt may see them, so without void results.
-    pub(in crate::run::steps) fn read(&mut self, name: Option<&str>) -> Vec<StoredStep> {
+    pub(in crate::run) fn read(&mut self, name: Option<&str>) -> Vec<StoredStep> {
         let positions = match name {
             Some(name) => self.positions.get(name).map_or(0..0, |index| *index..index + 1),
             None => 0..self.steps.len(),
@@ -51,7 +51,7 @@ impl Journal {
         steps.map(|step| StoredStep { result: step.result.clone().filter(|_| !step.is_void), ..step.clone() }).collect()
     }
 
-    pub(in crate::run::steps) fn skip(&mut self, name: &str) {
+    pub(in crate::run) fn skip(&mut self, name: &str) {
         self.skipped.insert(name.to_owned());
         if let Some(&index) = self.positions.get(name) {
             self.meet(index, Visit::Skipped);
@@ -59,7 +59,7 @@ impl Journal {
     }
 
     /// Notes that the work goes on after the failure of its latest steps, so it can do without them.
-    pub(in crate::run::steps) fn go_on(&mut self) {
+    pub(in crate::run) fn go_on(&mut self) {
         for failed in std::mem::take(&mut self.just_failed) {
             let marks = &mut self.steps[failed].stored.marks;
             // Another branch of a join goes on whatever has become of this one.
@@ -70,7 +70,7 @@ impl Journal {
     }
 
     /// Returns a step with which an earlier attempt went on after this transaction had failed, such as a refund.
-    pub(in crate::run::steps) fn reaction_to(&self, name: &str) -> Option<&str> {
+    pub(in crate::run) fn reaction_to(&self, name: &str) -> Option<&str> {
         let own = *self.positions.get(name)?;
         let stored = &self.steps[own].stored;
         let mut later = (own + 1..self.steps.len()).filter(|index| self.steps[*index].visit == Visit::Unseen);
@@ -92,7 +92,7 @@ impl Journal {
     }
 
     /// Returns a step of an earlier attempt that a new item does not wait for, unless that was reported before.
-    pub(in crate::run::steps) fn overtaken_by(&mut self, name: &str) -> Option<String> {
+    pub(in crate::run) fn overtaken_by(&mut self, name: &str) -> Option<String> {
         let is_new = self.positions.get(name).is_some_and(|own| self.steps[*own].origin == Origin::ThisRun);
         let is_news = is_new && self.role != Role::Plain && !self.calls.has_overtaken;
         let step = is_news.then(|| self.first_awaited(usize::MAX))??.to_owned();

@@ -2,24 +2,21 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use super::{
-    error::Failure,
-    state::{Commit, Origin, Role, Saved, Step, Visit, Work},
-};
-use crate::{
-    run::ending::Effects,
-    store::{
-        StoredStep,
-        steps::{Mark, Owner},
-    },
+pub(super) use self::state::Role;
+use self::state::{Commit, Origin, Saved, Step, Visit, Work};
+use super::{ending::Effects, step_error::Failure};
+use crate::store::{
+    StoredStep,
+    steps::{Mark, Owner},
 };
 
 mod debts;
 mod receipts;
+mod state;
 mod stored;
 
 #[derive(Debug)]
-pub(in crate::run) struct Journal {
+pub(super) struct Journal {
     role: Role,
     /// In the order in which they began.
     steps: Vec<Step>,
@@ -91,7 +88,7 @@ pub(super) struct Circumstances {
 }
 
 impl Journal {
-    pub(in crate::run) fn new(role: Role, is_rerun: bool, owner: Option<Owner>) -> Self {
+    pub(super) fn new(role: Role, is_rerun: bool, owner: Option<Owner>) -> Self {
         Self {
             role,
             steps: Vec::new(),
@@ -205,7 +202,7 @@ impl Journal {
         self.calls.any = true;
     }
 
-    pub(in crate::run) fn has_calls(&self) -> bool {
+    pub(super) fn has_calls(&self) -> bool {
         self.calls.any
     }
 
@@ -213,7 +210,7 @@ impl Journal {
         self.unread.push(name.to_owned());
     }
 
-    pub(in crate::run) fn note_mistake(&mut self, effects: Effects) {
+    pub(super) fn note_mistake(&mut self, effects: Effects) {
         self.mistake = self.mistake.max(effects);
     }
 
@@ -288,12 +285,12 @@ impl Journal {
         }
     }
 
-    pub(in crate::run) fn effects(&self) -> Effects {
+    pub(super) fn effects(&self) -> Effects {
         let of_calls = if self.failed.is_empty() { Effects::None } else { Effects::Failed };
         self.steps.iter().map(Step::effects).fold(self.mistake.max(of_calls), Effects::max)
     }
 
-    pub(in crate::run) fn finished(&self) -> usize {
+    pub(super) fn finished(&self) -> usize {
         self.finished
     }
 

@@ -17,7 +17,7 @@ impl Journal {
 
     /// Returns a receipt. It names the earlier steps that nothing else names, so the next attempt does not take them for
     /// renamed ones.
-    pub(in crate::run::steps) fn encode_receipt(&mut self, name: &str, result: Option<String>) -> StoredResponse {
+    pub(in crate::run) fn encode_receipt(&mut self, name: &str, result: Option<String>) -> StoredResponse {
         let index = self.position(name);
         let begun = |index: usize| {
             let StoredStep { ref name, is_item, ref within, marks, begun_at, .. } = self.steps[index].stored;
@@ -30,7 +30,7 @@ impl Journal {
         )
     }
 
-    pub(in crate::run::steps) fn merge_receipts(&mut self, mut receipts: Vec<Vec<StoredStep>>) {
+    pub(in crate::run) fn merge_receipts(&mut self, mut receipts: Vec<Vec<StoredStep>>) {
         receipts.sort_by_key(|steps| steps.iter().find_map(|step| step.order));
         for mut steps in receipts {
             let Some(own) = steps.iter_mut().find(|step| step.is_finished()) else { continue };
@@ -48,17 +48,17 @@ impl Journal {
         }
     }
 
-    pub(in crate::run::steps) fn is_finished(&self, name: &str) -> bool {
+    pub(in crate::run) fn is_finished(&self, name: &str) -> bool {
         self.find(name).is_some_and(StoredStep::is_finished)
     }
 
     /// Records that a transaction may commit from now on.
-    pub(in crate::run::steps) fn expect_commit(&mut self, name: &str) {
+    pub(in crate::run) fn expect_commit(&mut self, name: &str) {
         self.step(name).commit = Commit::InDoubt;
     }
 
     /// Records that the work of a receipt has returned.
-    pub(in crate::run::steps) fn end_transaction(&mut self, name: &str) {
+    pub(in crate::run) fn end_transaction(&mut self, name: &str) {
         let commit = &mut self.step(name).commit;
         if *commit == Commit::None {
             *commit = Commit::Declined;
@@ -76,13 +76,13 @@ impl Journal {
     }
 
     /// Returns the positions of the commits in doubt whose work has ended, so it makes no further statement.
-    pub(in crate::run::steps) fn commits_in_doubt(&self) -> Vec<usize> {
+    pub(in crate::run) fn commits_in_doubt(&self) -> Vec<usize> {
         let is_in_doubt = |step: &Step| step.commit == Commit::InDoubt && !step.work.is_running();
         (0..self.steps.len()).filter(|index| is_in_doubt(&self.steps[*index])).collect()
     }
 
     /// Records that these transactions can no longer commit, and that all receipts are merged.
-    pub(in crate::run::steps) fn rule_out(&mut self, commits: &[usize]) {
+    pub(in crate::run) fn rule_out(&mut self, commits: &[usize]) {
         for index in commits {
             let step = &mut self.steps[*index];
             if !step.stored.is_finished() && !step.work.is_running() {

@@ -37,8 +37,8 @@ pub enum StepError<E> {
     /// The step returned this error. The next attempt runs it again.
     Failed(E),
     /// The step did not run, because it does not fit the steps of an earlier attempt, or its name is invalid or used
-    /// twice. For example, a step was renamed, or its result has another type now. The text says why, and it is also
-    /// logged.
+    /// twice. For example, a step was renamed, or its result has another type now. Or it is [too old to be
+    /// repeated](crate::IdempotencyLayer::repeat_steps_for). The text says why, and it is also logged.
     ///
     /// If you have changed the steps, run the earlier version of your program until its runs are finished, or
     /// [settle](crate::IdempotencyLayer::settle) the key.
@@ -60,7 +60,7 @@ pub enum StepError<E> {
 }
 
 /// A failure of the engine, and not of the work.
-pub(in crate::run) type Failure = StepError<Infallible>;
+pub(super) type Failure = StepError<Infallible>;
 
 impl<E> StepError<E> {
     /// Returns your own error as it is, with its [`source`](Error::source), and converts the others to its type.

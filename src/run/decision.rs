@@ -1,0 +1,92 @@
+//! What the result of a claim means. Uses no clock and no store.
+
+use super::policy::{OnAbandoned, Policy};
+use crate::{
+    reject::Rejection,
+    response::StoredResponse,
+    store::{Claim, Claimed, Record, State, StoreError, Token, steps::Owner},
+};
+
+/// What the result of a claim means.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Run { attempt: u32 },
+    Replay(StoredResponse),
+    Refuse(Rejection),
+    Contend(Contender),
+}
+
+/// The other run that has the record.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Contender {
+    /// An owner whose work is running. Claim again after it has ended.
+    Owner(Token),
+    /// An interrupted run. The next claim may take over its record.
+    Abandoned(Token),
+    /// Another run took over our claim before we knew that it had succeeded. The next claim shows which run it is.
+    Successor,
+}
+
+/// What a caller gets in place of the result of its own work.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    Stored(StoredResponse),
+    /// A rejection, and the failure of the store that caused it.
+    Refused(Rejection, Option<StoreError>),
+}
+
+impl From<Rejection> for Reply {
+    fn from(rejection: Rejection) -> Self {
+        Self::Refused(rejection, None)
+    }
+}
+
+/// The fingerprint is compared before the state, so a mismatch is a mismatch in every state.
+pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision {
+    let Record { token, fingerprint, attempt, state, steps } = match claimed {
+        Claimed::Acquired { attempt } => return Decision::Run { attempt },
+        Claimed::Existing(record) => record,
+    };
+    let is_own = token == own.token;
+    match state {
+        _ if fingerprint != own.fingerprint => Decision::Refuse(Rejection::Mismatch),
+        // The claim succeeded, but its reply was lost.
+        State::InFlight { .. } if is_own => Decision::Run { attempt },
+        State::InFlight { .. } => Decision::Contend(Contender::Owner(token)),
+        // The handler could book what the recovery has begun to refund.
+        State::Abandoned { .. } if Owner::is_recovering(steps.as_ref()) => Decision::Refuse(Rejection::InFlight),
+        State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
+            Decision::Refuse(Rejection::OutcomeUnknown)
+        }
+        State::Abandoned { .. } => Decision::Contend(Contender::Abandoned(token)),
+        // The wrapper that decrypts it is missing.
+        State::Completed(response) if response.is_sealed() => Decision::Refuse(Rejection::RecordDamaged),
+        State::Completed(response) if response.is_replayable() => Decision::Replay(response),
+        State::Completed(response) => Decision::Refuse(Rejection::NotReplayable { status: response.status() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::fingerprint::Fingerprint;
+
+    /// The records of other runs are tested over HTTP.
+    #[test]
+    fn a_claim_whose_response_got_lost_is_recognized_by_its_token() {
+        for abandoned in [OnAbandoned::Rerun, OnAbandoned::Refuse] {
+            let policy = Policy { abandoned, ..Policy::default() };
+            let own = Claim::new(Token::random(), Fingerprint::from_bytes([1; 32]), policy.lease());
+            let decided = |state| {
+                let record = Record::new(own.token, own.fingerprint, 3, state);
+                decide(Claimed::Existing(record), &own, &policy)
+            };
+            let in_flight = State::InFlight { lease_left: Duration::from_secs(9) };
+            assert_eq!(decided(in_flight), Decision::Run { attempt: 3 });
+            let abandoned = State::Abandoned { since: Duration::ZERO };
+            assert_eq!(decided(abandoned), Decision::Contend(Contender::Abandoned(own.token)));
+        }
+    }
+}

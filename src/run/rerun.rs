@@ -1,0 +1,87 @@
+//! What a run does before its work if an earlier run was interrupted: it asks the user's callback, and reads the steps.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::Response;
+
+use super::{
+    clock,
+    decision::Reply,
+    ending::{Ending, Meaning, Report},
+    policy::{Abandoned, OnAbandoned, Verdict},
+    running::{Run, Start},
+    step_error::StepError,
+    supervision::Stopped,
+};
+use crate::{reject::Rejection, response::StoredResponse};
+
+/// Returns the record for the response of an [`OnAbandoned::ask`] callback.
+pub(super) type Encode<'a> = dyn Fn(&mut Response<Bytes>) -> StoredResponse + Sync + 'a;
+
+impl Run {
+    /// Prepares an attempt after the first. The one before it ended so many seconds ago.
+    pub(super) async fn resume(mut self, idle_secs: u32, encode: &Encode<'_>) -> Start {
+        if let Some(start) = self.ask(encode).await {
+            return start;
+        }
+        // Before the work, because a read that fails after it would have to discard what it has done.
+        if self.ownership.engine.policy.tracks_half_done
+            && let Err(reply) = self.read_earlier_steps(idle_secs).await
+        {
+            return Start::Reply(reply);
+        }
+        Start::Run(self)
+    }
+
+    /// Ends the run if that fails.
+    async fn read_earlier_steps(&mut self, idle_secs: u32) -> Result<(), Reply> {
+        let Err(failure) = self.ownership.load_steps().await else {
+            let latest = clock::ago(Duration::from_secs(idle_secs.into()));
+            self.ownership.journal().date(latest, self.ownership.engine.policy.record_age.map(clock::ago));
+            return Ok(());
+        };
+        let _ = self.end(Report::nothing_done()).await;
+        Err(match failure {
+            StepError::Store(error) if error.is_damaged() => Reply::Refused(Rejection::RecordDamaged, Some(error)),
+            StepError::Store(error) => Reply::Refused(Rejection::StoreUnavailable, Some(error)),
+            _ => Rejection::InFlight.into(),
+        })
+    }
+
+    /// Asks the user's callback about the earlier runs, if there is one. Returns `None` if the work should run.
+    async fn ask(&mut self, encode: &Encode<'_>) -> Option<Start> {
+        let run = Arc::clone(&self.ownership);
+        let OnAbandoned::Ask(ask) = &run.engine.policy.abandoned else { return None };
+        let abandoned = Abandoned { id: run.id.clone(), attempt: run.attempt };
+        let verdict = self.work(ask.verdict(abandoned)).await;
+        Some(Start::Reply(match verdict {
+            // The callback may have taken longer than the lease could be renewed.
+            Ok(Verdict::Rerun) => match run.engine.confirm(&run.id, run.token()).await {
+                Ok(Some(_)) => return None,
+                Ok(None) => {
+                    // If no other run has the key, the next one has to learn of the earlier runs.
+                    self.abandon().await;
+                    run.superseding().await.unwrap_or(Rejection::InFlight.into())
+                }
+                Err(_) => {
+                    let _ = self.end(Report::nothing_done()).await;
+                    Rejection::StoreUnavailable.into()
+                }
+            },
+            Ok(Verdict::Refuse) | Err(Stopped::TimedOut) => {
+                self.abandon().await;
+                Rejection::OutcomeUnknown.into()
+            }
+            #[expect(deprecated, reason = "an older name of the same verdict")]
+            Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
+                let report = Report::new(Ending::Complete(encode(&mut response)), Meaning::Verdict);
+                match self.end(report).await {
+                    Ok(_) => return Some(Start::Asked(Box::new(response))),
+                    Err(reply) => reply,
+                }
+            }
+            Err(panic) => self.stop(panic).await,
+        }))
+    }
+}

@@ -1,0 +1,104 @@
+//! What a front end holds: its runs, its recovery function, and the background tasks.
+
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+
+use super::{
+    engine::Engine,
+    policy::Policy,
+    recovery::{Recovery, Searched},
+    runs::Runs,
+    search::Search,
+};
+use crate::{observe, purge::Purge, task::Background};
+
+/// How long the search of an unused runner waits at most.
+const LONGEST_STANDBY: Duration = Duration::from_secs(60);
+
+/// What a layer or a `Once` shares with its clones.
+#[derive(Debug, Clone)]
+pub(crate) struct Runner {
+    pub(crate) runs: Arc<Runs>,
+    /// What the search knows of this runner, for as long as the runner exists.
+    searched: Arc<Searched>,
+    purge: Option<Arc<Background>>,
+    search: Option<Arc<Search>>,
+    /// Set once the search knows this runner.
+    joined_search: OnceLock<()>,
+    /// The timer that starts the search if nothing uses this runner.
+    standby: Arc<Background>,
+}
+
+impl Runner {
+    pub(crate) fn new(engine: Engine) -> Self {
+        observe::describe();
+        let runs = Arc::new(Runs::new(engine));
+        let searched = Arc::new(Searched { runs: Arc::clone(&runs), recovery: None, revision: 0 });
+        Self { runs, searched, purge: None, search: None, joined_search: OnceLock::new(), standby: Arc::default() }
+    }
+
+    /// Returns a runner with these rules. It shares the store and the runs with this one, and each background task that
+    /// both have.
+    pub(crate) fn with_policy(&self, policy: Policy, recovery: Option<Recovery>) -> Arc<Self> {
+        let can_search = self.store.as_inspect().is_some();
+        if policy.searches && !self.policy.searches && !can_search {
+            observe::emit(&observe::Event::UnlistedStore);
+        }
+        if policy.expects_durable_store && !self.policy.expects_durable_store && self.store.is_in_memory() {
+            observe::emit(&observe::Event::ForgetfulStore);
+        }
+        let runs = self.runs.with_engine(|engine| engine.policy = policy);
+        let runner = Arc::new(Self {
+            searched: Arc::new(Searched { runs: Arc::clone(&runs), recovery, revision: self.searched.revision + 1 }),
+            purge: runs.policy.purges.then(|| self.purge.clone().unwrap_or_default()),
+            search: (runs.policy.searches && can_search).then(|| self.search.clone().unwrap_or_default()),
+            joined_search: OnceLock::new(),
+            standby: Arc::default(),
+            runs,
+        });
+        if runner.search.is_some() && runner.policy.searches_unused {
+            runner.stand_by();
+        }
+        runner
+    }
+
+    /// Starts the purge and the search for half-done work, if there are any and they are not running.
+    pub(crate) fn started(&self) -> &Arc<Runs> {
+        if let Some(purge) = &self.purge {
+            purge.keep_running(|| Purge::new(Arc::clone(&self.store)).forever());
+        }
+        self.keep_searching();
+        &self.runs
+    }
+
+    /// Starts the search after a while, because no work may come after a crash. What that crash has left is not due any
+    /// sooner. A runner that the next setter replaces drops its timer, so no recovery runs under unfinished options.
+    fn stand_by(self: &Arc<Self>) {
+        let pause = self.policy.lease.min(self.policy.recover_after).min(LONGEST_STANDBY);
+        let runner = Arc::downgrade(self);
+        self.standby.keep_running(|| async move {
+            sleep(pause).await;
+            runner.upgrade().inspect(|runner| runner.keep_searching());
+        });
+    }
+
+    fn keep_searching(&self) {
+        if let Some(search) = &self.search {
+            self.joined_search.get_or_init(|| search.add(&self.searched));
+            search.keep_running();
+        }
+    }
+}
+
+impl Deref for Runner {
+    type Target = Runs;
+
+    fn deref(&self) -> &Runs {
+        &self.runs
+    }
+}
