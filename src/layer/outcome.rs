@@ -28,6 +28,9 @@ use crate::run::Ending;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The request was completed, successfully or not. The response is stored, and retries get it.
+    ///
+    /// In [transactional mode](crate::IdempotencyLayer::transactional), a response that carries this mark also commits the
+    /// handler's writes, even if it is an error.
     Done,
     /// Nothing was done. The key is free, also for a corrected request, and a retry runs as attempt 1.
     ///

@@ -16,17 +16,17 @@ impl<S> IdempotencyLayer<S> {
     /// * Once any attempt of a request has begun a [step](crate::Attempt::step), a
     ///   [receipt](crate::Attempt::commit_once) or its [transaction](Self::transactional), a 5xx or 408 is not stored.
     ///   The run counts as [interrupted](crate::Outcome::Interrupted), so the retry finishes the work. To remember this
-    ///   across a crash, the layer makes one more write to the store for the first step. If a handler uses none of the
+    ///   across a crash, the layer makes one more write to the store for each step. If a handler uses none of the
     ///   three, its 500 is stored, because it may have charged the customer.
     /// * Until a run has begun one of the three, the statuses 400, 401, 403, 413, 415 and 422 are not stored. In the
     ///   first attempt they free the key, so the client can send a corrected request. After a step, they are stored
     ///   like any other response.
-    /// * A retry cannot overlook what an earlier attempt did, such as a refund. If it reports a success but has left
-    ///   out a finished step, its transaction does not commit, and the client gets
+    /// * A retry cannot overlook what an earlier attempt did, such as a charge. Until it has come back to each step
+    ///   that has begun, its errors are not final and its transactions do not commit, so the client gets
     ///   [`NotCommitted`](crate::Rejection::NotCommitted). To leave a step out on purpose, call
     ///   [`skip_step`](crate::Attempt::skip_step).
     /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
-    ///   work](crate::guide::recovery) that nobody retries, whose records are kept for at least seven days. Both tasks
+    ///   work](crate::guide::recovery) that nobody retries, whose records are kept until it is finished. Both tasks
     ///   begin when the layer wraps a service or is first used within a Tokio runtime. They end when the layer, its
     ///   clones and its services are dropped. [`without_purge`](Self::without_purge) and
     ///   [`without_search`](Self::without_search) turn them off.

@@ -52,9 +52,10 @@ impl<S> IdempotencyLayer<S> {
     /// # }
     /// ```
     ///
-    /// The function may leave out finished steps. Once it has begun a step that the record did not have, retries get
-    /// 409 until it has stored a response, so they cannot book what it refunds. Only one instance at a time recovers a
-    /// key, and the function's future is dropped if its lease cannot be renewed.
+    /// The function has to call, read or [skip](Attempt::skip_step) the latest step of the record before it begins a new
+    /// one or returns an error response. Once it has begun a new step, retries get 409 until it has stored a response, so
+    /// they cannot book what it refunds. Only one instance at a time recovers a key. The function's future is dropped if
+    /// its lease cannot be renewed, and after [`run_timeout`](Self::run_timeout) or else 30 minutes.
     ///
     /// # Panics
     ///

@@ -35,7 +35,7 @@ async fn pay(
     // If an earlier attempt has finished this step, this returns its result.
     let charge = attempt.step("charge", |key| charge_card(key, cents)).await?;
     let Some(charge) = charge else {
-        // `Outcome::Done` confirms that this error is final.
+        // `Outcome::Done` makes this error final. It would also commit any writes.
         let declined = (StatusCode::PAYMENT_REQUIRED, Outcome::Done, "declined");
         return Ok(declined.into_response());
     };

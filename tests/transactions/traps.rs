@@ -10,7 +10,7 @@ use axum::{
 use sqlx::{Database, Pool};
 use tokio::time::sleep;
 use tower::BoxError;
-use tower_idempotency::{Attempt, Once, Outcome, PostgresTransaction, SqlTransaction};
+use tower_idempotency::{Once, Outcome, PostgresTransaction, SqlTransaction};
 
 use super::app::App;
 use crate::support::{

@@ -149,6 +149,7 @@ impl Shop {
         let charge = attempt.step("charge", |key| self.call(attempt, order, Action::Charge(key))).await?;
         if self.payments.is_none() {
             // The record does not show a booking that was made just before the crash, so the books decide.
+            attempt.skip_step("book");
             let cancel = Action::Write { charge: charge.clone(), state: "cancelled".to_owned() };
             if attempt.step("cancel", |_| self.call(attempt, order, cancel)).await? == "booked" {
                 return respond(201, charge);
