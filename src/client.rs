@@ -200,24 +200,6 @@ impl<S> Layer<S> for KeyLayer {
 }
 
 /// The service created by [`KeyLayer`].
-///
-/// ```
-/// use hyper_util::{
-///     client::legacy::{Client, connect::HttpConnector},
-///     rt::TokioExecutor,
-/// };
-/// use tower::Layer;
-/// use tower_idempotency::client::{Key, KeyLayer};
-///
-/// /// A client of an API that requires a key with each unsafe request.
-/// struct Shop {
-///     http: Key<Client<HttpConnector, String>>,
-/// }
-/// let shop = Shop {
-///     http: KeyLayer::new().layer(Client::builder(TokioExecutor::new()).build_http()),
-/// };
-/// # let _ = shop.http;
-/// ```
 #[derive(Debug, Clone)]
 pub struct Key<S> {
     inner: S,

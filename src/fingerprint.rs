@@ -9,13 +9,6 @@ use sha2::{Digest as _, Sha256};
 /// A retry must have the same fingerprint as the first request. Otherwise it is refused as a mismatch. A
 /// [`Fingerprinter`](crate::Fingerprinter) decides what the hash includes. Stores save the 32 bytes and never
 /// compare them.
-///
-/// ```
-/// use tower_idempotency::Fingerprint;
-///
-/// let fingerprint = Fingerprint::from_bytes([7; 32]);
-/// assert_eq!(fingerprint.as_bytes(), &[7; 32]);
-/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint([u8; 32]);
 

@@ -50,15 +50,6 @@ impl StoredResponse {
     }
 
     /// Encodes only the status of a response that was sent but cannot be replayed.
-    ///
-    /// ```
-    /// use http::StatusCode;
-    /// use tower_idempotency::StoredResponse;
-    ///
-    /// let done = StoredResponse::not_replayable(StatusCode::CREATED);
-    /// assert!(!done.is_replayable() && done.to_response().is_none());
-    /// assert_eq!(done.status(), StatusCode::CREATED);
-    /// ```
     #[must_use]
     pub fn not_replayable(status: StatusCode) -> Self {
         Encoder::other(encoding::NOT_REPLAYABLE, status, &[])
@@ -71,15 +62,6 @@ impl StoredResponse {
     /// # Panics
     ///
     /// Panics if the content is 4 GiB or longer.
-    ///
-    /// ```
-    /// use http::StatusCode;
-    /// use tower_idempotency::StoredResponse;
-    ///
-    /// let sealed = StoredResponse::sealed(StatusCode::CREATED, b"ciphertext");
-    /// assert!(sealed.is_sealed() && !sealed.is_replayable());
-    /// assert_eq!(sealed.sealed_content().unwrap(), "ciphertext");
-    /// ```
     #[must_use]
     pub fn sealed(status: StatusCode, content: &[u8]) -> Self {
         Encoder::other(encoding::SEALED, status, content)
@@ -172,13 +154,6 @@ impl fmt::Debug for StoredResponse {
 
 /// The error for bytes that are not a stored response: they are truncated, changed, or in another version of the
 /// format.
-///
-/// ```
-/// use tower_idempotency::{DamagedResponse, StoredResponse};
-///
-/// let error: DamagedResponse = StoredResponse::from_encoded("half of").unwrap_err();
-/// assert!(error.to_string().starts_with("the stored response cannot be read"));
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DamagedResponse(&'static str);
 

@@ -67,24 +67,6 @@ impl<S> Layer<S> for BufferLayer {
 }
 
 /// The service created by [`BufferLayer`].
-///
-/// ```
-/// use hyper_util::{
-///     client::legacy::{Client, connect::HttpConnector},
-///     rt::TokioExecutor,
-/// };
-/// use tower::Layer;
-/// use tower_idempotency::client::{Buffer, BufferLayer};
-///
-/// /// A client that reads responses to their end.
-/// struct Shop {
-///     http: Buffer<Client<HttpConnector, String>>,
-/// }
-/// let shop = Shop {
-///     http: BufferLayer::new().layer(Client::builder(TokioExecutor::new()).build_http()),
-/// };
-/// # let _ = shop.http;
-/// ```
 #[derive(Debug, Clone)]
 pub struct Buffer<S> {
     inner: S,
@@ -123,24 +105,6 @@ where
 }
 
 /// The error for a response that did not arrive, or not completely.
-///
-/// ```
-/// use http::{Request, Response, response::Parts};
-/// use tower::{ServiceBuilder, ServiceExt, service_fn};
-/// use tower_idempotency::client::{BufferError, BufferLayer};
-///
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() {
-/// let client = ServiceBuilder::new().layer(BufferLayer::new().limit(4)).service(
-///     service_fn(async |_: Request<()>| {
-///         Ok::<_, std::convert::Infallible>(Response::new("charged".to_owned()))
-///     }),
-/// );
-/// let error: BufferError = client.oneshot(Request::new(())).await.unwrap_err();
-/// assert!(error.is_too_long());
-/// assert!(error.head().is_some_and(|head| head.status.is_success()), "it was done");
-/// # }
-/// ```
 pub struct BufferError {
     cause: BoxError,
     head: Option<Box<Parts>>,

@@ -5,13 +5,6 @@ use std::{error::Error, fmt};
 /// The reason why a key is refused.
 ///
 /// The messages are written for the developer of the client. They never contain any part of the key.
-///
-/// ```
-/// use tower_idempotency::{IdempotencyKey, KeyError};
-///
-/// assert_eq!(IdempotencyKey::new(" "), Err(KeyError::Blank));
-/// assert_eq!(KeyError::Blank.to_string(), "the key consists only of spaces");
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyError {

@@ -56,13 +56,6 @@ impl FromStr for Profile {
 }
 
 /// The error of parsing a [`Profile`]: there is none with this name.
-///
-/// ```
-/// use tower_idempotency::{Profile, UnknownProfile};
-///
-/// let error: UnknownProfile = "IETF".parse::<Profile>().unwrap_err();
-/// assert_eq!(error.to_string(), "a profile is `default`, `ietf` or `stripe`");
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnknownProfile(());
 

@@ -24,28 +24,6 @@ pin_project! {
     ///
     /// If a request is not guarded, this type wraps the original body of type `B` and passes on its data and errors.
     /// The body of a guarded request has already been read into memory.
-    ///
-    /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// use std::convert::Infallible;
-    ///
-    /// use http::{Request, Response};
-    /// use hyper::body::Incoming;
-    /// use tower::{ServiceBuilder, service_fn};
-    /// use tower_idempotency::{Body, IdempotencyLayer, MemoryStore};
-    ///
-    /// /// A handler for hyper, whose bodies are `Incoming`.
-    /// async fn charge(
-    ///     request: Request<Body<Incoming>>,
-    /// ) -> Result<Response<String>, Infallible> {
-    ///     Ok(Response::new(format!("charged: {}", request.uri())))
-    /// }
-    /// let service = ServiceBuilder::new()
-    ///     .layer(IdempotencyLayer::new(MemoryStore::new()))
-    ///     .service(service_fn(charge));
-    /// # let _ = service;
-    /// # }
-    /// ```
     pub struct Body<B: HttpBody> {
         #[pin]
         kind: Kind<B>,

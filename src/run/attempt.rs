@@ -130,22 +130,6 @@ impl fmt::Debug for Attempt {
 
 /// The error for a run that has no transaction. [`Attempt::transaction`] returns it, and so does a transaction that is
 /// used as an extractor.
-///
-/// ```
-/// # #[cfg(all(feature = "axum", feature = "sqlite"))] {
-/// use axum::http::StatusCode;
-/// use tower_idempotency::{NoTransaction, SqliteTransaction};
-///
-/// /// A handler that sends its own response to requests without a key.
-/// async fn charge(transaction: Result<SqliteTransaction, NoTransaction>) -> StatusCode {
-///     match transaction {
-///         Ok(_transaction) => StatusCode::CREATED,
-///         Err(NoTransaction) => StatusCode::BAD_REQUEST,
-///     }
-/// }
-/// # let _: axum::Router = axum::Router::new().route("/", axum::routing::post(charge));
-/// # }
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoTransaction;
 

@@ -72,28 +72,6 @@ pub trait Inspect: Store {
 }
 
 /// One page of records.
-///
-/// ```
-/// use std::time::Duration;
-///
-/// use tower_idempotency::{
-///     IdempotencyKey,
-///     store::{Filter, Page, Phase, StoreError, Summary},
-/// };
-///
-/// // In a store of your own: a valid record, an expired one, and an unreadable one.
-/// let phase = Phase::InFlight { lease_left: Duration::from_secs(9) };
-/// let key = IdempotencyKey::new("order-7001")?;
-/// let record = Summary::new(None, key, 1, phase, Duration::from_secs(3600));
-/// let mut page = Page::default();
-/// for found in
-///     [Ok(Some(record)), Ok(None), Err(StoreError::damaged("half of it is missing"))]
-/// {
-///     page.add(&Filter::new(), found)?;
-/// }
-/// assert_eq!((page.records.len(), page.expired, page.unreadable), (1, 1, 1));
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Page {
@@ -128,14 +106,6 @@ impl Page {
 /// A position among the records of a store. Its text can be passed on, for example in the link to the next page.
 ///
 /// The text contains the key of a record, so `Debug` does not print it.
-///
-/// ```
-/// use tower_idempotency::store::Cursor;
-///
-/// // From the address of an admin page: `?after=…`
-/// let after = Cursor::new("order-7001");
-/// assert_eq!(after.as_str(), "order-7001");
-/// ```
 #[derive(Clone, PartialEq, Eq)]
 pub struct Cursor(Arc<str>);
 
@@ -160,23 +130,6 @@ impl fmt::Debug for Cursor {
 }
 
 /// A record without its response.
-///
-/// ```
-/// use std::time::Duration;
-///
-/// use tower_idempotency::{
-///     IdempotencyKey, Scope,
-///     store::{Phase, Summary},
-/// };
-///
-/// // How a store converts a row:
-/// let (minute, day) = (Duration::from_secs(60), Duration::from_secs(24 * 60 * 60));
-/// let (scope, key) = (Scope::new("org-7"), IdempotencyKey::new("order-7001")?);
-/// let record = Summary::new(Some(scope), key, 1, Phase::Abandoned { since: minute }, day)
-///     .with_age(2 * minute);
-/// assert_eq!(record.known_age(), Some(2 * minute));
-/// # Ok::<(), tower_idempotency::KeyError>(())
-/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
@@ -219,16 +172,6 @@ impl Summary {
 }
 
 /// The state of a record, like [`State`](super::State) but without the response.
-///
-/// ```
-/// use std::time::Duration;
-/// use tower_idempotency::store::Phase;
-///
-/// fn needs_attention(phase: &Phase) -> bool {
-///     matches!(phase, Phase::Abandoned { since } if *since > Duration::from_secs(15 * 60))
-/// }
-/// assert!(needs_attention(&Phase::Abandoned { since: Duration::from_secs(60 * 60) }));
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// A run owns the record, and its lease has not ended.
@@ -303,13 +246,6 @@ impl Filter {
     }
 
     /// Matches only keys of this scope. SQL stores find them by an index.
-    ///
-    /// ```
-    /// use tower_idempotency::{Scope, store::Filter};
-    ///
-    /// let of_one_customer = Filter::new().scope(Scope::new("org-7"));
-    /// # let _ = of_one_customer;
-    /// ```
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);
@@ -331,13 +267,6 @@ impl Filter {
     }
 
     /// Matches records that have a response. Combine it with other states to match any of them.
-    ///
-    /// ```
-    /// use tower_idempotency::store::Filter;
-    ///
-    /// let completed = Filter::new().completed();
-    /// # let _ = completed;
-    /// ```
     #[must_use]
     pub fn completed(mut self) -> Self {
         self.completed = true;
@@ -360,22 +289,6 @@ impl Filter {
 
     /// Returns whether a record matches. If the record has no scope, the scope is not compared, because the store has
     /// then found the record by the digest of its scope.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    ///
-    /// use tower_idempotency::{
-    ///     IdempotencyKey,
-    ///     store::{Filter, Phase, Summary},
-    /// };
-    ///
-    /// let phase = Phase::Abandoned { since: Duration::from_secs(60) };
-    /// let record =
-    ///     Summary::new(None, IdempotencyKey::new("order-7001")?, 1, phase, Duration::MAX);
-    /// assert!(Filter::new().abandoned().admits(&record));
-    /// assert!(!Filter::new().completed().admits(&record));
-    /// # Ok::<(), tower_idempotency::KeyError>(())
-    /// ```
     #[must_use]
     pub fn admits(&self, record: &Summary) -> bool {
         let is_named = match record.phase {

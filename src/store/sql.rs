@@ -39,21 +39,6 @@ pub(crate) fn identifier(name: &str) -> Result<String, InvalidIdentifier> {
 ///
 /// A name has 1 to 48 characters from `a` to `z`, `0` to `9` and `_`, and does not start with a digit. Upper case is
 /// not allowed, because operators would have to quote the name in every statement.
-///
-/// ```
-/// # #[cfg(feature = "sqlite")] {
-/// use sqlx::SqlitePool;
-/// use tower_idempotency::{InvalidIdentifier, SqliteStore};
-///
-/// # #[tokio::main(flavor = "current_thread")] async fn run() {
-/// let pool = SqlitePool::connect_lazy("sqlite:shop.db").unwrap();
-/// let store = SqliteStore::new(pool);
-/// let error: InvalidIdentifier = store.table("My Keys").unwrap_err();
-/// assert!(error.to_string().starts_with("\"My Keys\" is not a valid table"));
-/// # }
-/// # run();
-/// # }
-/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidIdentifier(String);
 

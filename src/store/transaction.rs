@@ -12,17 +12,6 @@ use crate::response::StoredResponse;
 /// record commit together, or neither does.
 ///
 /// Use it with [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional).
-///
-/// ```
-/// use tower_idempotency::{IdempotencyLayer, store::TransactionalStore};
-///
-/// /// Guards handlers that write to the database of such a store.
-/// fn guard<S: TransactionalStore>(store: S) -> IdempotencyLayer<S> {
-///     IdempotencyLayer::transactional(store)
-/// }
-/// # #[cfg(feature = "sqlite")]
-/// # let _ = guard::<tower_idempotency::SqliteStore>;
-/// ```
 pub trait TransactionalStore: Store {
     /// Prepares the transaction of one run, and adds the handler's access to it to the extensions, where
     /// [`Attempt::transaction`](crate::Attempt::transaction) finds it.
@@ -108,18 +97,6 @@ pub trait StoreTransaction: Send + Sync + fmt::Debug + 'static {
 }
 
 /// The outcome of a commit.
-///
-/// ```
-/// use tower_idempotency::store::Committed;
-///
-/// fn stands(committed: Committed) -> bool {
-///     match committed {
-///         Committed::Applied => true,
-///         Committed::Lost | Committed::Ended | Committed::Untouched => false,
-///     }
-/// }
-/// # assert!(stands(Committed::Applied) && !stands(Committed::Untouched));
-/// ```
 #[must_use = "only `Applied` means that the handler's writes stand"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Committed {

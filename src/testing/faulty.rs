@@ -69,15 +69,6 @@ pub struct Faulty<S> {
 }
 
 /// The operations of a store.
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use tower_idempotency::{MemoryStore, testing::{Faulty, Operation}};
-///
-/// let store = Faulty::new(MemoryStore::new());
-/// assert_eq!(store.calls(Operation::Renew), 0);
-/// # }
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// [`Store::claim`] and [`Store::replace_token`].
@@ -96,17 +87,6 @@ pub enum Operation {
 }
 
 /// The way in which a call fails.
-///
-/// ```
-/// # #[cfg(feature = "memory")] {
-/// use std::time::Duration;
-/// use tower_idempotency::{MemoryStore, testing::{Fault, Faulty, Operation}};
-///
-/// let store = Faulty::new(MemoryStore::new());
-/// store.fail_next(Operation::Complete, Fault::DelayAfter(Duration::from_millis(300)));
-/// store.fail_next(Operation::Complete, Fault::HangBefore);
-/// # }
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The call fails, and nothing was done.

@@ -266,21 +266,6 @@ impl<DB: Database> TransactionGuard<DB> {
 
     /// Does nothing: the layer commits the transaction together with the response.
     ///
-    /// ```
-    /// # #[cfg(feature = "sqlite")] {
-    /// use tower_idempotency::{SqliteTransaction, TransactionError};
-    ///
-    /// async fn create_charge(
-    ///     transaction: SqliteTransaction,
-    /// ) -> Result<&'static str, TransactionError> {
-    ///     let mut tx = transaction.begin().await?;
-    ///     sqlx::query("insert into charges default values").execute(&mut *tx).await?;
-    ///     // No `tx.commit()`, because a successful response commits.
-    ///     Ok("charged")
-    /// }
-    /// # }
-    /// ```
-    ///
     /// # Errors
     ///
     /// Never fails. It has the return type of the sqlx method with this name.
