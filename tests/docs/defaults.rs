@@ -60,6 +60,7 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
         ("lease", _) => layer.lease(time()),
         ("retention", _) => layer.retention(time()),
         ("recover_after", _) => layer.recover_after(time()),
+        ("repeat_steps_for", _) => layer.repeat_steps_for(time()),
         ("store_timeout", _) => layer.store_timeout(time()),
         ("stream_grace_period", _) => layer.stream_grace_period(time()),
         ("key_syntax", "KeySyntax::new()") => layer.key_syntax(KeySyntax::new()),

@@ -67,7 +67,8 @@ async fn a_step_that_has_failed_counts_as_begun() {
 /// The second attempt fails before it reaches the step, for example in an extractor.
 #[tokio::test]
 async fn an_early_error_of_a_later_attempt_is_not_stored_over_the_steps_of_the_first() {
-    for early in [500, 408, 401, 422] {
+    // A client would take a 422 for final.
+    for (early, sent) in [(500, 500), (408, 408), (401, 401), (422, 503)] {
         let charges = Runs::default();
         let own = charges.clone();
         let handler = async move |attempt: Attempt| {
@@ -77,7 +78,7 @@ async fn an_early_error_of_a_later_attempt_is_not_stored_over_the_steps_of_the_f
             StatusCode::from_u16([500, early, 201][attempt.number() as usize - 1]).unwrap()
         };
         let app = Router::new().route("/", post(handler)).route_layer(in_memory());
-        for status in [500, early, 201] {
+        for status in [500, sent, 201] {
             assert_eq!(pay(&app, "k").await, (status, false));
         }
         assert_eq!(charges.total(), 1);
@@ -123,11 +124,12 @@ async fn a_later_attempt_of_a_handler_without_steps_keeps_its_500() {
 }
 
 #[tokio::test]
-async fn if_the_record_cannot_be_read_the_error_of_a_later_attempt_is_not_stored() {
+async fn if_the_record_cannot_be_read_a_later_attempt_does_not_run() {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     let layer = recommended(IdempotencyLayer::new(store.clone()), &Sessions::default());
     assert_eq!(fate(&layer, true, 500).await, "interrupted");
     store.fail_next(Operation::Lookup, Fault::BeforeEffect);
+    assert_eq!(pay(&responding(layer.clone(), false), "500").await, (503, false));
     assert_eq!(fate(&layer, false, 500).await, "interrupted");
 }
 

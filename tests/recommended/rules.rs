@@ -31,7 +31,7 @@ const RETENTION: Setter = ("retention", |layer| layer.retention(60 * SECOND));
 const NEVER_REPLAY: Setter = ("never_replay", |layer| layer.never_replay([header::SET_COOKIE, header::ETAG]));
 
 /// One setter for each option. Of two setters for one option, the last applies.
-const SETTERS: [Setter; 29] = [
+const SETTERS: [Setter; 30] = [
     RECOMMENDED,
     RECOVER,
     WITHOUT_PURGE,
@@ -62,6 +62,7 @@ const SETTERS: [Setter; 29] = [
     ("on_outage", |layer| layer.on_outage(OnOutage::Proceed)),
     ("store_timeout and max_runs", |layer| layer.store_timeout(8 * SECOND).max_runs(9)),
     ("recover_after", |layer| layer.recover_after(10 * SECOND)),
+    ("repeat_steps_for", |layer| layer.repeat_steps_for(11 * SECOND)),
 ];
 
 /// The options that each preset replaces if they come before it, as it did in the release that brought it.
@@ -94,7 +95,8 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
     let recommended = "wait: Some(35s); max_waiters: Some(1000); tracks_half_done: true; expects_durable_store: true; \
         purges: true; searches: true; needs_scope: true; fingerprint: Meaning,; resumes_after_failure: true; \
         allows_corrections: true; stores_service_errors: true; warns_of_risks: true";
-    let recover = "recovery: Some(; tracks_half_done: true; searches: true; searches_unused: true";
+    let recover = "recovery: Some(; tracks_half_done: true; searches: true; searches_unused: true; \
+        refuses_old_steps: true";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
         retention: 3024000s; wait: Some(10s); request_limit: 2097152; deliveries: Some(; final_statuses: Only2xx; \
         refusal_format: ProblemOrSuccess";

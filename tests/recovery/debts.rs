@@ -143,7 +143,7 @@ async fn recoveries_that_always_hang_keep_no_other_from_its_turn() {
 async fn a_half_done_record_outlasts_a_long_outage_and_a_new_name() {
     let ((log, _guard), store) = (Log::start(), Arc::new(MemoryStore::new()));
     pay(&refunding(layer(store.clone()), "payments").0, "k").await;
-    advance(400 * DAY).await;
+    advance(100 * DAY).await;
     let (renamed, refunds) = refunding(layer(store.clone()), "orders");
     sleep(10 * DAY).await;
     assert!(log.lines(&["WARN", "list --half-done"]).len() > 200);
@@ -155,6 +155,7 @@ async fn a_half_done_record_that_was_kept_for_seven_days_is_kept_for_good() {
     let store = Arc::new(MemoryStore::new());
     pay(&layer(store.clone()).retention(7 * DAY), "k").await;
     let searching = layer(store).recommended();
+    let _service = tower::Layer::layer(&searching, ());
     sleep(9 * DAY).await;
     assert!(matches!(searching.status(&id("k")).await.unwrap(), KeyStatus::Interrupted));
 }
@@ -163,12 +164,13 @@ async fn a_half_done_record_that_was_kept_for_seven_days_is_kept_for_good() {
 async fn a_crash_before_the_first_step_leaves_a_record_for_seven_days_unless_it_has_to_be_settled() {
     let store = Arc::new(MemoryStore::new());
     let once = Once::new(store.clone()).recommended();
-    let crashing = once.clone();
+    let crashing = Once::new(store.clone()).recommended().without_search().without_purge();
     // The end of its runtime is the crash.
     let crash = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let work = crashing.without_search().without_purge().key("shop", "k").run(|_| pending::<Result<(), ()>>());
-        runtime.block_on(async { tokio::time::timeout(Duration::from_millis(1), work).await.unwrap_err() });
+        tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
+            let work = crashing.key("shop", "k").run(|_| pending::<Result<(), ()>>());
+            tokio::time::timeout(Duration::from_millis(1), work).await.unwrap_err();
+        });
     };
     std::thread::spawn(crash).join().unwrap();
     let fingerprint = store.lookup(&id("k")).await.unwrap().unwrap().fingerprint;

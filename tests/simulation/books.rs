@@ -6,6 +6,7 @@ use super::{
     client::{Front, Setup},
     handler::Failure,
     ledger::{Entries, Ledger},
+    sale::Charge,
 };
 
 pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -206,7 +207,9 @@ impl Entries {
         let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
             run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
         });
-        if books.has_warning && (sale.is_ambiguous() || is_late_repeat || is_stated) {
+        // A retry may leave out an item, and pay another way before its response is stored and logged.
+        let is_open_item = sale.charge == Charge::Item && sale.has_wallet && is_half_done;
+        if is_open_item || books.has_warning && (sale.is_ambiguous() || is_late_repeat || is_stated) {
             return;
         }
         let uses = |(charge, refunds)| refunds + bookings.iter().filter(|row| **row == booking(Some(charge))).count();

@@ -88,6 +88,11 @@ impl Setup {
         self.front == Front::RecommendedLayer || self.front == Front::Once && self.program.sale().is_some()
     }
 
+    /// Returns whether a begun step is a debt.
+    pub(super) fn keeps_debts(&self) -> bool {
+        self.is_recommended() || self.recovery.is_some()
+    }
+
     /// Returns whether a shop has to say itself that its 500 is an interruption.
     fn needs_mark(&self) -> bool {
         self.program.sale().is_some_and(|sale| self.front == Front::Layer || sale.booking == Booking::Bare)

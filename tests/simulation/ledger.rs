@@ -9,7 +9,12 @@ use fastrand::Rng;
 use tokio::time::Instant;
 use tower_idempotency::StoredResponse;
 
-use super::{books::Books, client::Answer, handler::Failure, world::Trouble};
+use super::{
+    books::Books,
+    client::{Answer, Front, Setup},
+    handler::Failure,
+    world::Trouble,
+};
 
 const ONE_RESPONSE: &str = "a final response is what every later retry gets";
 const ALL_WRITES: &str = "a reported success has each of its writes exactly once";
@@ -88,6 +93,8 @@ pub(crate) struct RunEntry {
     /// Whether one of its steps or receipts has.
     pub(crate) has_step: bool,
     pub(super) is_recovery: bool,
+    /// The steps that it has begun, or whose result it has got.
+    pub(super) met: BTreeSet<String>,
     /// How many charges the gateway had made when it ended.
     pub(super) charges: usize,
     /// Whether the set-up says that its response is an interruption.
@@ -206,6 +213,7 @@ impl Entries {
 
     pub(super) fn step_begins(&mut self, run: usize, name: &str) {
         self.note(format!("run {run} begins step {name}"));
+        self.runs[run].met.insert(name.to_owned());
         self.require(!self.finished.contains_key(name), "a finished step never runs again");
     }
 
@@ -243,11 +251,14 @@ impl Entries {
 
     /// Also judges what holds only if the store is reliable and one client retries. `first_run` is the number that a run
     /// of this delivery has.
-    pub(crate) fn reliable_answer(&mut self, answer: Answer, first_run: usize, stores_errors: bool) {
+    pub(crate) fn reliable_answer(&mut self, answer: Answer, first_run: usize, setup: &Setup) {
         let settled = self.settled;
         self.answer(answer);
         self.require(settled.is_none_or(|run| answer == Answer::ResponseOf(run)), ONE_RESPONSE);
         let Some(run) = self.runs.get(first_run) else { return };
+        let stores_errors = setup.front != Front::Once;
+        let has_left_out = |earlier: &RunEntry| !earlier.is_nested && !earlier.met.is_subset(&run.met);
+        let has_debt = setup.keeps_debts() && self.runs[..first_run].iter().any(has_left_out);
         let is_due = match run.ending {
             Some(Ok(_)) => run.transaction == Fate::Sound,
             Some(Err(Failure::DeclinedAndDone)) => stores_errors && run.transaction == Fate::Sound,
@@ -255,7 +266,10 @@ impl Entries {
             _ => false,
         };
         let is_sent = answer == Answer::ResponseOf(first_run);
-        self.require(is_sent || !is_due || run.is_in_doubt, "a response is sent unless something is in doubt");
+        self.require(
+            is_sent || !is_due || run.is_in_doubt || has_debt,
+            "a response is sent unless something is in doubt",
+        );
     }
 
     /// Judges a response that is final, because it is in the store or a client was told so.

@@ -61,7 +61,7 @@ async fn a_second_begin_fails_while_the_caller_has_the_first_guard_but_waits_for
             let _first = transaction.begin().await?;
             Ok(transaction.begin().await.map(drop)?)
         });
-        let error = ran.await.unwrap_err().to_string();
+        let error = format!("{:?}", ran.await.unwrap_err());
         assert!(error.contains("Drop that guard first"), "{error}");
         let ran = once.key("orders", "joined").run(async |attempt| -> Result<(), BoxError> {
             let transaction = attempt.transaction::<SqlTransaction<DB>>()?;
@@ -87,7 +87,7 @@ async fn a_second_begin_in_a_task_that_the_handler_awaits_fails_too() {
         let second = tokio::spawn(async move { transaction.begin().await.map(drop) }).await?;
         tokio::time::resume();
         drop(first);
-        Ok(second.unwrap_err().to_string())
+        Ok(format!("{:?}", second.unwrap_err()))
     });
     assert!(ran.await.unwrap().into_result().contains("Drop that guard first"));
 }

@@ -4,7 +4,7 @@ use std::iter::successors;
 
 use super::{
     Called, Journal,
-    state::{Excuses, Origin, Role, Visit},
+    state::{Excuses, Origin, Role, Visit, Work},
 };
 use crate::{
     run::ending::Debt,
@@ -76,7 +76,7 @@ impl Journal {
         let mut later = (own + 1..self.steps.len()).filter(|index| self.steps[*index].visit == Visit::Unseen);
         let is_debt =
             |index: &usize| self.debt_of(*index) >= Debt::Errors && !self.enclosing(*index).any(|at| at == own);
-        let has_failed = stored.marks.has(Mark::Tolerated) && !stored.is_item;
+        let has_failed = stored.marks.has(Mark::Tolerated) && !stored.is_item && !stored.is_finished();
         has_failed.then(|| later.find(is_debt))?.map(|index| self.steps[index].stored.name())
     }
 
@@ -110,7 +110,13 @@ impl Journal {
     pub(super) fn meet(&mut self, index: usize, visit: Visit) {
         self.steps[index].visit(visit);
         let Some(order) = self.steps[index].stored.order else { return };
-        self.calls.latest = self.calls.latest.max(index);
+        if visit != Visit::Skipped {
+            self.calls.latest = self.calls.latest.max(index);
+        }
+        // If it has failed and finished later, the steps in between were not within it.
+        if self.steps[index].work != Work::NotBegun || self.steps[index].stored.marks.has(Mark::Tolerated) {
+            return;
+        }
         for later in self.expected.range(index + 1..) {
             if self.steps[*later].stored.order.is_some_and(|other| other <= order) {
                 self.steps[*later].visit(Visit::Covered);

@@ -153,7 +153,6 @@ impl Step {
             _ if self.is_excused(role, excuses) => Debt::None,
             // Correct handlers leave these out too, so nothing tells their success from one that buries a charge.
             Visit::Covered => Debt::Errors,
-            _ if stored.is_finished() && role == Role::Recovery => Debt::Errors,
             _ if stored.is_item || !stored.is_finished() && stored.marks.has(Mark::Tolerated) => Debt::Errors,
             Visit::Unseen | Visit::Read | Visit::Called => Debt::Commits,
         }

@@ -5,9 +5,11 @@ use std::{
     fmt,
     marker::PhantomData,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use serde_core::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, sleep};
 
 use super::call::Call;
 use crate::{
@@ -22,6 +24,8 @@ use crate::{
     },
     store::{ReceiptStatement, StoreError, TransactionMonitor, monitor::Use},
 };
+
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// Creates the SQL statement that saves the result of your own transaction.
 ///
@@ -266,6 +270,7 @@ impl Call<'_> {
                 "the store keeps none; use a SQL store, run its `migrate_receipts`, and let it read that table",
             ));
         }
+        self.wait_for_reaction().await;
         if let Some(mut running) = self.begin().await? {
             let (open, watch) = (Open(Arc::new(Mutex::new(Issue::Unused))), self.watch(Part::Receipt));
             let receipt = Receipt {
@@ -306,6 +311,14 @@ impl Call<'_> {
             }
         }
         self.decode(&self.deliver().await?).map(Ok)
+    }
+
+    /// What looks like the reaction to an earlier failure may be a step in another branch, which is about to come to it.
+    async fn wait_for_reaction(&self) {
+        let begun = Instant::now();
+        while self.run.journal().reaction_to(self.name).is_some() && begun.elapsed() < LONGEST_WAIT {
+            sleep(LONGEST_WAIT / 100).await;
+        }
     }
 
     fn misused(&self) -> Failure {

@@ -126,8 +126,8 @@ impl<DB: Database> Shared<DB> {
             if let Ok(slot) = timeout(DEADLOCK_CHECK, Arc::clone(&self.slot).lock_owned()).await {
                 return Ok(slot);
             }
-            let (before, is_in_task) =
-                (mem::replace(&mut uses, self.monitor.activity().uses), self.monitor.activity().stray_uses > 0);
+            let is_in_task = self.monitor.activity().stray_uses > 0;
+            let before = mem::replace(&mut uses, self.monitor.activity().uses);
             if uses != before {
                 used_at = Instant::now();
             } else if used_at.elapsed() >= LONGEST_IDLE || !is_in_task && self.monitor.is_only_wait().await {

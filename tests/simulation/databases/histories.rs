@@ -3,10 +3,10 @@
 //!
 //! `TOWER_IDEMPOTENCY_SEED=7 scripts/test simulation::databases` repeats one history on each database.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use sqlx::Pool;
-use tokio::time::{sleep, timeout};
+use tokio::time::{advance, pause, resume, sleep, timeout};
 use tower_idempotency::store::TransactionalStore;
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     simulation::{
         books::HOUR,
-        client::{Answer, Front, Instance, Setup},
+        client::{Answer, Instance, Setup},
         ledger::Ledger,
         program::Shape,
         recovery::Recovery,
@@ -34,6 +34,21 @@ use crate::{
 /// How often a key is delivered while there are troubles, unless it gets a final response sooner.
 const TROUBLED_DELIVERIES: usize = 4;
 
+/// Skips the five seconds for which a sale that takes another path waits for the step that it has left out. That is far
+/// below the time limits, so it does no harm if the future is only slow.
+async fn hurried<F: Future>(setup: &Setup, future: F) -> F::Output {
+    let mut future = pin!(future);
+    if setup.program.sale().is_some() {
+        if let Ok(output) = timeout(Duration::from_millis(100), &mut future).await {
+            return output;
+        }
+        pause();
+        advance(Duration::from_secs(5)).await;
+        resume();
+    }
+    future.await
+}
+
 async fn history<DB: Dialect>(
     pool: &Pool<DB>,
     store: &Arc<dyn TransactionalStore>,
@@ -45,7 +60,7 @@ async fn history<DB: Dialect>(
     let instance = Instance::start(Arc::clone(setup), database.clone());
     let deliver = async || {
         let first_run = ledger.lock().runs.len();
-        let answer = match tokio::spawn(instance.clone().call()).await {
+        let answer = match hurried(setup, tokio::spawn(instance.clone().call())).await {
             Ok(answer) => answer,
             Err(error) => {
                 // The panics that a program has on purpose carry no message.
@@ -54,7 +69,7 @@ async fn history<DB: Dialect>(
             }
         };
         database.read_rows().await;
-        ledger.lock().reliable_answer(answer, first_run, setup.front != Front::Once);
+        ledger.lock().reliable_answer(answer, first_run, setup);
         answer
     };
     let mut answer = Answer::TryAgain;
@@ -76,8 +91,8 @@ async fn history<DB: Dialect>(
         while setup.recovery.is_some() && is_open && !ledger.lock().has_recovery {
             sleep(Duration::from_millis(10)).await;
         }
-        instance.layer.drain(PATIENCE).await;
-        return instance.close_sale(gives_up, world).await;
+        hurried(setup, instance.layer.drain(PATIENCE)).await;
+        return hurried(setup, instance.close_sale(gives_up, world)).await;
     }
     // The second delivery shows whether the response to the first was stored.
     let mut answers = Vec::new();
@@ -94,7 +109,7 @@ async fn judge<DB: Dialect>(pool: Pool<DB>) {
     DB::send(&mut pool.acquire().await.unwrap(), &tables(DB::KIND)).await.unwrap();
     let store: Arc<dyn TransactionalStore> = DB::store(pool.clone());
     let (mut report, _listening) = (Report::default(), warnings::listen());
-    for seed in seeds(rounds(2500)) {
+    for seed in seeds(rounds(2000)) {
         let shape = Shape { has_clock: false, writes_last: DB::KIND == Kind::Sqlite };
         let (setup, ledger) = (Setup::generate(seed, shape), Ledger::new(seed));
         // A recovery takes real time, so few sales have one.

@@ -128,6 +128,7 @@ impl Run {
         match result {
             Ok(value) => {
                 ledger.finished.insert(name.to_owned(), self.attempt.key().as_str().to_owned());
+                ledger.runs[self.number].met.insert(name.to_owned());
                 (ledger.runs[self.number].has_progress, ledger.runs[self.number].has_step) = (true, true);
                 Ok(value)
             }
