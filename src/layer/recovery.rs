@@ -52,10 +52,10 @@ impl<S> IdempotencyLayer<S> {
     /// # }
     /// ```
     ///
-    /// The function has to call, read or [skip](Attempt::skip_step) the latest step of the record before it begins a new
-    /// one, commits, or returns an error response. Once it has begun a new step, retries get 409 until it has stored a response, so
-    /// they cannot book what it refunds. Only one instance at a time recovers a key. The function's future is dropped if
-    /// its lease cannot be renewed, and after [`run_timeout`](Self::run_timeout) or else 30 minutes.
+    /// The function has to call, read or [skip](Attempt::skip_step) the steps of the record, because it could otherwise
+    /// repeat one under a new name. Once it has begun a new step, retries get 409 until it has stored a response, so they
+    /// cannot book what it refunds. Only one instance at a time recovers a key. The function's future is dropped if its
+    /// lease cannot be renewed, and after [`run_timeout`](Self::run_timeout) or else 30 minutes.
     ///
     /// # Panics
     ///

@@ -151,7 +151,8 @@ impl Journal {
     }
 
     fn excuses(&self, index: usize) -> Excuses {
-        Excuses { has_met_item: self.calls.item, has_met_later: index < self.calls.latest }
+        let has_own_step = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
+        Excuses { has_met_item: self.calls.item, has_met_later: index < self.calls.latest, has_own_step }
     }
 
     /// Returns whether this attempt has passed a finished step that encloses this one, or has skipped such a step. Their
@@ -160,8 +161,8 @@ impl Journal {
         let is_left_out = self.steps[index].stored.marks.has(Mark::LeftOut);
         self.enclosing(index).any(|at| {
             let outer = &self.steps[at];
-            let is_met = outer.visit != Visit::Unseen
-                || self.role != Role::Plain && outer.debt(self.role, self.excuses(at)) == Debt::None;
+            let is_met =
+                outer.visit != Visit::Unseen || outer.stored.is_item && self.calls.item && self.role != Role::Plain;
             outer.visit == Visit::Skipped || outer.stored.is_finished() && is_met && !is_left_out
         })
     }

@@ -86,6 +86,8 @@ pub(super) struct Excuses {
     pub(super) has_met_item: bool,
     /// It is a recovery, and has looked at a step that finished later.
     pub(super) has_met_later: bool,
+    /// It is a recovery with a step of its own, such as a refund, so its error does not say that nothing was charged.
+    pub(super) has_own_step: bool,
 }
 
 impl Work {
@@ -150,7 +152,14 @@ impl Step {
             }
             _ if self.work != Work::NotBegun => Debt::Doubtful,
             Visit::Read if role == Role::Recovery => Debt::Doubtful,
-            _ if self.is_excused(role, excuses) => Debt::None,
+            _ if stored.is_finished() && stored.is_item && excuses.has_met_item => Debt::None,
+            _ if self.is_superseded(role, excuses) => {
+                if excuses.has_own_step {
+                    Debt::Doubtful
+                } else {
+                    Debt::Errors
+                }
+            }
             // Correct handlers leave these out too, so nothing tells their success from one that buries a charge.
             Visit::Covered => Debt::Errors,
             _ if stored.is_item || !stored.is_finished() && stored.marks.has(Mark::Tolerated) => Debt::Errors,
@@ -165,14 +174,15 @@ impl Step {
         let is_met = self.visit != Visit::Unseen && (self.visit != Visit::Read || role == Role::Recovery);
         match stored.is_finished() {
             _ if is_met || stored.is_item || self.origin == Origin::ThisRun => false,
-            true => !self.is_excused(role, excuses),
+            true => !self.is_superseded(role, excuses),
             false => role != Role::Plain && stored.may_have_taken_effect() && !stored.marks.has(Mark::Tolerated),
         }
     }
 
-    fn is_excused(&self, role: Role, excuses: Excuses) -> bool {
-        let is_earlier = role == Role::Recovery && excuses.has_met_later && !self.stored.marks.has(Mark::Concurrent);
-        self.stored.is_finished() && (is_earlier || self.stored.is_item && excuses.has_met_item)
+    /// Returns whether a recovery has looked at a step that began after this one had finished.
+    fn is_superseded(&self, role: Role, excuses: Excuses) -> bool {
+        let is_before = excuses.has_met_later && !self.stored.marks.has(Mark::Concurrent);
+        role == Role::Recovery && self.stored.is_finished() && is_before
     }
 }
 
@@ -209,7 +219,7 @@ mod tests {
 
     #[test]
     fn nothing_excuses_an_unfinished_step_except_skipping_it() {
-        let excuses = Excuses { has_met_item: true, has_met_later: true };
+        let excuses = Excuses { has_met_item: true, has_met_later: true, has_own_step: true };
         for step in all().filter(|step| !step.stored.is_finished() && step.stored.may_have_taken_effect()) {
             for role in [Role::Handler, Role::Recovery] {
                 assert_eq!(step.debt(role, excuses) == Debt::None, step.visit >= Visit::Skipped, "{role:?}, {step:?}");
