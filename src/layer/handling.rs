@@ -105,7 +105,7 @@ where
             return (rules.unstored(ending, &head, None), Ok(Handled { head, produced, progress }));
         }
         let by_trailers = 'undecided: {
-            let (report, produced) = match capture(shared, &mut head, body, is_head, run.has_open_transaction()).await {
+            let (report, produced) = match capture(shared, &head, body, is_head, run.has_open_transaction()).await {
                 // It is boxed, and awaited after the match, to keep the future of other requests small. See `guard`.
                 Captured::Whole(stored, data, trailers) if rules.depends_on_trailers(trailers.as_deref()) => {
                     break 'undecided Box::pin(async move {
