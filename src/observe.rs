@@ -135,7 +135,7 @@ pub(crate) enum Event<'a> {
     StepLeftOut(&'a RecordId, &'a str),
     /// A response was stored, although the step with this name has begun and not finished.
     StepUnfinished(&'a RecordId, &'a str),
-    /// A new item begins before its attempt has come back to the step with this name.
+    /// A step begins before its attempt has come back to the step with this name.
     StepOvertaken(&'a RecordId, &'a str),
     /// A response is not final, because its attempt has not come back to the step with this name.
     StepOwed(&'a RecordId, &'a str),

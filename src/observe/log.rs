@@ -90,15 +90,16 @@ pub(super) fn emit(event: &Event<'_>) {
         Event::StepOvertaken(id, name) => warn!(
             target: TARGET,
             { idempotency.key_hash = id.key_hash(), step = name },
-            "a new item begins before this attempt has come back to a step of an earlier one. If the item is another way to \
-             do the same, such as a second payment, both take effect. Check this key, and use `step` outside of loops"
+            "a step or an item begins before this attempt has come back to a step of an earlier one. If it is another way \
+             to do the same, such as a second payment, both take effect. Check this key"
         ),
         Event::StepOwed(id, name) => warn!(
             target: TARGET,
             { idempotency.key_hash = id.key_hash(), step = name },
             "this attempt has not come back to a step that an earlier one has begun, so its response is not final, and \
-             the key stays half done. Make the checks and choices before that step within a step of their own, so that \
-             each attempt takes the same path. If the step may be left out, call `Attempt::skip_step`"
+             the key stays half done. Look up what the step has done, and settle the key. To prevent this, make the checks \
+             and choices before that step within a step of their own. If the step was renamed, restore its name. If it may \
+             be left out, call `Attempt::skip_step`"
         ),
         Event::StepTooOld { id, name, is_refused: true } => error!(
             target: TARGET,

@@ -6,7 +6,7 @@ use super::{
     client::{Front, Setup},
     handler::Failure,
     ledger::{Entries, Ledger},
-    sale::Charge,
+    sale::{Charge, Order},
 };
 
 pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -209,7 +209,10 @@ impl Entries {
         });
         // A retry may leave out an item, and pay another way before its response is stored and logged.
         let is_open_item = sale.charge == Charge::Item && sale.has_wallet && is_half_done;
-        if is_open_item || books.has_warning && (sale.is_ambiguous() || is_late_repeat || is_stated) {
+        // A recovery may leave out a finished step before one that it has called, so it may choose the wallet anew.
+        let chooses_again =
+            self.has_recovery && sale.has_wallet && sale.order != Order::Decided && !bookings.is_empty();
+        if is_open_item || books.has_warning && (chooses_again || sale.is_ambiguous() || is_late_repeat || is_stated) {
             return;
         }
         let uses = |(charge, refunds)| refunds + bookings.iter().filter(|row| **row == booking(Some(charge))).count();

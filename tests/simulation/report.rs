@@ -55,7 +55,7 @@ impl Report {
         let count = format!(
             "{histories} histories, {sales} sales: {half_done} end half done, {warned} with a warning; {held_up} other keys end half done"
         );
-        writeln!(io::stderr(), "{count}").unwrap();
+        io::stderr().write_all((count + "\n").as_bytes()).unwrap();
         for (promise, histories) in &mut self.broken {
             histories.sort();
             let (count, (_, seed, text)) = (histories.len(), &histories[0]);

@@ -91,11 +91,17 @@ impl Journal {
         }
     }
 
-    /// Returns a step of an earlier attempt that a new item does not wait for, unless that was reported before.
+    /// Returns a debt that this step begins without, although it may be another way to do the same. Returns only one in
+    /// each run.
     pub(in crate::run) fn overtaken_by(&mut self, name: &str) -> Option<String> {
-        let is_new = self.positions.get(name).is_some_and(|own| self.steps[*own].origin == Origin::ThisRun);
-        let is_news = is_new && self.role != Role::Plain && !self.calls.has_overtaken;
-        let step = is_news.then(|| self.first_awaited(usize::MAX))??.to_owned();
+        let own = *self.positions.get(name).filter(|_| self.role != Role::Plain && !self.calls.has_overtaken)?;
+        let is_debt = |at: &usize| self.steps[*at].visit == Visit::Unseen && self.debt_of(*at) >= Debt::Errors;
+        // The other items of a loop may come in any order.
+        let step = match self.steps[own].stored.is_item {
+            true => self.first_awaited(own)?,
+            false => self.steps[(0..own).find(is_debt)?].stored.name(),
+        };
+        let step = step.to_owned();
         self.calls.has_overtaken = true;
         Some(step)
     }
@@ -118,7 +124,8 @@ impl Journal {
             return;
         }
         for later in self.expected.range(index + 1..) {
-            if self.steps[*later].stored.order.is_some_and(|other| other <= order) {
+            let StoredStep { order: finished, marks, .. } = self.steps[*later].stored;
+            if finished.is_some_and(|other| other <= order) && !marks.has(Mark::LeftOut) {
                 self.steps[*later].visit(Visit::Covered);
             }
         }

@@ -210,9 +210,9 @@ impl<'a> Call<'a> {
                 Ok(Next::WaitFor(earlier)) => {
                     let how = if run.journal().is_finished(&earlier) { "finished" } else { "begun" };
                     return Err(Failure::Changed(format!(
-                        "an earlier attempt has {how} the step {earlier:?}, and this one begins {name:?} without it; make \
-                         the choice between them within a step, use `Attempt::item` in a loop, or `Attempt::skip_step` to \
-                         leave a step out"
+                        "an earlier attempt has {how} the step {earlier:?}, and this one begins {name:?} without it; if it \
+                         was renamed, restore its name, because it would run twice; otherwise make the choice between them \
+                         within a step, use `Attempt::item` in a loop, or `Attempt::skip_step` to leave a step out"
                     )));
                 }
                 Err(failure) => {
