@@ -11,7 +11,7 @@ use super::{ending::Ending, policy::Policy};
 use crate::{
     observe::Throttle,
     response::StoredResponse,
-    store::{Claim, Fenced, Lease, Record, RecordId, Store, StoreError, Token, TransactionalStore},
+    store::{self, Claim, Fenced, Lease, Record, RecordId, StoreError, Token, TransactionalStore},
     timeout::with_timeout,
 };
 
@@ -31,7 +31,8 @@ pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// What each run needs. Clones share everything except the policy.
 #[derive(Debug, Clone)]
 pub(crate) struct Engine {
-    pub(crate) store: Arc<dyn Store>,
+    // If the trait were imported, each call would go through its implementation for `Arc`, and allocate once more.
+    pub(crate) store: Arc<dyn store::Store>,
     /// The same store, if the writes of the work commit together with the completion.
     pub(crate) transactions: Option<Arc<dyn TransactionalStore>>,
     pub(crate) policy: Policy,
@@ -43,7 +44,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
+    pub(crate) fn new(store: Arc<dyn store::Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
         let [backlog, failed_claims, freeing] =
             [BACKLOG, FAILED_CLAIMS, BACKLOG].map(|places| Arc::new(Semaphore::new(places)));
         Self {

@@ -50,6 +50,7 @@ pub(super) struct Journal {
 struct Calls {
     any: bool,
     item: bool,
+    read: bool,
     /// It has looked for the result of a step that the record does not have.
     absent_result: bool,
     has_overtaken: bool,

@@ -42,6 +42,7 @@ impl Journal {
             Some(name) => self.positions.get(name).map_or(0..0, |index| *index..index + 1),
             None => 0..self.steps.len(),
         };
+        self.calls.read = true;
         self.calls.absent_result |= name.is_some() && positions.is_empty();
         // A handler may list its steps only to log them.
         if name.is_some() || self.role == Role::Recovery {
@@ -159,7 +160,8 @@ impl Journal {
 
     fn excuses(&self, index: usize) -> Excuses {
         let has_own_step = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
-        Excuses { has_met_item: self.calls.item, has_met_later: index < self.calls.latest, has_own_step }
+        let ignores_steps = self.role == Role::Recovery && !self.calls.any && !self.calls.read;
+        Excuses { ignores_steps, has_met_item: self.calls.item, has_met_later: index < self.calls.latest, has_own_step }
     }
 
     /// Returns whether this attempt has passed a finished step that encloses this one, or has skipped such a step. Their

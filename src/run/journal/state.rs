@@ -86,6 +86,8 @@ pub(super) struct Excuses {
     pub(super) has_met_item: bool,
     /// It is a recovery, and has looked at a step that finished later.
     pub(super) has_met_later: bool,
+    /// It is a recovery that depends on no step, so it has not taken another path either.
+    pub(super) ignores_steps: bool,
     /// It is a recovery with a step of its own, such as a refund, so its error does not say that nothing was charged.
     pub(super) has_own_step: bool,
 }
@@ -162,6 +164,7 @@ impl Step {
             }
             // Correct handlers leave these out too, so nothing tells their success from one that buries a charge.
             Visit::Covered => Debt::Errors,
+            _ if stored.is_finished() && excuses.ignores_steps => Debt::Errors,
             _ if stored.is_item || !stored.is_finished() && stored.marks.has(Mark::Tolerated) => Debt::Errors,
             Visit::Unseen | Visit::Read | Visit::Called => Debt::Commits,
         }
@@ -219,7 +222,7 @@ mod tests {
 
     #[test]
     fn nothing_excuses_an_unfinished_step_except_skipping_it() {
-        let excuses = Excuses { has_met_item: true, has_met_later: true, has_own_step: true };
+        let excuses = Excuses { has_met_item: true, has_met_later: true, ignores_steps: true, has_own_step: true };
         for step in all().filter(|step| !step.stored.is_finished() && step.stored.may_have_taken_effect()) {
             for role in [Role::Handler, Role::Recovery] {
                 assert_eq!(step.debt(role, excuses) == Debt::None, step.visit >= Visit::Skipped, "{role:?}, {step:?}");
