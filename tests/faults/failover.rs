@@ -101,6 +101,8 @@ async fn fail_over(deployment: Deployment, replication: Replication, seed: u64) 
 /// Waits until more keys have got their first response than there are clients.
 async fn until_paid(campaign: &Campaign, when: &str) {
     let paid = || campaign.crowd.answers.seen().keys.values().filter(|answers| !answers.is_empty()).count();
-    let goal = paid() + 60;
-    until(&format!("clients pay {when}"), async || (paid() >= goal).then_some(())).await;
+    // One at a time, because a busy machine slows commits that wait for a replica, without stopping them.
+    for goal in (paid() + 1..).take(60) {
+        until(&format!("clients pay {when}"), async || (paid() >= goal).then_some(())).await;
+    }
 }

@@ -161,8 +161,18 @@ fn statements(tool: &mut Command) -> String {
     str::from_utf8(&output.stdout).unwrap().lines().filter(is_sql).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Removes the two headers of steps that came with 0.1.3, and that earlier versions skip. The steps end the bytes.
+/// Removes the headers of steps that came with 0.1.3 or later, and that earlier versions skip.
 pub(super) fn without_new_headers(bytes: &[u8]) -> Vec<u8> {
+    without_headers(bytes, &["steps-within", "steps-version", "steps-notes"])
+}
+
+/// The same for the header that came with 0.1.4.
+pub(super) fn without_notes(bytes: &[u8]) -> Vec<u8> {
+    without_headers(bytes, &["steps-notes"])
+}
+
+/// The steps end the bytes.
+fn without_headers(bytes: &[u8], names: &[&str]) -> Vec<u8> {
     const FIRST_NAME_AT: usize = 22;
     let Some(name) = bytes.windows(13).position(|name| name == b"steps-version") else { return bytes.to_vec() };
     let (before, steps) = bytes.split_at(name - FIRST_NAME_AT);
@@ -171,7 +181,9 @@ pub(super) fn without_new_headers(bytes: &[u8]) -> Vec<u8> {
         return bytes.to_vec();
     }
     let mut steps = steps.to_response().unwrap();
-    steps.headers_mut().remove("steps-within").unwrap();
-    steps.headers_mut().remove("steps-version").unwrap();
+    assert!(steps.headers().contains_key("steps-within"));
+    let kept = steps.headers().iter().filter(|(name, _)| !names.contains(&name.as_str()));
+    let kept = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    *steps.headers_mut() = kept;
     [before, StoredResponse::of(&steps).as_encoded()].concat()
 }

@@ -70,6 +70,7 @@ pub(super) async fn stumble(attempt: &Attempt, headers: &HeaderMap) {
 
 /// Begins a refund, and hangs in it.
 async fn refund(attempt: Attempt) -> Result<http::Response<bytes::Bytes>, BoxError> {
+    attempt.steps().await?;
     let hang = async |_| {
         println!("refunding");
         future::pending::<Result<(), std::io::Error>>().await

@@ -43,6 +43,8 @@ pub(crate) struct Entries {
     /// The receipts after whose failure a handler has gone on, and whether one of them was refused afterwards.
     pub(super) given_up: BTreeSet<String>,
     pub(crate) is_held_up: bool,
+    /// Whether a sale has called a step or a receipt whose work has not begun.
+    pub(crate) is_calling: bool,
     /// The steps that the engine has reported as finished, each with its key.
     pub(super) finished: BTreeMap<String, String>,
     /// The committed writes.
@@ -213,6 +215,7 @@ impl Entries {
 
     pub(super) fn step_begins(&mut self, run: usize, name: &str) {
         self.note(format!("run {run} begins step {name}"));
+        self.is_calling = false;
         self.runs[run].met.insert(name.to_owned());
         self.require(!self.finished.contains_key(name), "a finished step never runs again");
     }

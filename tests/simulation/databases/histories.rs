@@ -3,7 +3,7 @@
 //!
 //! `TOWER_IDEMPOTENCY_SEED=7 scripts/test simulation::databases` repeats one history on each database.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{mem, pin::pin, sync::Arc, time::Duration};
 
 use sqlx::Pool;
 use tokio::time::{advance, pause, resume, sleep, timeout};
@@ -34,19 +34,20 @@ use crate::{
 /// How often a key is delivered while there are troubles, unless it gets a final response sooner.
 const TROUBLED_DELIVERIES: usize = 4;
 
-/// Skips the five seconds for which a sale that takes another path waits for the step that it has left out. That is far
-/// below the time limits, so it does no harm if the future is only slow.
-async fn hurried<F: Future>(setup: &Setup, future: F) -> F::Output {
+/// Skips the five seconds for which a sale that takes another path waits for the step that it has left out. If the store
+/// is only slow, that call may fail instead, which the ledger allows for such a sale.
+async fn hurried<F: Future>(ledger: &Ledger, future: F) -> F::Output {
     let mut future = pin!(future);
-    if setup.program.sale().is_some() {
+    loop {
         if let Ok(output) = timeout(Duration::from_millis(100), &mut future).await {
             return output;
         }
-        pause();
-        advance(Duration::from_secs(5)).await;
-        resume();
+        if mem::take(&mut ledger.lock().is_calling) {
+            pause();
+            advance(Duration::from_secs(5)).await;
+            resume();
+        }
     }
-    future.await
 }
 
 async fn history<DB: Dialect>(
@@ -60,7 +61,7 @@ async fn history<DB: Dialect>(
     let instance = Instance::start(Arc::clone(setup), database.clone());
     let deliver = async || {
         let first_run = ledger.lock().runs.len();
-        let answer = match hurried(setup, tokio::spawn(instance.clone().call())).await {
+        let answer = match hurried(ledger, tokio::spawn(instance.clone().call())).await {
             Ok(answer) => answer,
             Err(error) => {
                 // The panics that a program has on purpose carry no message.
@@ -91,8 +92,8 @@ async fn history<DB: Dialect>(
         while setup.recovery.is_some() && is_open && !ledger.lock().has_recovery {
             sleep(Duration::from_millis(10)).await;
         }
-        hurried(setup, instance.layer.drain(PATIENCE)).await;
-        return hurried(setup, instance.close_sale(gives_up, world)).await;
+        hurried(ledger, instance.layer.drain(PATIENCE)).await;
+        return hurried(ledger, instance.close_sale(gives_up, world)).await;
     }
     // The second delivery shows whether the response to the first was stored.
     let mut answers = Vec::new();

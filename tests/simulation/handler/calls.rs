@@ -125,6 +125,7 @@ impl Run {
     pub(super) fn reported<T>(&self, name: &str, result: Result<T, StepError<Failure>>) -> Result<T, Failure> {
         self.ledger.note(format!("run {}, step {name}: {:?}", self.number, result.as_ref().map(drop)));
         let mut ledger = self.ledger.lock();
+        ledger.is_calling = false;
         match result {
             Ok(value) => {
                 ledger.finished.insert(name.to_owned(), self.attempt.key().as_str().to_owned());

@@ -146,7 +146,9 @@ impl<'a> Selling<'a> {
             Booking::Step => self.step("book", |_| async { insert() }).await,
             Booking::Bare => insert(),
             Booking::Receipt => {
+                run.ledger.lock().is_calling = !self.sale.is_repeatable();
                 let book = |receipt| async {
+                    run.ledger.lock().is_calling = false;
                     if self.sale.second_check == Some(SecondCheck::InReceipt) && self.facts().is_sold_out {
                         return Err(Failure::Declined);
                     }
@@ -205,6 +207,7 @@ impl<'a> Selling<'a> {
             self.run.ledger.lock().step_begins(self.run.number, name);
             work(key)
         };
+        self.run.ledger.lock().is_calling = !self.sale.is_repeatable();
         let result: Result<T, StepError<Failure>> = self.run.attempt.step(name, work).await;
         self.run.reported(name, result)
     }
