@@ -166,9 +166,15 @@ pub(super) fn without_new_headers(bytes: &[u8]) -> Vec<u8> {
     without_headers(bytes, &["steps-within", "steps-version", "steps-notes"])
 }
 
-/// The same for the header that came with 0.1.4.
-pub(super) fn without_notes(bytes: &[u8]) -> Vec<u8> {
-    without_headers(bytes, &["steps-notes"])
+/// Undoes what 0.1.4 adds: a header, and the hundred years for which Redis keeps a claim that `recover` can end.
+pub(super) fn as_in_0_1_3(bytes: &[u8]) -> Vec<u8> {
+    const CENTURY_MS: &[u8] = b" 0003153600000000\n";
+    const WEEK_MS: &[u8] = b" 0000000604800000\n";
+    let mut bytes = without_headers(bytes, &["steps-notes"]);
+    if let Some(at) = bytes.windows(CENTURY_MS.len()).position(|field| field == CENTURY_MS) {
+        bytes[at..at + WEEK_MS.len()].copy_from_slice(WEEK_MS);
+    }
+    bytes
 }
 
 /// The steps end the bytes.
