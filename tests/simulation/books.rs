@@ -6,7 +6,7 @@ use super::{
     client::{Front, Setup},
     handler::Failure,
     ledger::{Entries, Ledger},
-    sale::{Charge, Order},
+    sale::Order,
 };
 
 pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -207,12 +207,12 @@ impl Entries {
         let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
             run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
         });
-        // A retry may leave out an item, and pay another way before its response is stored and logged.
-        let is_open_item = sale.charge == Charge::Item && sale.has_wallet && is_half_done;
+        // A retry may leave out an item, or debit the wallet behind our back, before its response is stored and logged.
+        let is_still_open = sale.is_ambiguous() && sale.has_wallet && is_half_done;
         // A recovery may leave out a finished step before one that it has called, so it may choose the wallet anew.
         let chooses_again =
             self.has_recovery && sale.has_wallet && sale.order != Order::Decided && !bookings.is_empty();
-        if is_open_item || books.has_warning && (chooses_again || sale.is_ambiguous() || is_late_repeat || is_stated) {
+        if is_still_open || books.has_warning && (chooses_again || sale.is_ambiguous() || is_late_repeat || is_stated) {
             return;
         }
         let uses = |(charge, refunds)| refunds + bookings.iter().filter(|row| **row == booking(Some(charge))).count();

@@ -88,6 +88,8 @@ pub(crate) struct RunEntry {
     /// The rows whose `commit_once` has failed, so the handler believes that they do not exist.
     pub(super) denied: BTreeSet<String>,
     pub(crate) transaction: Fate,
+    /// Whether PostgreSQL has aborted the transaction after a statement. A refusal is then stored without the writes.
+    pub(crate) is_aborted: bool,
     /// Whether the engine has a reason to replace its response by a request for a retry.
     pub(crate) is_in_doubt: bool,
     /// Whether one of its steps, receipts or writes has succeeded.
@@ -157,7 +159,7 @@ impl Ledger {
 impl RunEntry {
     /// Returns whether the handler has asked for a commit.
     fn commits(&self) -> bool {
-        matches!(self.ending, Some(Ok(_) | Err(Failure::DeclinedAndDone)))
+        matches!(self.ending, Some(Ok(_))) || self.ending == Some(Err(Failure::DeclinedAndDone)) && !self.is_aborted
     }
 }
 

@@ -85,7 +85,7 @@ pub(super) fn receipt_troubles(kind: Kind) -> &'static [Trouble] {
     }
 }
 
-/// Returns the statement that makes an interrupted record 25 hours older.
+/// Returns the statements that make an interrupted record 25 hours older. Its receipts belong to it by that time.
 pub(super) fn age(kind: Kind, key: &str) -> String {
     let time = match kind {
         Kind::Postgres => "interval '25 hours'",
@@ -94,7 +94,10 @@ pub(super) fn age(kind: Kind, key: &str) -> String {
     };
     format!(
         "update idempotency_keys set created_at = created_at - {time}, updated_at = updated_at - {time},
-         lease_until = lease_until - {time} where idempotency_key = '{key}' and status = 'STARTED'"
+         lease_until = lease_until - {time} where idempotency_key = '{key}' and status = 'STARTED';
+         update idempotency_keys_receipts
+         set created_at = (select created_at from idempotency_keys where idempotency_key = '{key}')
+         where idempotency_key = '{key}'"
     )
 }
 

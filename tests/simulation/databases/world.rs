@@ -146,6 +146,7 @@ impl<DB: Dialect> Database<DB> {
                 (Trouble::DeferredConstraint, _) => self.ledger.befalls(run, Fate::Doomed),
                 (_, Kind::Postgres) if !line.has_savepoint => {
                     self.aborted.lock().unwrap().push(run);
+                    self.ledger.lock().runs[run].is_aborted = true;
                     self.ledger.befalls(run, Fate::Doomed);
                 }
                 _ => {}
