@@ -62,7 +62,7 @@ impl<'a> Order<'a> {
         if options.contains("resumable") {
             // The receipt carries the first decision, and the record has the second.
             let (price, booking) = (order.decide("price").await, order.book("pay").await);
-            let (seat, label) = (order.decide("choice").await, order.item("label").await);
+            let (seat, label) = (order.choose("choice").await, order.item("label").await);
             order.results = format!(", decisions {price} {seat}, receipt {booking}, item {label}");
             return Some(order);
         }
@@ -96,6 +96,15 @@ impl<'a> Order<'a> {
         #[cfg(not(feature = "before-0.1.4"))]
         let decided = self.attempt.decide(name, async || Ok::<_, ()>(self.run(name)));
         decided.await.unwrap()
+    }
+
+    /// With the option `refusing`, this is a transaction that refuses, and otherwise a decision.
+    async fn choose(&self, name: &'static str) -> String {
+        if self.pool.is_none() || !self.options.contains("refusing") {
+            return self.decide(name).await;
+        }
+        let refuse = async |_| Ok::<_, ()>(Err::<(), _>(self.run(name)));
+        self.attempt.commit_once(name, refuse).await.unwrap().unwrap_err()
     }
 
     async fn item(&self, name: &'static str) -> String {

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use http::HeaderValue;
 use redis::Commands;
 use tower_idempotency::StoredResponse;
 
@@ -177,8 +178,20 @@ pub(super) fn as_in_0_1_3(bytes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The steps end the bytes.
+/// Removes the times at which steps began, and keeps their marks.
+pub(super) fn without_times(bytes: &[u8]) -> Vec<u8> {
+    with_headers(bytes, |name, value| {
+        let kept = value.as_bytes().iter().filter(|byte| name != "steps-notes" || !byte.is_ascii_digit());
+        Some(Vec::from_iter(kept.copied()).try_into().unwrap())
+    })
+}
+
 fn without_headers(bytes: &[u8], names: &[&str]) -> Vec<u8> {
+    with_headers(bytes, |name, value| (!names.contains(&name)).then(|| value.clone()))
+}
+
+/// Changes or removes each header of the steps, which end the bytes.
+fn with_headers(bytes: &[u8], change: impl Fn(&str, &HeaderValue) -> Option<HeaderValue>) -> Vec<u8> {
     const FIRST_NAME_AT: usize = 22;
     let Some(name) = bytes.windows(13).position(|name| name == b"steps-version") else { return bytes.to_vec() };
     let (before, steps) = bytes.split_at(name - FIRST_NAME_AT);
@@ -188,8 +201,7 @@ fn without_headers(bytes: &[u8], names: &[&str]) -> Vec<u8> {
     }
     let mut steps = steps.to_response().unwrap();
     assert!(steps.headers().contains_key("steps-within"));
-    let kept = steps.headers().iter().filter(|(name, _)| !names.contains(&name.as_str()));
-    let kept = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
-    *steps.headers_mut() = kept;
+    let kept = steps.headers().iter().filter_map(|(name, value)| Some((name.clone(), change(name.as_str(), value)?)));
+    *steps.headers_mut() = kept.collect();
     [before, StoredResponse::of(&steps).as_encoded()].concat()
 }

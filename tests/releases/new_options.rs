@@ -1,4 +1,4 @@
-//! The part of the shop that came with 0.1.3, and changes what is stored.
+//! The part of the shop that came with 0.1.3 and 0.1.4, and changes what is stored.
 
 use std::{future, mem, panic::resume_unwind, time::Duration};
 
@@ -27,6 +27,12 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         "recovering" => {
             let layer = layer.recover("refunds", refund).recover_after(Duration::from_millis(100));
             // Its search would end with this request.
+            mem::forget(layer.clone());
+            layer
+        }
+        #[cfg(not(feature = "before-0.1.4"))]
+        "finishing" => {
+            let layer = layer.recover_from("order", finish).recover_after(Duration::from_millis(100));
             mem::forget(layer.clone());
             layer
         }
@@ -67,6 +73,11 @@ pub(super) async fn stumble(attempt: &Attempt, headers: &HeaderMap) {
         "before-any-step" => drop(charge("").await.unwrap_err()),
         // The result of the first call is marked as void.
         "name-twice" => drop((charge("charge").await.unwrap(), charge("charge").await.unwrap_err())),
+        #[cfg(not(feature = "before-0.1.4"))]
+        "after-decision" => {
+            attempt.decide("order", async || Ok::<_, ()>(1999)).await.unwrap();
+            charge("charge").await.unwrap();
+        }
         _ => return,
     }
     resume_unwind(Box::new("stumbled".to_owned()));
@@ -81,4 +92,15 @@ async fn refund(attempt: Attempt) -> Result<http::Response<bytes::Bytes>, BoxErr
     };
     attempt.step("refund", hang).await?;
     unreachable!("the refund hangs")
+}
+
+/// Goes on from the charge to a new step, and hangs in it.
+#[cfg(not(feature = "before-0.1.4"))]
+async fn finish(attempt: Attempt, _cents: u32) {
+    attempt.step_result::<String>("charge").await.unwrap();
+    let hang = async |_| {
+        println!("shipping");
+        future::pending::<Result<(), ()>>().await
+    };
+    attempt.step("ship", hang).await.unwrap();
 }

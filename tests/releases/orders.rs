@@ -61,6 +61,13 @@ impl Order {
                 .extend(["scoped", "scoped encrypted", "scoped items receipts"].map(|kind| Self::new(kind, "erased")));
             orders.extend([Self::new("status-only", "paid"), Self::new("recovering steps", "interrupted")]);
         }
+        if releases_since("0.1.4").contains(&release) {
+            for kind in ["scoped", "scoped encrypted", "once scoped", "scoped refusing"] {
+                let options = format!("{kind} resumable items receipts");
+                orders.extend(["paid", "interrupted"].map(|ending| Self::new(&options, ending)));
+            }
+            orders.push(Self::new("finishing steps", "after-decision"));
+        }
         orders
     }
 
@@ -141,13 +148,16 @@ pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
                 assert_eq!(order.first(shop).await.status, 201);
                 assert_eq!(order.retry(shop, &[("x-operation", "erase")]).await.text(), "Done");
             }
-            "interrupted" | "in-first-step" | "before-any-step" | "name-twice" => {
+            "interrupted" | "in-first-step" | "before-any-step" | "name-twice" | "after-decision" => {
                 responses.insert(order.key(), report(&order.first(shop).await));
             }
             _ => drop(responses.insert(order.key(), describe(order.first(shop).await))),
         }
         if order.options.contains("recovering") {
             assert_eq!(shop.running.next_line().unwrap(), "refunding");
+        }
+        if order.options.contains("finishing") {
+            assert_eq!(shop.running.next_line().unwrap(), "shipping");
         }
     }
     responses
@@ -167,7 +177,7 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
 
         let retry = order.retry(shop, &[]).await;
         match order.ending {
-            "running" => assert_eq!(retry.problem(), "in-flight", "{key}"),
+            "running" | "after-decision" => assert_eq!(retry.problem(), "in-flight", "{key}"),
             "too-large" | "erased" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
             "paid" if order.options == "status-only" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
             "in-first-step" | "before-any-step" => {
@@ -184,6 +194,7 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
                 let steps = first[&key].strip_prefix("first run 1").unwrap();
                 // Only the last item and the last receipt are left to run.
                 let steps = steps.replace("; ran gone, a, b é, book, seat", "; ran c, confirm");
+                let steps = steps.replace("; ran price, pay, choice, label", "; ran c, confirm");
                 assert_eq!(report(&retry), format!("retry run 2{steps}"), "{key}");
                 assert_replays(order.retry(witness, &[]).await, &describe(retry));
             }
@@ -199,7 +210,11 @@ pub(super) fn bookings(release: &str) -> Vec<String> {
 
 pub(super) fn bookings_of(orders: &[Order]) -> Vec<String> {
     let orders = orders.iter().filter(|order| order.options.contains("receipts"));
-    let entries = orders.flat_map(|order| ["book", "confirm", "seat"].map(|name| format!("{} {name}", order.key())));
+    let entries = orders.flat_map(|order| {
+        let is_resumable = order.options.contains("resumable");
+        let names = if is_resumable { &["confirm", "pay"][..] } else { &["book", "confirm", "seat"] };
+        names.iter().map(|name| format!("{} {name}", order.key()))
+    });
     let mut entries = Vec::from_iter(entries);
     entries.sort();
     entries

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
 use super::{
-    dumps::{Database, STORES, as_in_0_1_3, without_new_headers},
+    dumps::{Database, STORES, as_in_0_1_3, without_new_headers, without_times},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
 };
@@ -44,6 +44,11 @@ async fn new_records_have_the_bytes_that_0_1_2_wrote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_3_wrote() {
     compare_new_records("0.1.3", 78, as_in_0_1_3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_records_have_the_bytes_that_0_1_4_wrote() {
+    compare_new_records("0.1.4", 87, without_times).await;
 }
 
 #[tokio::test]
