@@ -154,6 +154,10 @@ pub(crate) enum Event<'a> {
     StepOwed(&'a RecordId, &'a str),
     FailurePassedOn(&'a RecordId, &'a str),
     Unrecoverable(&'a RecordId, &'a str),
+    /// A recovery would repeat the unfinished step with this name, and a retry may not.
+    RepeatRefused(&'a RecordId, &'a str),
+    /// A resumable layer has refused a request, because a layer around it lacks this option and has its record.
+    LayerOverridden(&'static str),
     /// An attempt calls an unfinished step whose key the gateway may have forgotten.
     StepTooOld {
         id: &'a RecordId,

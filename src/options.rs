@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
 
-use crate::run::{OnAbandoned, OnOutage, Policy, Recovery};
+use crate::run::{Mode, OnAbandoned, OnOutage, Policy, Recovery};
 
 /// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
 const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
@@ -50,8 +50,12 @@ pub(crate) fn resolve(options: &RunOptions) -> Policy {
     let default = Policy::default();
     let (is_recommended, is_resumable) = (options.set_up >= SetUp::Recommended, options.set_up >= SetUp::Resumable);
     let lease = options.lease.unwrap_or(default.lease);
-    let tracks_half_done = is_recommended || options.recover.is_some();
-    let searches = tracks_half_done && !options.without_search;
+    let mode = match options.set_up {
+        SetUp::Plain if options.recover.is_none() => Mode::Plain,
+        SetUp::Plain | SetUp::Recommended => Mode::Tracked,
+        SetUp::Resumable => Mode::Resumable,
+    };
+    let searches = mode.tracks_half_done() && !options.without_search;
     Policy {
         lease,
         retention: options.retention.unwrap_or(default.retention),
@@ -64,8 +68,8 @@ pub(crate) fn resolve(options: &RunOptions) -> Policy {
         response_limit: options.response_limit.unwrap_or(default.response_limit),
         max_steps: options.max_steps.unwrap_or(default.max_steps),
         run_timeout: options.run_timeout.or(is_resumable.then_some(RESUMABLE_TIME)),
-        is_resumable,
-        tracks_half_done,
+        mode,
+        enforces_shape: is_resumable,
         expects_durable_store: is_recommended,
         purges: is_recommended && !options.without_purge,
         searches,

@@ -15,6 +15,7 @@ pub(crate) mod clock;
 mod decision;
 mod ending;
 mod journal;
+mod mode;
 mod policy;
 mod result;
 mod step_error;
@@ -31,6 +32,7 @@ mod writes;
 
 // What the work sees.
 mod attempt;
+mod nesting;
 mod steps;
 
 // A run from its claim to its end.
@@ -65,6 +67,9 @@ pub(crate) use self::{
     decision::Reply,
     ending::{Ending, Meaning, Report},
     engine::Engine,
+    finish::Ended,
+    mode::Mode,
+    nesting::Nested,
     ownership::Progress,
     policy::{Function, Policy},
     recovery::Recovery,

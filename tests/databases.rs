@@ -36,6 +36,7 @@ mod receipts {
     mod nesting;
     mod operators;
     mod recovery;
+    mod resumable;
     mod sessions;
     mod setup;
     mod tokens;

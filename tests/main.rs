@@ -65,11 +65,14 @@ mod recommended {
 mod resumable {
     mod app;
 
+    mod combined;
+    mod completer;
     mod debts;
     mod decisions;
     mod grpc;
     mod outcomes;
     mod recovery;
+    mod told;
 }
 
 /// Keys in the body, webhooks, and the presets for other protocols.

@@ -9,6 +9,7 @@ use axum::{
     response::{IntoResponse, IntoResponseParts, Response, ResponseParts},
 };
 use http::request::Parts;
+use http_body_util::BodyExt;
 use serde_core::de::DeserializeOwned;
 
 use crate::{
@@ -95,8 +96,12 @@ impl<S> IdempotencyLayer<S> {
     /// Finishes a half-done request from the value of its [decision](Attempt::decide) with this name, if its client does
     /// not retry. Pass the function that your handler calls after `decide`.
     ///
-    /// The function's response is stored for late retries. If a call in it fails, or if its response asks for a retry,
-    /// it is called again later. The [guide](crate::guide::recovery) says when it runs.
+    /// The function follows the rules of a retry. Its response is judged as that of the handler, and is stored for late
+    /// retries if it is final. Otherwise the function is called again later. It repeats an unfinished step only if
+    /// [`on_abandoned`](Self::on_abandoned) allows that. The [guide](crate::guide::recovery) says when it runs.
+    ///
+    /// There is no request, so no middleware and no extractor runs for it. Take a lock or set a task-local within the
+    /// function, and put what it needs for that, such as the tenant, into the decision.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -143,7 +148,9 @@ impl<S> IdempotencyLayer<S> {
     {
         self.recover_from_decision(decision, async move |attempt, decision| {
             let (head, body) = function(attempt, decision).await.into_response().into_parts();
-            Ok(Response::from_parts(head, axum::body::to_bytes(body, usize::MAX).await?))
+            let body = body.collect().await?;
+            let trailers = body.trailers().cloned();
+            Ok((Response::from_parts(head, body.to_bytes()), trailers))
         })
     }
 }

@@ -1,10 +1,13 @@
-//! Decides whether a response is final, frees its key, or interrupts its run.
+//! Says what a response means, whether a handler or a recovery has made it: it is final, frees its key, or interrupts its
+//! run. The engine then decides what becomes of the record.
 
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 
 use crate::{
     deprecated::names::marked_outcome,
     layer::{
+        capture::{is_short, record_of},
+        framing::unmark,
         grpc,
         outcome::{LayerDefault, Outcome, StatusOnly},
         rules::Rules,
@@ -14,6 +17,33 @@ use crate::{
 };
 
 impl Rules {
+    /// Returns the report for a response that is not stored, whatever its body is.
+    #[inline]
+    pub(super) fn unstored_by_head(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
+        let ending = self.outcome_of(head, progress).unstored()?;
+        Some(Report::new(ending, meaning(head, None)))
+    }
+
+    /// Returns the report for a response that is complete.
+    pub(super) async fn judge(
+        &self,
+        run: &Run,
+        mut head: response::Parts,
+        data: &[u8],
+        sent: Option<HeaderMap>,
+    ) -> Report {
+        unmark(&mut head.headers);
+        if let Some(report) = self.unstored_by_head(&mut head, run.progress().await) {
+            return report;
+        }
+        if is_short(&head, data) {
+            return Report::interrupted();
+        }
+        let (stored, trailers) = record_of(self, run.engine(), &head, data, sent);
+        let unstored = self.unstored_by_trailers(&head, trailers.as_deref(), run).await;
+        unstored.unwrap_or_else(|| self.report(run.engine(), &head, trailers.as_deref(), stored))
+    }
+
     /// Returns the HTTP status that says what a response says.
     pub(super) fn status(&self, head: &response::Parts) -> StatusCode {
         if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
@@ -39,8 +69,8 @@ impl Rules {
         trailers: Option<&HeaderMap>,
         run: &Run,
     ) -> Option<Report> {
-        let mut whole = head.clone();
-        whole.headers.extend(trailers?.clone());
+        let (fields, mut whole) = (trailers.filter(|_| self.depends_on_trailers(trailers))?, head.clone());
+        whole.headers.extend(fields.clone());
         let progress = run.progress().await;
         // Only the handler knows what it did before it began to respond, so the default never frees the key.
         let status = grpc::status(head, trailers);
@@ -55,7 +85,7 @@ impl Rules {
     }
 
     /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
-    pub(super) fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
+    fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
         let status = self.status(head);
         let default = match self.default_outcome(status, progress) {
             Outcome::Done if self.is_resumable && is_resent(status, head) => Outcome::Interrupted,

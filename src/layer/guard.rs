@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, header, request};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request};
 use http_body::Body as HttpBody;
 use tower::{BoxError, Service};
 
@@ -11,7 +11,7 @@ use crate::{
     layer::{
         body::Body,
         caller::ScopeSource,
-        capture::whole,
+        capture::asked,
         framing::{frame, unmark},
         handling::{Buffered, Handled, Produced, handle},
         keyless,
@@ -27,8 +27,14 @@ use crate::{
     observe,
     reject::Rejection,
     response::REPLAYED,
-    run::{Attempt, Claimant, Reply, Start},
+    run::{Attempt, Claimant, Ended, Reply, Start},
     task::MustFinish,
+};
+
+/// The refusal of a resumable layer whose options would not hold, because a layer around it has its record.
+const OVERRIDDEN: Rejection = Rejection::Custom {
+    status: StatusCode::INTERNAL_SERVER_ERROR,
+    detail: "Two idempotency layers with different options guard this route, so the request was not executed.",
 };
 
 /// The response of a guarded service.
@@ -71,10 +77,7 @@ where
     };
 
     let mut run = 'ours: {
-        let encode = |response: &mut Response<Bytes>| {
-            unmark(response.headers_mut());
-            whole(&shared.rules, response)
-        };
+        let encode = |response: &mut Response<Bytes>| asked(&shared.rules, response);
         let start = 'started: {
             match claimant.start(request.outer_claim(), &request.recognize(&shared), &encode).await {
                 Start::Run(run) => break 'ours run,
@@ -92,6 +95,9 @@ where
         let attempt = match start {
             Start::Run(run) => break 'ours run,
             Start::Unprotected => Some(claimant.unprotected()),
+            Start::Nested if request.outer_attempt().is_some_and(|outer| claimant.is_overridden_by(outer)) => {
+                return Ok(refuse(&shared, &OVERRIDDEN, asker));
+            }
             Start::Nested => None,
             Start::Asked(response) => {
                 let (mut head, data) = response.into_parts();
@@ -113,14 +119,17 @@ where
         let reply = Box::pin(run.stop(stopped)).await;
         return Ok(respond(&shared, &claimant, reply, asker, None));
     };
-    let is_stored = match run.end_with(report, || handled.iter_mut().for_each(Handled::let_go)).await {
-        Ok(is_stored) => is_stored,
+    let ended = match run.end_with(report, || handled.iter_mut().for_each(Handled::let_go)).await {
+        Ok(ended) => ended,
         Err(reply) => return Ok(respond(&shared, &claimant, reply, asker, None)),
     };
     let Handled { mut head, produced, progress } = handled?;
     unstamp(&shared.rules, &mut head.headers, None);
-    if is_stored {
-        shared.warnings.of_stored(&shared.rules, &claimant.id, &head, progress);
+    match ended {
+        Ended::Completed => shared.warnings.of_stored(&shared.rules, &claimant.id, &head, progress),
+        // Another idempotency layer around this one must not store what this one has not.
+        Ended::Released => drop(head.extensions.insert(Outcome::NothingDone)),
+        Ended::Abandoned => drop(head.extensions.insert(Outcome::Interrupted)),
     }
     let body = match produced {
         Produced::Body(body) => body,
@@ -244,11 +253,13 @@ fn respond<R: HttpBody<Data = Bytes>>(
         }
         Reply::Refused(rejection, cause) => {
             let is_duplicate = rejection == Rejection::InFlight && claimant.attempt == 0;
-            if is_duplicate {
+            if is_duplicate && !claimant.awaits_recovery {
                 shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &claimant.id);
             }
             let lease_secs = is_duplicate.then_some(claimant.owner_lease_secs.into());
-            let mut response = refuse_for(shared, &rejection, asker, OtherRun { lease_secs, response: None });
+            let recovery_secs = claimant.awaits_recovery.then(|| claimant.owner_lease().as_secs());
+            let other = OtherRun { lease_secs, recovery_secs, response: None };
+            let mut response = refuse_for(shared, &rejection, asker, other);
             if let Some(cause) = cause {
                 response.extensions_mut().insert(cause);
             }

@@ -9,7 +9,6 @@ use crate::{
     layer::{
         body::Body,
         capture::{Captured, Flow, capture},
-        finality::meaning,
         framing::{frame, unmark},
         resubmission::Browser,
         shared::Shared,
@@ -45,7 +44,12 @@ impl Buffered {
     /// Returns the claim of a layer around this one for the same request.
     #[inline]
     pub(super) fn outer_claim(&self) -> Option<Token> {
-        self.head.extensions.get::<Attempt>().and_then(|outer| outer.run.as_ref()).map(|run| run.token())
+        self.outer_attempt().and_then(|outer| outer.run.as_ref()).map(|run| run.token())
+    }
+
+    #[inline]
+    pub(super) fn outer_attempt(&self) -> Option<&Attempt> {
+        self.head.extensions.get()
     }
 
     pub(super) fn recognize<'a>(&'a self, shared: &'a Shared) -> impl Recognize {
@@ -107,9 +111,8 @@ where
         if rules.depends_on_progress(&head) {
             progress = Box::pin(run.progress()).await;
         }
-        if let Some(ending) = rules.outcome_of(&mut head, progress).unstored() {
-            let produced = Produced::Body(Body::unmarked(body));
-            return (Report::new(ending, meaning(&head, None)), Ok(Handled { head, produced, progress }));
+        if let Some(report) = rules.unstored_by_head(&mut head, progress) {
+            return (report, Ok(Handled { head, produced: Produced::Body(Body::unmarked(body)), progress }));
         }
         let by_trailers = 'undecided: {
             let (report, produced) = match capture(shared, &head, body, is_head, run.has_open_transaction()).await {

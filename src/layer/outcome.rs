@@ -35,7 +35,9 @@ pub enum Outcome {
     /// Nothing was done. The key is free, also for a corrected request, and a retry runs as attempt 1.
     ///
     /// Use it only if nothing happened, because the retry does not learn of this run. If a [step](crate::Attempt::step)
-    /// has finished or an earlier run was interrupted, this run counts as interrupted instead.
+    /// has finished or an earlier run was interrupted, this run counts as interrupted instead. In a
+    /// [resumable](crate::IdempotencyLayer::resumable) layer, only the steps and commits count, and a step counts as soon
+    /// as it has begun. If its call has sent nothing, say so with [`retract_step`](crate::Attempt::retract_step).
     ///
     /// In [transactional mode](crate::IdempotencyLayer::transactional) the handler's writes are rolled back.
     NothingDone,

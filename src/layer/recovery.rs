@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::Response;
+#[cfg(any(feature = "actix-web", feature = "axum"))]
+use http::HeaderMap;
+use http::{Response, StatusCode};
 use tower::BoxError;
 
 use crate::{
@@ -11,6 +13,11 @@ use crate::{
     options::checked,
     response::StoredResponse,
     run::{Attempt, Function, Meaning, Recovery},
+};
+#[cfg(any(feature = "actix-web", feature = "axum"))]
+use crate::{
+    layer::{capture::asked, grpc},
+    run::{Ending, Report, Run},
 };
 
 /// What happens to half-done requests that nobody retries.
@@ -75,7 +82,7 @@ impl<S> IdempotencyLayer<S> {
         })
     }
 
-    /// Does the work of `recover_from` for any framework.
+    /// Does the work of `recover_from` for any framework. The function returns its response and the trailers.
     #[cfg(any(feature = "actix-web", feature = "axum"))]
     #[track_caller]
     pub(super) fn recover_from_decision<D, F>(
@@ -85,17 +92,16 @@ impl<S> IdempotencyLayer<S> {
     ) -> Self
     where
         D: serde_core::de::DeserializeOwned + Send,
-        F: Future<Output = Result<Response<Bytes>, BoxError>> + Send + 'static,
+        F: Future<Output = Result<(Response<Bytes>, Option<HeaderMap>), BoxError>> + Send + 'static,
     {
-        let name = Arc::<str>::from(checked::recover_from(decision));
+        let name = checked::recover_from(decision).to_owned();
         self.add_recovery(move |rules| {
-            let (function, decision) = (function.clone(), Arc::clone(&name));
-            Recovery::from_decision::<D, _>("layer", &name, move |attempt| {
-                let (function, name) = (function.clone(), Arc::clone(&decision));
-                stored(Arc::clone(&rules), async move {
-                    let decision = attempt.decision(&name).await?;
-                    function(attempt, decision).await
-                })
+            // The run is resumable, whatever the layer is.
+            let (function, rules) = (function.clone(), Arc::new(Rules { is_resumable: true, ..Rules::clone(&rules) }));
+            let own = Arc::clone(&rules);
+            let encode = move |response: &mut Response<Bytes>| asked(&own, response);
+            Recovery::from_decision("layer", &name, encode, move |run, decision| {
+                Box::pin(judged(rules, run, function(run.attempt(), decision)))
             })
         })
     }
@@ -142,7 +148,28 @@ impl<S> IdempotencyLayer<S> {
     }
 }
 
-/// Returns the record for the response of a recovery, or an error if that response asks for a retry.
+/// Judges the response of `recover_from` as that of a handler.
+#[cfg(any(feature = "actix-web", feature = "axum"))]
+async fn judged(
+    rules: Arc<Rules>,
+    run: &Run,
+    response: impl Future<Output = Result<(Response<Bytes>, Option<HeaderMap>), BoxError>>,
+) -> (Report, Option<BoxError>) {
+    let ((head, data), trailers) = match response.await {
+        Ok((response, trailers)) => (response.into_parts(), trailers),
+        Err(error) => return (Report::interrupted(), Some(error)),
+    };
+    let status = grpc::status(&head, trailers.as_ref());
+    let report = rules.judge(run, head, &data, trailers).await;
+    let error = (!matches!(report.ending, Ending::Complete(_))).then(|| not_final(status));
+    (report, error)
+}
+
+fn not_final(status: StatusCode) -> BoxError {
+    format!("its response with the status {status} is not final").into()
+}
+
+/// Returns the record for the response of `recover`, or an error if that response asks for a retry.
 async fn stored(
     rules: Arc<Rules>,
     response: impl Future<Output = Result<Response<Bytes>, BoxError>>,
@@ -150,7 +177,7 @@ async fn stored(
     let (head, body) = response.await?.into_parts();
     let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
     if !is_done || meaning(&head, None) == Meaning::Failure {
-        return Err(format!("its response with the status {} is not final", head.status).into());
+        return Err(not_final(head.status));
     }
     Ok(whole(&rules, &Response::from_parts(head, body)))
 }

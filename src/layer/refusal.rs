@@ -46,6 +46,8 @@ pub(crate) struct Asker {
 pub(crate) struct OtherRun<'a> {
     /// The rest of its lease.
     pub(super) lease_secs: Option<u64>,
+    /// The time until its next recovery, if nothing else may continue it.
+    pub(super) recovery_secs: Option<u64>,
     /// The headers of its response.
     pub(super) response: Option<&'a HeaderMap>,
 }
@@ -90,6 +92,9 @@ impl Shared {
         }
         if let Some(seconds) = rejection.retry_after().and(rules.deprecated.retry_after) {
             response.headers_mut().insert(header::RETRY_AFTER, seconds.min(other.lease_secs.unwrap_or(seconds)).into());
+        }
+        if let Some(seconds) = other.recovery_secs {
+            response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
         }
         rules.deprecated.rejection_edits.iter().for_each(|edit| (edit.0)(rejection, &mut response));
         match (format, rejection) {

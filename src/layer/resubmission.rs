@@ -80,7 +80,7 @@ pub(super) async fn with_other_values(
     shared: &Shared,
     claimant: &mut Claimant,
     request: &Buffered,
-    encode: &(dyn Fn(&mut Response<Bytes>) -> StoredResponse + Sync),
+    encode: &(dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync),
 ) -> Result<Start, Box<HeaderMap>> {
     let other = match claimant.wait_for_other_work().await {
         Ok(other) => other,

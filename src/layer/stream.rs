@@ -97,10 +97,7 @@ where
         match end {
             _ if run.has_ended() => {}
             Ok(()) => {
-                let unstored = match shared.rules.depends_on_trailers(trailers.as_deref()) {
-                    true => shared.rules.unstored_by_trailers(&head, trailers.as_deref(), &run).await,
-                    false => None,
-                };
+                let unstored = shared.rules.unstored_by_trailers(&head, trailers.as_deref(), &run).await;
                 let keep = shared.rules.is_replayed(&head.headers);
                 let record = flow.record.filter(|_| !StatusOnly::is_in(&head.extensions));
                 let whole = record.map(|record| record.finish(trailers.sent.as_deref(), &keep));

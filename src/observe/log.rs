@@ -142,8 +142,9 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             target: TARGET,
             { idempotency.key_hash = id.key_hash(), step = name },
             "an earlier attempt has finished a step that this one has left out, so the two took different paths, such as \
-             a refund and a booking. Check this key. Make such a decision within a step and return it as `Ok`, or call \
-             `Attempt::skip_step` if the step may be left out"
+             a refund and a booking. Check this key. Make such a choice in `decide`, and take the list of a loop from \
+             there too. To try one way after another, use `step` in place of `item`. Call `Attempt::skip_step` if the step \
+             may be left out"
         ),
         Event::StepUnfinished(id, name) => warn!(
             target: TARGET,
@@ -163,8 +164,8 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             { idempotency.key_hash = id.key_hash(), step = name },
             "this attempt has not come back to a step that an earlier one has begun, so its response is not final, and \
              the key stays half done. Look up what the step has done, and settle the key. To prevent this, make the checks \
-             and choices before that step within a step of their own. If the step was renamed, restore its name. If it may \
-             be left out, call `Attempt::skip_step`"
+             and choices before that step in `decide`, and take the list of a loop from there too. If the step was renamed, \
+             restore its name. If it may be left out, call `Attempt::skip_step`"
         ),
         Event::FailurePassedOn(id, name) => warn!(
             target: TARGET,
@@ -178,6 +179,18 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             { idempotency.key_hash = id.key_hash(), step = name },
             "a run begins its first step without a decision that `recover_from` can read, so no recovery could finish it. \
              Call `decide` before that step, with the name and the type that `recover_from` takes"
+        ),
+        Event::RepeatRefused(id, name) => error!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "this key needs a person, and stays half done. A step has begun and not finished, and `on_abandoned` does not \
+             let the recovery repeat it. Look up what it has done, and settle the key"
+        ),
+        Event::LayerOverridden(option) => error!(
+            target: TARGET,
+            { option },
+            "a resumable layer refuses its requests, because another layer around it has claimed the same record, and would \
+             run the handler without one of its options. Add the route after the outer layer, or give that layer the option"
         ),
         Event::StepTooOld { id, name, is_refused: true } => error!(
             target: TARGET,

@@ -22,7 +22,9 @@ use crate::{
     observe::{self, Event},
     reject::Rejection,
     response::StoredResponse,
-    run::{Attempt, Claimant, Encoded, Ending, Engine, Meaning, Reply, Report, Runner, Start},
+    run::{
+        Attempt, Claimant, Encoded, Ended, Ending, Engine, Meaning, Mode, Nested, Reply, Report, Run, Runner, Start,
+    },
     store::{RecordId, StoreError},
     task::{MustFinish, RunToEndFuture},
 };
@@ -57,7 +59,9 @@ pub struct OnceFuture<T: 'static, E: 'static> {
 
 impl<T, E> OnceFuture<T, E> {
     /// Says which errors of the work mean that nothing was done. After such an error in attempt 1, the key is free, and
-    /// the next run is attempt 1 again, unless a step has finished or was dropped half way.
+    /// the next run is attempt 1 again, unless a step has finished or was dropped half way. In
+    /// [resumable](crate::Once::resumable) work, a step counts as soon as it has begun, unless you
+    /// [retract](Attempt::retract_step) it.
     ///
     /// By default, each error counts as an interruption, because the work may have taken effect before it failed.
     ///
@@ -122,7 +126,8 @@ impl<T, E> OnceFuture<T, E> {
             let mut claimant = Claimant::new(engine.started(), id, fingerprint, finishing);
             // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
             claimant.waits_for_lease = true;
-            let (ran, cause) = match perform(&mut claimant, &engine, work, &test).await {
+            let nested = Nested::enter();
+            let (ran, cause) = match perform(&mut claimant, &engine, work, &test, nested.as_ref()).await {
                 Ok(ran) => (ran, None),
                 Err(Reply::Stored(stored)) => {
                     observe::set_outcome(observe::Outcome::Replayed);
@@ -130,6 +135,7 @@ impl<T, E> OnceFuture<T, E> {
                 }
                 Err(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
             };
+            nested.filter(|_| ran.as_ref().err().is_none_or(is_for_good)).inspect(Nested::answer);
             ran.map_err(|error| explain(error, Some(&claimant), cause))
         };
         Self { future: RunToEndFuture::new(observe::request(ran), must_finish), is_nothing }
@@ -156,67 +162,98 @@ async fn perform<T, E, F>(
     engine: &Engine,
     work: impl FnOnce(Attempt) -> F,
     is_nothing: &OnceLock<Test<E>>,
+    nested: Option<&Nested>,
 ) -> Result<Result<Ran<T>, OnceError<E>>, Reply>
 where
     T: Serialize + DeserializeOwned,
     F: Future<Output = Result<T, E>>,
 {
-    let keep_type =
-        |response: &mut Response<Bytes>| StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE);
+    let may_begin = async || match nested {
+        Some(nested) => Box::pin(nested.announce()).await,
+        None => true,
+    };
     let mut run = match claimant.start(None, &|_, _| None, &keep_type).await {
         Start::Run(run) => run,
+        Start::Unprotected | Start::Nested if !may_begin().await => return Err(Rejection::StoreUnavailable.into()),
         Start::Unprotected | Start::Nested => {
             return Ok(Box::pin(work(claimant.unprotected())).await.map(Ran::Now).map_err(OnceError::Failed));
         }
         Start::Asked(response) => return Ok(read(response.into_body())),
         Start::Reply(reply) => return Err(reply),
     };
+    if !may_begin().await {
+        let _ = Box::pin(run.end(Report::nothing_done())).await;
+        return Err(Rejection::StoreUnavailable.into());
+    }
     let job = async {
         match work(run.attempt()).await {
             Ok(result) => {
-                let (stored, result) = encode(engine, run.id(), result);
-                (Report::new(Ending::Complete(stored), Meaning::Success), result)
+                let (json, result) = encode(result);
+                (success(&run, json), result)
             }
             Err(error) if is_nothing.get().is_some_and(|test| test(&error)) => {
                 (Report::new(Ending::Release, Meaning::Verdict), Err(OnceError::Failed(error)))
             }
-            Err(error) if engine.policy.is_resumable => (Report::nothing_done(), Err(OnceError::Failed(error))),
+            Err(error) if engine.policy.mode == Mode::Resumable => {
+                (Report::nothing_done(), Err(OnceError::Failed(error)))
+            }
             Err(error) => (Report::interrupted(), Err(OnceError::Failed(error))),
         }
     };
-    match run.work(job).await {
-        Ok((report, result)) => run.end(report).await.map(|_| result.map(Ran::Now)),
-        Err(stopped) => Err(run.stop(stopped).await),
+    let (report, result) = match run.work(job).await {
+        Ok(worked) => worked,
+        Err(stopped) => return Err(run.stop(stopped).await),
+    };
+    if run.end(report).await? == Ended::Released && result.is_err() {
+        nested.inspect(|nested| nested.retract());
     }
+    Ok(result.map(Ran::Now))
 }
 
-/// Returns what to store, which may be only the fact that there was a result, and what the caller gets.
-fn encode<T: Serialize + DeserializeOwned, E>(
-    engine: &Engine,
-    id: &RecordId,
-    result: T,
-) -> (StoredResponse, Result<T, OnceError<E>>) {
+/// Returns the report for a result, whether the work or a recovery has returned it. Without its JSON, or if that is too
+/// large, only the fact is stored that there was one.
+pub(super) fn success(run: &Run, json: Option<String>) -> Report {
+    let engine = run.engine();
+    let stored =
+        json.filter(|json| json.len() <= engine.policy.response_limit).map(stored_result).unwrap_or_else(|| {
+            engine.warnings.emit(&Event::ResultNotStored(run.id()));
+            StoredResponse::not_replayable(StatusCode::OK)
+        });
+    Report::new(Ending::Complete(stored), Meaning::Success)
+}
+
+/// Returns the record for the response of an `ask` callback.
+pub(super) fn keep_type(response: &mut Response<Bytes>) -> StoredResponse {
+    StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)
+}
+
+/// Returns the JSON that is worth storing, and what the caller gets.
+fn encode<T: Serialize + DeserializeOwned, E>(result: T) -> (Option<String>, Result<T, OnceError<E>>) {
     let flawed =
         |json: String, why| Err(OnceError::Unreadable { json: json.into(), error: serde_json::Error::custom(why) });
-    let (json, result) = match Encoded::of(&result) {
+    match Encoded::of(&result) {
         Encoded::Intact(json) => (Some(json), Ok(result)),
         Encoded::Unreadable(json, error) => {
             (Some(json.clone()), flawed(json, format!("its type cannot read its own JSON ({error})")))
         }
         Encoded::Changed(json) => (None, flawed(json, "it comes back from JSON as another value".to_owned())),
         Encoded::Unwritable => (None, Ok(result)),
-    };
-    let Some(json) = json.filter(|json| json.len() <= engine.policy.response_limit) else {
-        engine.warnings.emit(&Event::ResultNotStored(id));
-        return (StoredResponse::not_replayable(StatusCode::OK), result);
-    };
-    (stored_result(json), result)
+    }
 }
 
 pub(super) fn stored_result(json: String) -> StoredResponse {
     let mut response = Response::new(Bytes::from(json));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     StoredResponse::of(&response)
+}
+
+/// Returns whether each later call gets the same error.
+fn is_for_good<E>(error: &OnceError<E>) -> bool {
+    match error {
+        OnceError::Failed(_) | OnceError::Refused(Rejection::OutcomeUnknown) => false,
+        OnceError::Refused(rejection) => rejection.retry_after().is_none(),
+        OnceError::Unreadable { .. } => true,
+    }
 }
 
 fn explain<E>(error: OnceError<E>, claimant: Option<&Claimant>, cause: Option<StoreError>) -> DetailedError<E> {

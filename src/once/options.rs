@@ -1,14 +1,17 @@
 //! The options of `Once`.
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use serde_core::{Serialize, de::DeserializeOwned};
 use tower::BoxError;
 
-use super::{Once, future::stored_result};
+use super::{
+    Once,
+    future::{keep_type, stored_result, success},
+};
 use crate::{
     options::{SetUp, checked},
-    run::{Attempt, OnAbandoned, OnOutage, Recovery},
+    run::{Attempt, OnAbandoned, OnOutage, Recovery, Report},
 };
 
 /// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
@@ -80,6 +83,10 @@ impl Once {
     /// error is logged, and it is called again later. Call this once for each kind of work, and give each kind in the
     /// store its own name for that decision.
     ///
+    /// The function follows the rules of a repeated call, so it repeats an unfinished step only if
+    /// [`on_abandoned`](Self::on_abandoned) allows that. It runs in a task of its own, so it has to take any lock and
+    /// set any task-local itself.
+    ///
     /// # Panics
     ///
     /// Panics if the name is blank.
@@ -96,14 +103,14 @@ impl Once {
         E: Display,
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let name = Arc::<str>::from(checked::recover_from(decision));
-        self.add(Recovery::from_decision::<D, _>("once", decision, move |attempt| {
-            let (function, name) = (function.clone(), Arc::clone(&name));
-            async move {
-                let decision = attempt.decision(&name).await?;
-                let result = function(attempt, decision).await.map_err(|error| format!("{error:#}"))?;
-                Ok(stored_result(serde_json::to_string(&result)?))
-            }
+        self.add(Recovery::from_decision("once", checked::recover_from(decision), keep_type, move |run, decision| {
+            let result = function(run.attempt(), decision);
+            Box::pin(async move {
+                match result.await {
+                    Ok(result) => (success(run, serde_json::to_string(&result).ok()), None),
+                    Err(error) => (Report::interrupted(), Some(format!("{error:#}").into())),
+                }
+            })
         }))
     }
 

@@ -7,8 +7,8 @@ use http::Extensions;
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
-    run::ownership::Ownership,
-    store::{RecordId, TransactionMonitor},
+    run::{engine::Engine, ownership::Ownership},
+    store::{RecordId, Token, TransactionMonitor},
 };
 
 /// The current run of a request or job. It has the key, the scope and the attempt number, and it runs steps and
@@ -43,12 +43,15 @@ pub struct Attempt {
     pub(crate) fingerprint: Fingerprint,
     /// `None` if this run has no record.
     pub(crate) run: Option<Arc<Ownership>>,
+    /// Whether its steps fail, because it has no record and so could not commit what they do.
+    pub(crate) refuses_steps: bool,
 }
 
 impl Attempt {
     /// Describes a run without a record.
-    pub(crate) fn unprotected(id: &RecordId, fingerprint: Fingerprint) -> Self {
-        Self { id: id.clone(), number: 1, transaction: Extensions::new(), fingerprint, run: None }
+    pub(super) fn unprotected(engine: &Engine, id: &RecordId, fingerprint: Fingerprint) -> Self {
+        let refuses_steps = engine.policy.enforces_shape && engine.sample_receipt(id, Token::random()).is_some();
+        Self { id: id.clone(), number: 1, transaction: Extensions::new(), fingerprint, run: None, refuses_steps }
     }
 
     /// Returns the key that the client sent, or the random one of

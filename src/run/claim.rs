@@ -13,6 +13,7 @@ use super::{
     engine::RENEWALS_PER_LEASE,
     executions::{Execution, Registered},
     leases,
+    mode::Role,
     ownership::Ownership,
     policy::OnOutage,
     rerun::Encode,
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::{
     fingerprint::Fingerprint,
-    observe::{self, Outcome},
+    observe::{self, Event, Outcome},
     reject::Rejection,
     response::StoredResponse,
     store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token},
@@ -42,8 +43,10 @@ pub(crate) struct Claimant {
     pub(super) claim: Claim,
     /// The attempt of its run, or 0 while it has none.
     pub(crate) attempt: u32,
-    /// The whole seconds that were left of the lease of another run, when a claim last met one.
+    /// The whole seconds that were left of the lease of another run, when a claim last met one. If it awaits a recovery,
+    /// they are those until that begins.
     pub(crate) owner_lease_secs: u32,
+    pub(crate) awaits_recovery: bool,
     /// The whole seconds for which the record had been abandoned, when a claim last met it so.
     pub(super) idle_secs: u32,
     /// Exists from just before a claim is sent. A drain waits for it.
@@ -70,6 +73,7 @@ impl Claimant {
             claim,
             attempt: 0,
             owner_lease_secs: 0,
+            awaits_recovery: false,
             idle_secs: 0,
             execution: None,
             must_finish,
@@ -103,9 +107,15 @@ impl Claimant {
         refusal(Rejection::StoreUnavailable)
     }
 
+    /// Logs and returns whether an outer run that has claimed this record would override an option of this claimant.
+    pub(crate) fn is_overridden_by(&self, outer: &Attempt) -> bool {
+        let option = outer.run.as_ref().and_then(|outer| self.runs.policy.overridden_by(&outer.engine.policy));
+        option.inspect(|option| self.runs.warnings.emit(&Event::LayerOverridden(option))).is_some()
+    }
+
     /// Returns what work without a record sees.
     pub(crate) fn unprotected(&self) -> Attempt {
-        Attempt::unprotected(&self.id, self.claim.fingerprint)
+        Attempt::unprotected(&self.runs, &self.id, self.claim.fingerprint)
     }
 
     async fn contend(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
@@ -119,7 +129,7 @@ impl Claimant {
                 Ok(Start::Unprotected) => return Start::Unprotected,
                 Ok(start) => break start,
                 // Another run was faster, and the next search shows what it has left.
-                Err(_) if self.runs.policy.is_recovering => break refusal(Rejection::InFlight),
+                Err(_) if self.runs.policy.role != Role::Handler => break refusal(Rejection::InFlight),
                 Err(contender) => contender,
             };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
@@ -190,6 +200,10 @@ impl Claimant {
             Decision::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
             Decision::Refuse(rejection) => return Ok(refusal(rejection)),
             Decision::Contend(contender) => return Err(contender),
+            Decision::AwaitRecovery(wait) => {
+                (self.owner_lease_secs, self.awaits_recovery) = (whole_secs(wait), true);
+                return Ok(refusal(Rejection::InFlight));
+            }
         };
         self.hold(sent).await
     }

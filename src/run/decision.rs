@@ -1,19 +1,25 @@
 //! What the result of a claim means. Uses no clock and no store.
 
-use super::policy::{OnAbandoned, Policy};
+use std::time::Duration;
+
+use super::policy::{LONGEST_SEARCH_PAUSE, OnAbandoned, Policy};
 use crate::{
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Record, State, StoreError, Token, steps::Owner},
+    store::{Claim, Claimed, Record, State, StoreError, Token},
 };
 
 /// What the result of a claim means.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    Run { attempt: u32 },
+    Run {
+        attempt: u32,
+    },
     Replay(StoredResponse),
     Refuse(Rejection),
     Contend(Contender),
+    /// Only a recovery may continue the work, and the next one begins within this time.
+    AwaitRecovery(Duration),
 }
 
 /// The other run that has the record.
@@ -54,7 +60,10 @@ pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision
         State::InFlight { .. } if is_own => Decision::Run { attempt },
         State::InFlight { .. } => Decision::Contend(Contender::Owner(token)),
         // The handler could book what the recovery has begun to refund.
-        State::Abandoned { .. } if Owner::is_recovering(steps.as_ref()) => Decision::Refuse(Rejection::InFlight),
+        State::Abandoned { since } if policy.is_left_to_recovery(steps.as_ref()) => {
+            let next_search = policy.recover_after.min(LONGEST_SEARCH_PAUSE);
+            Decision::AwaitRecovery(policy.recovery_pause(token).saturating_sub(since) + next_search)
+        }
         State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
             Decision::Refuse(Rejection::OutcomeUnknown)
         }
@@ -68,8 +77,6 @@ pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::fingerprint::Fingerprint;
 

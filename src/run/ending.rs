@@ -1,5 +1,11 @@
-//! Decides how a run ends, when an error is final, and what the client gets. Uses no clock and no store.
+//! Decides what becomes of a record when its run ends, and what the client gets. Uses no clock and no store.
+//!
+//! A front end says in a [`Report`] what a response means, whether a handler or a recovery has made it. [`decide`] adds
+//! what the engine [knows](Known).
 
+mod lenient;
+
+use super::mode::Mode;
 use crate::response::StoredResponse;
 
 /// What the work says about itself.
@@ -36,6 +42,8 @@ pub(crate) enum Meaning {
     Refusal,
     /// An error after which a client sends the request again.
     Failure,
+    /// There is no response, because the work has panicked, taken too long or broken off.
+    Missing,
 }
 
 /// What the engine knows about a run, from harmless to worst.
@@ -44,7 +52,7 @@ pub(super) enum Effects {
     None,
     /// A step has finished, or another run had the record.
     Finished,
-    /// A step was dropped half way or is still running.
+    /// A step was dropped half way or is still running, or a nested run has failed.
     StepInDoubt,
     /// A step or the transaction has failed through no fault of the work, so an error of the work is not its answer.
     Failed,
@@ -71,24 +79,30 @@ pub(super) enum Debt {
 /// What the engine knows when a run ends.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Known {
+    pub(super) mode: Mode,
     pub(super) attempt: u32,
     pub(super) effects: Effects,
     pub(super) debt: Debt,
     /// Whether the transaction of the run may have writes that wait for a commit.
     pub(super) has_writes: bool,
-    /// Whether a recovery would continue the work if the record stayed without a response. For resumable work, this is
-    /// also `true` while the steps of earlier attempts are unknown.
+    /// Whether a step or a commit of any attempt may have taken effect.
     pub(super) is_half_done: bool,
+    /// Whether the record may say so until the last write, so a recovery would continue the work without that write.
+    pub(super) looks_half_done: bool,
+    /// Whether the record lacks a decision or a refusal of this attempt, so the next one may take another path.
+    pub(super) has_unsaved: bool,
     /// Whether another run may have begun steps, and the store cannot tell.
     pub(super) is_behind: bool,
-    /// Whether every effect of the work is in a step or a commit, so it can run again without harm.
-    pub(super) is_resumable: bool,
+    /// Whether an abandoned record would keep a retry from running.
+    pub(super) guards_reruns: bool,
 }
 
 /// What the client of a run gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientGets {
     Own,
+    /// Its own response if the store confirms the last write, and else a request to retry.
+    OwnIfSaved,
     /// A request to retry, because the response looks final and is not stored.
     NotCommitted,
 }
@@ -100,7 +114,7 @@ impl Report {
     }
 
     pub(crate) fn interrupted() -> Self {
-        Self::new(Ending::Abandon, Meaning::Failure)
+        Self::new(Ending::Abandon, Meaning::Missing)
     }
 
     pub(crate) fn nothing_done() -> Self {
@@ -109,7 +123,7 @@ impl Report {
 
     /// Returns whether a debt keeps the response from being stored.
     pub(super) fn is_barred_by(&self, debt: Debt, has_writes: bool) -> bool {
-        let is_error = matches!(self.meaning, Meaning::Refusal | Meaning::Failure);
+        let is_error = !matches!(self.meaning, Meaning::Success | Meaning::Verdict);
         match debt {
             Debt::None | Debt::Doubtful => false,
             Debt::Errors => is_error,
@@ -120,7 +134,18 @@ impl Report {
 
     /// Returns whether the client will rely on the response, so a commit in doubt has to be resolved first.
     pub(super) fn needs_certainty(&self) -> bool {
-        self.meaning != Meaning::Failure && !matches!(self.ending, Ending::Abandon)
+        self.meaning.looks_final() && !matches!(self.ending, Ending::Abandon)
+    }
+}
+
+impl Meaning {
+    pub(super) fn looks_final(self) -> bool {
+        !matches!(self, Self::Failure | Self::Missing)
+    }
+
+    /// Returns what the client gets if the response is not stored, although another attempt may contradict it.
+    fn unstored(self) -> ClientGets {
+        if self.looks_final() { ClientGets::NotCommitted } else { ClientGets::Own }
     }
 }
 
@@ -134,152 +159,67 @@ impl Ending {
 }
 
 /// A final response is stored, and a response that is not stored asks for a retry.
-pub(super) fn decide(report: Report, known: Known) -> (Ending, ClientGets) {
-    let Known { attempt, effects, debt, has_writes, is_half_done, is_behind, is_resumable } = known;
-    let debt = if is_behind { debt.max(Debt::Commits) } else { debt };
-    // A handler that overlooks a failure and reports a success has done its work. Discarding that would run it twice.
-    let tolerated = match report.meaning {
-        Meaning::Success if !is_resumable => Effects::Failed,
-        Meaning::Success | Meaning::Verdict => Effects::StepInDoubt,
-        Meaning::Refusal | Meaning::Failure => Effects::Finished,
+pub(super) fn decide(report: Report, mut known: Known) -> (Ending, ClientGets) {
+    if known.is_behind {
+        known.debt = known.debt.max(Debt::Commits);
+    }
+    let meaning = report.meaning;
+    let (ending, gets) = match known.mode {
+        Mode::Resumable if known.is_half_done || known.effects >= Effects::CommitInDoubt => half_done(report, known),
+        Mode::Resumable => untouched(report, known),
+        Mode::Plain | Mode::Tracked => lenient::decide(report, known),
     };
-    let unstored = if report.meaning == Meaning::Failure { ClientGets::Own } else { ClientGets::NotCommitted };
-    let is_final = effects <= tolerated && !report.is_barred_by(debt, has_writes);
-    // A recovery or another retry may yet do what this response refuses.
-    let is_open = (is_half_done || is_behind) && report.meaning != Meaning::Success;
-    let is_untouched = is_resumable && effects == Effects::None && !is_half_done && !is_behind;
+    // If the last write is lost, a recovery continues the work, and may do what this response refuses.
+    let may_be_contradicted = match known.mode {
+        // It comes to the same response if the record has all that this one rests on.
+        Mode::Resumable => known.has_unsaved || !known.is_half_done,
+        Mode::Plain | Mode::Tracked => meaning != Meaning::Success,
+    };
+    let needs_write = gets == ClientGets::Own && meaning.looks_final() && known.looks_half_done && may_be_contradicted;
+    (ending, if needs_write { ClientGets::OwnIfSaved } else { gets })
+}
+
+/// Ends resumable work that may have taken effect. Its key is never freed.
+fn half_done(report: Report, known: Known) -> (Ending, ClientGets) {
+    let (is_final, meaning) = (is_final(&report, known), report.meaning);
     match report.ending {
         Ending::Complete(response) if is_final => (Ending::Complete(response), ClientGets::Own),
-        // Only a decision or a commit has failed, so there is nothing to bury. An error may look like a success, though.
-        Ending::Complete(response) if is_untouched && !has_writes => match report.meaning {
-            Meaning::Success => (Ending::Release, ClientGets::Own),
-            _ => (Ending::Complete(response), ClientGets::Own),
-        },
-        Ending::Complete(_) => (Ending::Abandon, unstored),
-        Ending::Release if is_untouched => (Ending::Release, ClientGets::Own),
-        Ending::Release if effects == Effects::None && attempt == 1 && !is_resumable => {
-            (Ending::Release, if is_open && is_behind { unstored } else { ClientGets::Own })
+        // The handler itself has said that this success is not the end.
+        Ending::Abandon if meaning == Meaning::Success => (Ending::Abandon, ClientGets::Own),
+        Ending::Release if meaning == Meaning::Success && known.effects < Effects::CommitInDoubt => {
+            (Ending::Abandon, ClientGets::Own)
         }
-        Ending::Release if effects >= Effects::CommitInDoubt => (Ending::Abandon, unstored),
-        Ending::Release | Ending::Abandon if is_open => (Ending::Abandon, unstored),
-        // This run may have done nothing, but the next one has to learn of the earlier ones.
-        Ending::Release | Ending::Abandon => (Ending::Abandon, ClientGets::Own),
+        _ => (Ending::Abandon, meaning.unstored()),
     }
+}
+
+/// Ends resumable work that has had no effect, so there is nothing to bury.
+fn untouched(report: Report, known: Known) -> (Ending, ClientGets) {
+    let (is_final, meaning) = (is_final(&report, known), report.meaning);
+    // Only a decision, a commit or a call that sent nothing has failed.
+    let is_own_failure = known.effects == Effects::None && !known.has_writes && !known.is_behind;
+    let own = if known.is_behind && meaning != Meaning::Success { meaning.unstored() } else { ClientGets::Own };
+    match report.ending {
+        Ending::Complete(response) if is_final => (Ending::Complete(response), ClientGets::Own),
+        // An error may look like a success.
+        Ending::Complete(_) if is_own_failure && meaning == Meaning::Success => (Ending::Release, ClientGets::Own),
+        Ending::Complete(response) if is_own_failure => (Ending::Complete(response), ClientGets::Own),
+        Ending::Complete(_) => (Ending::Release, meaning.unstored()),
+        Ending::Release => (Ending::Release, own),
+        // The interruption is not the word of the handler, so it is no reason to block the key.
+        Ending::Abandon if known.effects == Effects::Failed || meaning == Meaning::Missing && known.guards_reruns => {
+            (Ending::Release, own)
+        }
+        Ending::Abandon => (Ending::Abandon, own),
+    }
+}
+
+/// Returns whether nothing keeps a response of resumable work from being stored.
+fn is_final(report: &Report, known: Known) -> bool {
+    let is_stated = matches!(report.meaning, Meaning::Success | Meaning::Verdict);
+    let tolerated = if is_stated { Effects::StepInDoubt } else { Effects::Finished };
+    known.effects <= tolerated && !report.is_barred_by(known.debt, known.has_writes)
 }
 
 #[cfg(test)]
-mod tests {
-    use http::StatusCode;
-
-    use super::*;
-
-    const MEANINGS: [Meaning; 4] = [Meaning::Success, Meaning::Verdict, Meaning::Refusal, Meaning::Failure];
-    const EFFECTS: [Effects; 6] = [
-        Effects::None,
-        Effects::Finished,
-        Effects::StepInDoubt,
-        Effects::Failed,
-        Effects::CommitInDoubt,
-        Effects::Misused,
-    ];
-    const DEBTS: [Debt; 5] = [Debt::None, Debt::Doubtful, Debt::Errors, Debt::Commits, Debt::Everything];
-
-    fn all() -> impl Iterator<Item = (Meaning, Known)> {
-        let known = |(effects, debt), bits: u32| Known {
-            attempt: 1 + (bits & 1),
-            effects,
-            debt,
-            has_writes: bits & 2 > 0,
-            is_half_done: bits & 4 > 0,
-            is_behind: false,
-            is_resumable: false,
-        };
-        let pairs = EFFECTS.into_iter().flat_map(|effects| DEBTS.map(|debt| (effects, debt)));
-        let all = pairs.flat_map(move |pair| (0..8).map(move |bits| known(pair, bits)));
-        all.flat_map(|known| MEANINGS.map(|meaning| (meaning, known)))
-    }
-
-    fn complete(meaning: Meaning) -> Report {
-        Report::new(Ending::Complete(StoredResponse::not_replayable(StatusCode::OK)), meaning)
-    }
-
-    #[test]
-    fn a_response_is_stored_or_asks_for_a_retry() {
-        for (meaning, known) in all() {
-            match decide(complete(meaning), known) {
-                (Ending::Complete(_), gets) => {
-                    assert!(gets == ClientGets::Own && known.effects < Effects::CommitInDoubt)
-                }
-                (Ending::Abandon, gets) => {
-                    assert!(known.effects > Effects::Finished || known.debt >= Debt::Errors);
-                    assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
-                }
-                (Ending::Release, _) => panic!("{meaning:?} with {known:?} frees the key"),
-            }
-        }
-    }
-
-    #[test]
-    fn over_a_debt_no_error_is_final_and_no_write_commits() {
-        for (meaning, known) in all().filter(|(_, known)| known.effects <= Effects::Finished) {
-            let least = match meaning {
-                Meaning::Refusal | Meaning::Failure => Debt::Errors,
-                Meaning::Success if known.has_writes => Debt::Commits,
-                Meaning::Success | Meaning::Verdict => Debt::Everything,
-            };
-            assert_eq!(matches!(decide(complete(meaning), known).0, Ending::Abandon), known.debt >= least);
-        }
-    }
-
-    #[test]
-    fn no_error_looks_final_while_a_record_stays_half_done() {
-        for (meaning, known) in all().filter(|(meaning, known)| known.is_half_done && *meaning != Meaning::Success) {
-            for ending in [Ending::Release, Ending::Abandon] {
-                if let (Ending::Abandon, gets) = decide(Report::new(ending, meaning), known) {
-                    assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn no_refusal_looks_final_if_another_run_may_have_begun_a_step() {
-        for (_, known) in all() {
-            for report in [complete(Meaning::Refusal), Report::new(Ending::Release, Meaning::Refusal)] {
-                assert_eq!(decide(report, Known { is_behind: true, ..known }).1, ClientGets::NotCommitted);
-            }
-        }
-    }
-
-    fn resumable() -> impl Iterator<Item = (Meaning, Known)> {
-        all().map(|(meaning, known)| (meaning, Known { is_resumable: true, ..known }))
-    }
-
-    #[test]
-    fn resumable_work_frees_its_key_unless_something_may_have_taken_effect() {
-        for (meaning, known) in resumable() {
-            let (ending, _) = decide(Report::new(Ending::Release, meaning), known);
-            assert_eq!(matches!(ending, Ending::Release), known.effects == Effects::None && !known.is_half_done);
-        }
-    }
-
-    #[test]
-    fn no_response_of_half_done_resumable_work_is_final_after_a_failure() {
-        for (meaning, known) in resumable().filter(|(_, known)| known.is_half_done) {
-            if known.debt == Debt::Everything || known.effects >= Effects::Failed {
-                let (ending, gets) = decide(complete(meaning), known);
-                assert!(matches!(ending, Ending::Abandon));
-                assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
-            }
-        }
-    }
-
-    #[test]
-    fn only_a_first_run_without_effects_frees_its_key() {
-        for (meaning, known) in all() {
-            let (ending, _) = decide(Report::new(Ending::Release, meaning), known);
-            let is_untouched = (known.effects, known.attempt) == (Effects::None, 1);
-            assert_eq!(matches!(ending, Ending::Release), is_untouched);
-        }
-    }
-}
+mod tests;

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use http::StatusCode;
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout},
@@ -14,7 +15,7 @@ use super::{ending::Ending, policy::Policy};
 use crate::{
     observe::Throttle,
     response::StoredResponse,
-    store::{self, Claim, Fenced, Lease, Record, RecordId, StoreError, Token, TransactionalStore},
+    store::{self, Claim, Fenced, Lease, ReceiptStatement, Record, RecordId, StoreError, Token, TransactionalStore},
     timeout::with_timeout,
 };
 
@@ -118,6 +119,12 @@ impl Engine {
             return Ok(Some(Vec::new()));
         }
         self.with_timeout("lookup", self.store.receipts(id, token)).await
+    }
+
+    /// Returns a statement that is never executed, if this kind of store can keep receipts. That needs no connection.
+    pub(super) fn sample_receipt(&self, id: &RecordId, token: Token) -> Option<ReceiptStatement> {
+        let nothing = StoredResponse::not_replayable(StatusCode::OK);
+        self.store.receipt_statement(id, token, &"0".repeat(32), &nothing).ok()
     }
 
     /// This is not observed as a store call, because a store nearly always knows it.

@@ -8,6 +8,7 @@ use super::{
     decision::Reply,
     ending::{ClientGets, Ending, Meaning, Report},
     engine::FIRST_PAUSE,
+    mode::Role,
     ownership::Noticed,
     running::Run,
     supervision::Stopped,
@@ -18,20 +19,37 @@ use crate::{
     store::{Committed, Fenced, Record, State, StoreError},
 };
 
+/// What has become of the record of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Completed,
+    Released,
+    Abandoned,
+}
+
+/// What the store has said to the last write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Written {
+    Confirmed,
+    Unconfirmed,
+    /// Another run has had the record.
+    Lost,
+}
+
 impl Run {
-    /// Ends this run as [`decide`](super::ending::decide) says, and returns whether its response is stored. After a partial report, the run
-    /// continues instead, unless its transaction or its interruption has ended it.
+    /// Ends this run as [`decide`](super::ending::decide) says. After a partial report, the run continues instead, unless
+    /// its transaction or its interruption has ended it.
     ///
     /// # Errors
     ///
     /// Returns the reply that the caller gets in place of the result of the work.
     // A closure in a generic caller would compile `end_with` once more for each handler.
-    pub(crate) fn end(&mut self, report: Report) -> impl Future<Output = Result<bool, Reply>> {
+    pub(crate) fn end(&mut self, report: Report) -> impl Future<Output = Result<Ended, Reply>> {
         self.end_with(report, || ())
     }
 
     /// Does the same as [`end`](Self::end). `let_go` drops whatever may still use the transaction.
-    pub(crate) async fn end_with(&mut self, report: Report, let_go: impl FnOnce()) -> Result<bool, Reply> {
+    pub(crate) async fn end_with(&mut self, report: Report, let_go: impl FnOnce()) -> Result<Ended, Reply> {
         // A rollback may show only now that the transaction has failed. And a commit in doubt may be waiting for its locks.
         if !report.commits || self.ownership.has_misused_transaction() {
             self.roll_back().await;
@@ -51,11 +69,11 @@ impl Run {
         let (mut ending, client_gets) = self.ownership.decide(report, noticed);
         if let Ending::Complete(response) = &mut ending {
             if self.transaction.is_some() {
-                // A recovery states the outcome of its successes too.
-                let is_verdict =
-                    is_verdict && (!self.ownership.engine.policy.is_recovering || response.status().as_u16() >= 400);
+                // The function of `recover` states the outcome of its successes too.
+                let is_verdict = is_verdict
+                    && (self.ownership.engine.policy.role != Role::Recovery || response.status().as_u16() >= 400);
                 match Box::pin(self.commit(response)).await {
-                    Ok(Committed::Applied) => return Ok(true),
+                    Ok(Committed::Applied) => return Ok(Ended::Completed),
                     Ok(Committed::Untouched) => {}
                     // The handler has seen its statement fail, and every retry would end in the same way.
                     Err(_)
@@ -66,28 +84,35 @@ impl Run {
                     }
                     failed => {
                         let_go();
-                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| true);
+                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| Ended::Completed);
                     }
                 }
             }
             if is_partial {
-                return Ok(true);
+                return Ok(Ended::Completed);
             }
         } else if client_gets == ClientGets::NotCommitted {
             let_go();
         }
         self.roll_back().await;
-        let is_stored = matches!(ending, Ending::Complete(_));
-        if self.write_last(ending, is_interrupted).await == Fenced::Lost && is_interrupted {
+        let ended = match ending {
+            Ending::Complete(_) => Ended::Completed,
+            Ending::Release => Ended::Released,
+            Ending::Abandon => Ended::Abandoned,
+        };
+        let written = self.write_last(ending, is_interrupted).await;
+        if written == Written::Lost && is_interrupted {
             self.ownership.report_loss();
             // A key has only one response.
-            if is_stored && let Some(reply) = Box::pin(self.ownership.superseding()).await {
+            if ended == Ended::Completed
+                && let Some(reply) = Box::pin(self.ownership.superseding()).await
+            {
                 return Err(reply);
             }
         }
-        match client_gets {
-            ClientGets::Own => Ok(is_stored),
-            ClientGets::NotCommitted => Err(Reply::Refused(Rejection::NotCommitted, self.ownership.misuse())),
+        match (client_gets, written) {
+            (ClientGets::Own, _) | (ClientGets::OwnIfSaved, Written::Confirmed) => Ok(ended),
+            _ => Err(Reply::Refused(Rejection::NotCommitted, self.ownership.misuse())),
         }
     }
 
@@ -109,10 +134,10 @@ impl Run {
     async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
         // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
         // may have taken effect elsewhere.
-        self.ownership.decide(Report::interrupted(), Noticed::default());
+        self.ownership.state().stop();
         let superseding = match self.write_last(Ending::Abandon, false).await {
-            Fenced::Applied => None,
-            Fenced::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {
+            Written::Confirmed | Written::Unconfirmed => None,
+            Written::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {
                 Some(Record { token, state: State::Completed(_), .. }) if token == self.ownership.token() => {
                     observe::set_outcome(Outcome::Completed);
                     return Ok(());
@@ -128,12 +153,12 @@ impl Run {
         Err(superseding.unwrap_or(Reply::Refused(Rejection::NotCommitted, cause)))
     }
 
-    /// Writes the ending, and returns whether another run has the record. If the store fails, the write is retried in the
+    /// Writes the ending. If the store fails, the write is retried in the
     /// background, and the execution continues there. Only the lease of work that was interrupted is left to run out.
     ///
     /// At most [`BACKLOG`](super::engine::BACKLOG) complete responses wait for the store. For further ones, and for a
     /// response that the store rejects, only the fact is stored that there was a response.
-    async fn write_last(&mut self, mut ending: Ending, is_interrupted: bool) -> Fenced {
+    async fn write_last(&mut self, mut ending: Ending, is_interrupted: bool) -> Written {
         let run = &*self.ownership;
         if let Ending::Abandon = ending {
             Box::pin(run.prepare_abandoning()).await;
@@ -145,7 +170,7 @@ impl Run {
             // From now on, another run may have the key, and its response takes precedence.
             fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
         }
-        let mut execution = self.execution.take();
+        let (mut execution, is_confirmed) = (self.execution.take(), written.is_ok());
         let outcome = match (&ending, written) {
             (Ending::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
             (Ending::Complete(_), Ok(_)) => Outcome::Completed,
@@ -172,6 +197,10 @@ impl Run {
             }
         };
         observe::ran(&run.engine.warnings, &run.id, run.attempt, outcome);
-        fenced
+        match fenced {
+            Fenced::Applied if is_confirmed => Written::Confirmed,
+            Fenced::Applied => Written::Unconfirmed,
+            Fenced::Lost => Written::Lost,
+        }
     }
 }

@@ -1,13 +1,16 @@
 //! What a run knows about its steps, and whether a step may begin. Uses no clock and no store.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashSet},
     sync::Arc,
 };
 
-pub(super) use self::state::Role;
-use self::state::{Commit, Origin, Saved, Step, Visit, Work};
-use super::{ending::Effects, step_error::Failure};
+use self::state::{Commit, Origin, Saved, Sent, Step, Visit, Work};
+use super::{
+    ending::Effects,
+    mode::{Mode, Role},
+    step_error::Failure,
+};
 use crate::store::{
     StoredStep,
     steps::{Mark, Owner, name_hash},
@@ -15,44 +18,24 @@ use crate::store::{
 
 mod debts;
 mod decisions;
+mod lenient;
+mod nested;
 mod receipts;
+mod resumable;
 mod state;
 mod stored;
 mod table;
 
 #[derive(Debug)]
 pub(super) struct Journal {
+    mode: Mode,
     role: Role,
-    /// Whether the work is resumable, so a call that has failed is a debt too, and no response is final over a debt.
-    pub(super) is_strict: bool,
-    /// In the order in which they began.
     steps: table::Table,
-    positions: HashMap<String, usize>,
-    /// The positions of the steps of other runs that are no items.
-    expected: BTreeSet<usize>,
-    /// The positions of the steps that neither the record nor a receipt names yet.
-    unnamed: BTreeSet<usize>,
-    /// The positions of the running steps that are no items.
-    running: Vec<usize>,
-    /// The positions of the steps that have failed since the last one began.
-    just_failed: Vec<usize>,
-    /// The positions of the steps whose latest call in this attempt has ended without a result.
-    open: BTreeSet<usize>,
-    /// The positions of the decisions of this attempt.
-    decided: Vec<usize>,
-    finished: usize,
-    /// The size of all results in bytes.
-    size: usize,
-    skipped: HashSet<String>,
-    /// The names whose latest call has reported a failure of the engine.
-    failed: HashSet<String>,
-    /// The steps that failed because those of earlier attempts could not be read. The journal does not have them yet.
-    unread: Vec<String>,
-    /// The worst mistake of the work. No later call makes up for it.
-    mistake: Effects,
-    spoiled: Vec<String>,
     calls: Calls,
     record: stored::Record,
+    reactions: lenient::Reactions,
+    /// The worst mistake of the work. No later call makes up for it.
+    mistake: Effects,
     /// The mark by which the recovery function of this layer gets the record.
     owner: Option<Owner>,
 }
@@ -68,6 +51,21 @@ struct Calls {
     has_overtaken: bool,
     /// The position of the last finished step that it has called or read.
     latest: usize,
+    /// The positions of the running steps that are no items.
+    running: Vec<usize>,
+    /// The positions of the steps whose latest call has ended without a result.
+    open: BTreeSet<usize>,
+    /// The positions of its decisions and refusals.
+    decided: Vec<usize>,
+    skipped: HashSet<String>,
+    /// The names whose latest call has reported a failure of the engine.
+    failed: HashSet<String>,
+    /// The steps that failed because those of earlier attempts could not be read. The journal does not have them yet.
+    unread: Vec<String>,
+    /// The hashes of the transactions within which a step was refused.
+    spoiled: Vec<String>,
+    /// How many nested runs have not given it an answer.
+    nested: usize,
 }
 
 /// How a step is called.
@@ -113,34 +111,22 @@ pub(super) struct Circumstances {
 }
 
 impl Journal {
-    pub(super) fn new(role: Role, is_rerun: bool) -> Self {
+    pub(super) fn new(mode: Mode, role: Role, is_rerun: bool) -> Self {
         Self {
+            mode,
             role,
-            is_strict: false,
             steps: table::Table::default(),
-            positions: HashMap::new(),
-            expected: BTreeSet::new(),
-            unnamed: BTreeSet::new(),
-            running: Vec::new(),
-            just_failed: Vec::new(),
-            open: BTreeSet::new(),
-            decided: Vec::new(),
-            finished: 0,
-            size: 0,
-            skipped: HashSet::new(),
-            failed: HashSet::new(),
-            unread: Vec::new(),
-            mistake: Effects::None,
-            spoiled: Vec::new(),
             calls: Calls::default(),
             record: stored::Record::new(is_rerun),
+            reactions: lenient::Reactions::default(),
+            mistake: Effects::None,
             owner: None,
         }
     }
 
     /// Returns what a call has to do. Unless it has to wait, the step is in the journal afterwards.
     pub(super) fn next(&mut self, call: &Called<'_>, around: Circumstances) -> Result<Next, Failure> {
-        let (name, known) = (call.name, self.positions.get(call.name).copied());
+        let (name, known) = (call.name, self.steps.position(call.name));
         if known.is_none() && self.steps.len() >= around.max_steps {
             return Err(Failure::TooMany(around.max_steps));
         }
@@ -151,12 +137,12 @@ impl Journal {
             return Ok(Next::WaitForRepeat(failed.to_owned()));
         }
         // If a later step finishes without them, the next attempt would take them for renamed ones.
-        if !self.unread.is_empty() && self.first_awaited(usize::MAX).is_none() {
-            for unread in std::mem::take(&mut self.unread) {
-                self.position(&unread);
+        if !self.calls.unread.is_empty() && self.first_awaited(usize::MAX).is_none() {
+            for unread in std::mem::take(&mut self.calls.unread) {
+                self.steps.add(&unread);
             }
         }
-        let index = self.position(name);
+        let index = self.steps.add(name);
         let step = &mut self.steps[index];
         if step.stored.within.is_empty() {
             step.stored.within.clone_from(&call.within);
@@ -188,40 +174,59 @@ impl Journal {
         if known.is_none() {
             self.keep_from_retries();
         }
+        if call.effect == Effect::AnyTime {
+            self.rely_on_decisions();
+        }
         self.prepare(index, call, around.now);
-        Ok(if self.must_announce(call, around) { Next::Announce } else { Next::Work })
+        if !self.must_announce(call, around) {
+            return Ok(Next::Work);
+        }
+        self.rely_on_decisions();
+        Ok(Next::Announce)
     }
 
     /// Notes what later attempts have to know of a step that is about to begin.
     fn prepare(&mut self, index: usize, call: &Called<'_>, now: u64) {
-        if self.role == Role::Plain {
+        if self.mode == Mode::Plain {
             return;
         }
-        self.just_failed.retain(|failed| *failed != index);
-        self.go_on();
-        let Step { stored, origin, work, .. } = &mut self.steps[index];
-        let is_receipt = call.effect == Effect::WithCommit;
-        if is_receipt && (*origin, *work) == (Origin::ThisRun, Work::NotBegun) {
-            stored.marks.add(Mark::Receipt);
-        } else if !is_receipt && (*origin == Origin::ThisRun || stored.marks.has(Mark::Receipt)) {
-            stored.begun_at.get_or_insert(now);
-            if stored.marks.take(Mark::Receipt) {
-                self.unnamed.insert(index);
+        let Step { stored, origin, work, sent, .. } = &mut self.steps[index];
+        if call.effect == Effect::WithCommit {
+            if (*origin, *work) == (Origin::ThisRun, Work::NotBegun) {
+                stored.marks.add(Mark::Receipt);
             }
+        } else if stored.marks.take(Mark::Receipt) {
+            (*sent, stored.begun_at) = (Sent::Nothing, Some(now));
+            self.steps.unnamed.insert(index);
+        } else if *sent == Sent::Nothing {
+            stored.begun_at.get_or_insert(now);
         }
+        self.note_concurrency(index);
+        if self.mode == Mode::Resumable { self.note_fallback(index) } else { self.note_reaction(index) }
+    }
+
+    /// Marks a step that is no item, and the others that are running beside it.
+    fn note_concurrency(&mut self, index: usize) {
+        for other in if self.steps[index].stored.is_item { Vec::new() } else { self.running_beside(index) } {
+            [index, other].into_iter().for_each(|at| self.steps[at].stored.marks.add(Mark::Concurrent));
+        }
+    }
+
+    fn running_beside(&self, index: usize) -> Vec<usize> {
+        self.calls.running.iter().copied().filter(|other| !self.enclosing(index).any(|outer| outer == *other)).collect()
     }
 
     fn must_announce(&self, call: &Called<'_>, around: Circumstances) -> bool {
         let is_receipt = call.effect == Effect::WithCommit;
-        match self.role {
+        match self.mode {
             // What the work has decided has to be in the record before it acts on that. A receipt carries a few decisions.
             _ if self.unsaved_decisions().nth(if is_receipt { receipts::MOST_NAMES } else { 0 }).is_some() => true,
             // Retries have to be refused before a new step of a recovery can take effect.
-            Role::Recovery => self.is_unnamed(call.name),
+            _ if self.role == Role::Recovery => self.is_unnamed(call.name),
             _ if is_receipt => self.has_many_unnamed_before(call.name),
-            Role::Handler if around.has_snapshot => !self.is_in_record(),
-            Role::Handler => self.is_unnamed(call.name),
-            Role::Plain => false,
+            Mode::Plain => false,
+            Mode::Tracked | Mode::Resumable if around.has_snapshot => !self.is_in_record(),
+            Mode::Tracked | Mode::Resumable => self.is_unnamed(call.name),
         }
     }
 
@@ -235,7 +240,7 @@ impl Journal {
         self.owner.as_ref().map(|owner| &*owner.name)
     }
 
-    /// If this attempt is a recovery, makes its next write say that no handler may continue the work.
+    /// If this attempt runs the function of `recover`, makes its next write say that no handler may continue the work.
     pub(super) fn keep_from_retries(&mut self) {
         if let Some(owner) = &mut self.owner {
             owner.is_recovering = self.role == Role::Recovery;
@@ -244,12 +249,12 @@ impl Journal {
 
     /// Returns whether the record lacks this step, or a decision on which it may depend.
     pub(super) fn is_unannounced(&self, name: &str) -> bool {
-        self.is_unnamed(name) || self.unsaved_decisions().next().is_some()
+        self.is_unnamed(name) || self.unsaved_decisions().any(|index| self.steps[index].saved == Saved::NotYet)
     }
 
     /// Returns whether neither the record nor a receipt names this step yet.
     fn is_unnamed(&self, name: &str) -> bool {
-        self.positions.get(name).is_some_and(|index| self.unnamed.contains(index))
+        self.steps.position(name).is_some_and(|index| self.steps.unnamed.contains(&index))
     }
 
     /// Notes that the work has called a step, whatever becomes of that call.
@@ -262,7 +267,7 @@ impl Journal {
     }
 
     pub(super) fn note_unread(&mut self, name: &str) {
-        self.unread.push(name.to_owned());
+        self.calls.unread.push(name.to_owned());
     }
 
     pub(super) fn note_mistake(&mut self, effects: Effects) {
@@ -271,46 +276,54 @@ impl Journal {
 
     /// Notes that a step was refused within the transaction with this hash, which therefore lacks some of its work.
     pub(super) fn spoil(&mut self, name_hash: &str) {
-        self.spoiled.push(name_hash.to_owned());
+        self.calls.spoiled.push(name_hash.to_owned());
     }
 
     pub(super) fn is_spoiled(&self, name: &str) -> bool {
-        self.spoiled.iter().any(|hash| *hash == name_hash(name))
+        self.calls.spoiled.iter().any(|hash| *hash == name_hash(name))
     }
 
     pub(super) fn begin(&mut self, name: &str, effect: Effect) {
-        let index = self.position(name);
-        self.open.remove(&index);
+        let index = self.steps.add(name);
+        self.calls.open.remove(&index);
         let step = &mut self.steps[index];
         // A clash in an earlier attempt concerned a result that was never saved.
         step.stored.is_void &= step.work != Work::NotBegun;
-        step.work = step.work.begin();
-        if self.role != Role::Plain && !step.stored.is_item && effect != Effect::Never {
-            for other in self.running.clone() {
-                if !self.enclosing(index).any(|outer| outer == other) {
-                    [index, other].into_iter().for_each(|at| self.steps[at].stored.marks.add(Mark::Concurrent));
-                }
-            }
-            self.running.push(index);
+        (step.work, step.sent, step.effect) = (step.work.begin(), step.sent.begin(), Some(effect));
+        if self.mode.tracks_half_done() && !step.stored.is_item && effect != Effect::Never {
+            self.calls.running.push(index);
         }
     }
 
     /// Ends the work of a step. If it has not finished, it may begin again.
     pub(super) fn end(&mut self, name: &str, has_returned: bool) {
-        let index = self.position(name);
+        let index = self.steps.add(name);
         let step = &mut self.steps[index];
-        step.work = if step.saved == Saved::NotYet { Work::Returned } else { step.work.end(has_returned) };
-        self.running.retain(|other| *other != index);
-        if !step.stored.is_finished() && self.role != Role::Plain {
-            self.just_failed.push(index);
-            self.open.insert(index);
+        step.work = if step.saved.is_pending() { Work::Returned } else { step.work.end(has_returned) };
+        step.end_retraction();
+        self.calls.running.retain(|other| *other != index);
+        let has_failed = !step.stored.is_finished();
+        match self.mode {
+            Mode::Plain => return,
+            Mode::Tracked => self.reactions.end(index, has_failed),
+            // The work may say before a call that it can do without it.
+            Mode::Resumable if has_failed && self.calls.skipped.contains(name) => self.skip(name),
+            Mode::Resumable => {}
+        }
+        self.calls.open.extend(has_failed.then_some(index));
+    }
+
+    /// Notes that the latest call of a step has sent nothing.
+    pub(super) fn retract(&mut self, name: &str) {
+        if let Some(index) = self.steps.position(name).filter(|at| self.steps[*at].effect == Some(Effect::AnyTime)) {
+            self.steps[index].retract();
         }
     }
 
     pub(super) fn finish(&mut self, name: &str, result: Option<String>) {
-        let index = self.position(name);
+        let index = self.steps.add(name);
         self.keep_debts_within(index);
-        self.set_result(index, self.finished, result);
+        self.steps.set_result(index, self.steps.next_order(), result);
         self.steps[index].saved = Saved::NotYet;
     }
 
@@ -320,7 +333,7 @@ impl Journal {
 
     /// Returns the result of a step, which a run gets only once.
     pub(super) fn deliver(&mut self, name: &str) -> Result<Option<String>, Failure> {
-        let index = self.position(name);
+        let index = self.steps.add(name);
         let step = &mut self.steps[index];
         if step.visit == Visit::Delivered {
             return Err(self.clash(index));
@@ -345,31 +358,37 @@ impl Journal {
 
     pub(super) fn set_failed(&mut self, name: &str, has_failed: bool) {
         if has_failed {
-            self.failed.insert(name.to_owned());
+            self.calls.failed.insert(name.to_owned());
         } else {
-            self.failed.remove(name);
+            self.calls.failed.remove(name);
         }
     }
 
     pub(super) fn effects(&self) -> Effects {
+        let of_steps = self.steps.iter().map(|step| self.effects_of(step));
         // Resumable work says with `skip_step` that it can do without a call, whatever has made that call fail.
-        let has_failed = self.failed.iter().any(|name| !(self.is_strict && self.skipped.contains(name)));
-        let of_calls = if has_failed { Effects::Failed } else { Effects::None };
-        self.steps.iter().map(Step::effects).fold(self.mistake.max(of_calls), Effects::max)
+        let is_missed = |name| self.mode != Mode::Resumable || !self.calls.skipped.contains(name);
+        let of_calls = if self.calls.failed.iter().any(is_missed) { Effects::Failed } else { Effects::None };
+        let of_nested = if self.calls.nested > 0 { Effects::StepInDoubt } else { Effects::None };
+        of_steps.chain([of_calls, of_nested]).fold(self.mistake, Effects::max)
+    }
+
+    fn effects_of(&self, step: &Step) -> Effects {
+        if self.mode == Mode::Resumable { resumable::effects(step) } else { step.effects() }
     }
 
     /// Returns whether a step has finished that is no decision.
     pub(super) fn has_finished_steps(&self) -> bool {
-        self.steps.iter().any(|step| step.stored.is_finished() && step.stored.may_have_taken_effect())
+        self.steps.iter().any(|step| step.stored.is_finished() && step.may_have_taken_effect())
     }
 
     /// Returns the size of all results in bytes.
     pub(super) fn size(&self) -> usize {
-        self.size
+        self.steps.size
     }
 
     pub(super) fn find(&self, name: &str) -> Option<&StoredStep> {
-        self.positions.get(name).map(|index| &self.steps[*index].stored)
+        self.steps.position(name).map(|index| &self.steps[index].stored)
     }
 
     /// Refuses a second call in the same place. If the first one did its work, the next attempt may leave that call out,
@@ -383,26 +402,8 @@ impl Journal {
         duplicate(&name, "")
     }
 
-    fn set_result(&mut self, index: usize, order: usize, result: Option<String>) {
-        let stored = &mut self.steps[index].stored;
-        self.finished += usize::from(!stored.is_finished());
-        self.size = self.size + result.as_ref().map_or(0, String::len) - stored.result().map_or(0, str::len);
-        (stored.order, stored.result, stored.begun_at) = (Some(order), result, None);
-    }
-
-    /// Returns the position of the step with this name, and adds it if it is new.
-    fn position(&mut self, name: &str) -> usize {
-        self.positions.get(name).copied().unwrap_or_else(|| {
-            let index = self.steps.len();
-            self.steps.push(Step::new(name, Origin::ThisRun));
-            self.positions.insert(name.to_owned(), index);
-            self.unnamed.insert(index);
-            index
-        })
-    }
-
     fn step(&mut self, name: &str) -> &mut Step {
-        let index = self.position(name);
+        let index = self.steps.add(name);
         &mut self.steps[index]
     }
 }

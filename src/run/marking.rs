@@ -49,7 +49,7 @@ impl Ownership {
     /// Precedes a receipt. If it fails, the search finds the record all the same, only later.
     pub(super) async fn mark_for_search(self: &Arc<Self>) {
         // A takeover has marked the record, and so has a write of the steps.
-        if !self.engine.policy.tracks_half_done || self.attempt > 1 || self.journal().is_in_record() {
+        if !self.engine.policy.mode.tracks_half_done() || self.attempt > 1 || self.journal().is_in_record() {
             return;
         }
         self.engine.claims_to_mark.store(MARKED_CLAIMS, Relaxed);

@@ -14,7 +14,9 @@ use tokio::{
 use super::{
     ending::{self, ClientGets, Debt, Effects, Ending, Known, Meaning, Report},
     engine::{Engine, RENEWALS_PER_LEASE},
-    journal::{Journal, Role},
+    journal::Journal,
+    mode::Mode,
+    policy::OnAbandoned,
 };
 use crate::{
     observe::Event,
@@ -93,7 +95,7 @@ pub(crate) struct Progress {
     /// Also `true` if the record cannot be read.
     pub(crate) in_any_run: bool,
     pub(crate) has_finished_steps: bool,
-    /// Whether the work is resumable, and no attempt is known to have taken effect.
+    /// Whether the work is resumable, and no attempt can have taken effect.
     pub(crate) is_untouched: bool,
 }
 
@@ -145,9 +147,7 @@ impl Ownership {
         let mut state = self.state();
         state.journal.get_or_insert_with(|| {
             let policy = &self.engine.policy;
-            let role = if policy.tracks_half_done { Role::Handler } else { Role::Plain };
-            let mut journal = Journal::new(if policy.is_recovering { Role::Recovery } else { role }, self.attempt > 1);
-            journal.is_strict = policy.is_resumable;
+            let mut journal = Journal::new(policy.mode, policy.role, self.attempt > 1);
             policy.kind(None).inspect(|kind| journal.give_to(&kind.mark));
             Box::new(journal)
         });
@@ -193,9 +193,9 @@ impl Ownership {
 
     /// Returns whether another run may have begun steps that this one has to know before it ends in this way.
     pub(super) fn may_be_behind(&self, report: &Report) -> bool {
-        let is_final = report.meaning != Meaning::Failure || matches!(report.ending, Ending::Complete(_));
+        let is_final = report.meaning.looks_final() || matches!(report.ending, Ending::Complete(_));
         let is_late = |state: &RunState| state.is_shared || report.meaning != Meaning::Success && !state.has_lease();
-        self.engine.policy.tracks_half_done && is_final && is_late(&self.state())
+        self.engine.policy.mode.tracks_half_done() && is_final && is_late(&self.state())
     }
 
     /// Decides how the run ends. Unless it completes, no step can begin afterwards.
@@ -210,23 +210,28 @@ impl Ownership {
         let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
         let is_error = matches!(&report.ending, Ending::Complete(response) if response.status().as_u16() >= 400);
         let owed = journal.and_then(|journal| journal.debt(is_error));
-        let is_resumable = journal.map_or(self.engine.policy.is_resumable, |journal| journal.is_strict);
+        let mode = self.engine.policy.mode;
+        let is_resumable = mode == Mode::Resumable;
         // The rest of a stream may still come back to the step.
         let most = if is_resumable && report.is_partial { Debt::Commits } else { Debt::Everything };
         let debt = owed.map_or(Debt::None, |(debt, _)| debt.min(most));
         let known = Known {
+            mode,
             attempt: self.attempt,
             effects: journal.map_or(Effects::None, Journal::effects).max(of_others).max(of_transaction),
             debt,
             has_writes: noticed.has_writes,
-            is_half_done: journal.is_some_and(Journal::is_half_done) || is_resumable && self.is_unread(journal),
+            is_half_done: self.is_half_done(journal),
+            looks_half_done: journal.is_some_and(Journal::looks_half_done),
+            has_unsaved: journal.is_some_and(Journal::has_unsaved_choice),
             is_behind: noticed.is_behind,
-            is_resumable,
+            guards_reruns: !matches!(self.engine.policy.abandoned, OnAbandoned::Rerun),
         };
         let (is_partial, is_barred) = (report.is_partial, report.is_barred_by(debt, noticed.has_writes));
         let (ending, gets) = ending::decide(report, known);
         let is_stored = matches!(ending, Ending::Complete(_));
-        let is_logged = if is_stored { !is_partial } else { is_barred && (is_error || gets != ClientGets::Own) };
+        let is_logged =
+            if is_stored { !is_partial } else { is_barred && (is_error || gets == ClientGets::NotCommitted) };
         // Without an effect, a failed decision or commit is an ordinary refusal.
         let is_logged = is_logged && (!is_resumable || known.is_half_done || known.has_writes);
         let has_failed = owed.is_some_and(|(_, step)| journal.is_some_and(|journal| journal.has_failed(step.name())));
@@ -264,13 +269,15 @@ impl Ownership {
         }
     }
 
-    /// Returns whether the work is resumable, and neither this attempt nor an earlier one is known to have taken effect.
-    fn is_untouched(&self, journal: Option<&Journal>) -> bool {
-        self.engine.policy.is_resumable && !self.is_unread(journal) && !journal.is_some_and(Journal::is_half_done)
+    /// Returns whether the work is resumable, and no attempt can have taken effect.
+    pub(super) fn is_untouched(&self, journal: Option<&Journal>) -> bool {
+        self.engine.policy.mode == Mode::Resumable && !self.is_half_done(journal)
     }
 
-    fn is_unread(&self, journal: Option<&Journal>) -> bool {
-        journal.map_or(self.attempt > 1, Journal::is_unread)
+    /// For resumable work, this is also `true` while the steps of earlier attempts are unknown.
+    fn is_half_done(&self, journal: Option<&Journal>) -> bool {
+        let is_unread = journal.map_or(self.attempt > 1, Journal::is_unread);
+        journal.is_some_and(Journal::is_half_done) || is_unread && self.engine.policy.mode == Mode::Resumable
     }
 
     pub(super) fn hold(&self) -> Hold {

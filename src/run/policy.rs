@@ -6,10 +6,18 @@ use bytes::Bytes;
 use http::Response;
 use tokio::sync::Semaphore;
 
+use super::mode::{Mode, Role};
 use crate::{
     key::{IdempotencyKey, Scope},
-    store::{Lease, RecordId, search::UNTIL_FINISHED},
+    response::StoredResponse,
+    store::{Lease, RecordId, Token, search::UNTIL_FINISHED, steps::Owner},
 };
+
+/// The longest pause between two searches for half-done work.
+pub(super) const LONGEST_SEARCH_PAUSE: Duration = Duration::from_secs(60);
+
+/// Up to here, the pause before the next try doubles with each recovery.
+const LONGEST_RECOVERY_PAUSE: Duration = Duration::from_secs(60 * 60);
 
 /// The minimum time for which an abandoned record is kept.
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
@@ -28,10 +36,11 @@ pub(crate) struct Policy {
     pub(crate) response_limit: usize,
     pub(crate) max_steps: usize,
     pub(crate) run_timeout: Option<Duration>,
-    /// Whether the user has declared that every effect of the work is in a step or a commit.
-    pub(crate) is_resumable: bool,
-    /// Whether a record has to show that its work has begun a step, also after a crash within that step.
-    pub(crate) tracks_half_done: bool,
+    pub(crate) mode: Mode,
+    pub(crate) role: Role,
+    /// Whether calls that break the shape of resumable work are refused. This differs from the mode only for a completer,
+    /// which has to accept what its handler does.
+    pub(crate) enforces_shape: bool,
     /// Whether a store in memory is worth a warning.
     pub(crate) expects_durable_store: bool,
     /// Whether a background task removes expired records.
@@ -48,8 +57,8 @@ pub(crate) struct Policy {
     pub(crate) refuses_old_steps: bool,
     /// The age of the record, if this is the policy of one recovery.
     pub(crate) record_age: Option<Duration>,
-    /// Whether the runs under this policy are those of the recovery function.
-    pub(crate) is_recovering: bool,
+    /// Whether an unfinished step of an earlier attempt may be called again. Only a completer runs without that consent.
+    pub(crate) repeats_steps: bool,
     /// How long a half-done record is kept, if that does not follow from the other options.
     pub(crate) unsettled: Option<Duration>,
 }
@@ -79,8 +88,9 @@ impl Default for Policy {
             max_steps: 1000,
             run_timeout: None,
             response_limit: 1024 * 1024,
-            is_resumable: false,
-            tracks_half_done: false,
+            mode: Mode::Plain,
+            role: Role::Handler,
+            enforces_shape: false,
             expects_durable_store: false,
             purges: false,
             searches: false,
@@ -90,7 +100,7 @@ impl Default for Policy {
             repeat_steps_for: Duration::from_secs(23 * 60 * 60),
             refuses_old_steps: false,
             record_age: None,
-            is_recovering: false,
+            repeats_steps: true,
             unsettled: None,
         }
     }
@@ -102,9 +112,37 @@ impl Policy {
         self.recovered.iter().find(|kind| kind.decision.as_deref() == decision)
     }
 
+    /// Returns how long a record with this token stays abandoned before its recovery is due. The record alone decides,
+    /// so all instances agree.
+    pub(super) fn recovery_pause(&self, token: Token) -> Duration {
+        let doubled = self.recover_after.saturating_mul(1 << token.recoveries());
+        doubled.min(LONGEST_RECOVERY_PAUSE).max(self.recover_after)
+    }
+
+    /// Returns whether a recovery has begun a step on this record that the handler may not have, such as a refund.
+    pub(super) fn is_left_to_recovery(&self, steps: Option<&StoredResponse>) -> bool {
+        // Version 0.1.4 marks the records of `recover_from` in this way too.
+        let is_completed_by =
+            |owner: &Owner| self.recovered.iter().any(|kind| kind.decision.is_some() && kind.mark == owner.name);
+        steps.and_then(Owner::of).is_some_and(|owner| owner.is_recovering && !is_completed_by(&owner))
+    }
+
+    /// Returns the option of a resumable layer that would not hold if a run under the `outer` policy did its work.
+    pub(super) fn overridden_by(&self, outer: &Self) -> Option<&'static str> {
+        let is_recovered = |own: &Kind| outer.recovered.iter().any(|kind| kind.mark == own.mark);
+        let reruns = |policy: &Self| matches!(policy.abandoned, OnAbandoned::Rerun);
+        let options = [
+            ("resumable", outer.mode == Mode::Resumable),
+            ("on_abandoned", reruns(self) || !reruns(outer)),
+            ("repeat_steps_for", outer.repeat_steps_for <= self.repeat_steps_for),
+            ("recover_from or recover", self.recovered.iter().all(is_recovered)),
+        ];
+        options.into_iter().find(|(_, holds)| self.mode == Mode::Resumable && !holds).map(|(option, _)| option)
+    }
+
     /// Returns the lease of a claim. It allows for a crash after a receipt, which changes no lease.
     pub(crate) fn lease(&self) -> Lease {
-        let shortest = if self.tracks_half_done { UNTIL_FINISHED } else { Duration::ZERO };
+        let shortest = if self.mode.tracks_half_done() { UNTIL_FINISHED } else { Duration::ZERO };
         let unsettled = self.unsettled.unwrap_or_else(|| self.lease_without_steps().unsettled.max(shortest));
         Lease { term: self.lease, unsettled }
     }
@@ -130,6 +168,9 @@ pub enum OnOutage {
     Refuse,
     /// The handler runs without protection: there is no record and no replay, and a key may run twice. There is one
     /// exception. If the store has reported another run to this request and then fails, the request is refused.
+    ///
+    /// A commit needs a record. So in [resumable](crate::IdempotencyLayer::resumable) work on a SQL store, steps fail too,
+    /// because a charge could not be booked.
     Proceed,
 }
 

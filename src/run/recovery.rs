@@ -1,7 +1,7 @@
 //! Finishes or undoes half-done work that nobody retries.
 //!
 //! A record is half done if it is abandoned and has a step or a receipt. A step that has only begun counts too, because it
-//! may have taken effect.
+//! may have taken effect. A recovery is a run that has a function in place of a request, so it ends as any other run does.
 
 use std::{
     pin::pin,
@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{BoxFuture, Either, select};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either, FutureExt, select};
+use http::Response;
 use serde_core::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
 use tower::BoxError;
@@ -18,8 +20,10 @@ use super::{
     attempt::Attempt,
     claim::{Claimant, whole_secs},
     ending::{Ending, Meaning, Report},
+    mode::{Mode, Role},
     ownership::{Ownership, Tenure},
-    policy::{Function, Kind, OnOutage},
+    policy::{Function, Kind, OnAbandoned, OnOutage, Policy},
+    rerun::Encode,
     running::{Run, Start},
     runs::Runs,
 };
@@ -31,20 +35,28 @@ use crate::{
     task::MustFinish,
 };
 
-/// Up to here, the pause before the next try doubles with each recovery.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
-
 /// How long the function may take if runs have no time limit. Calls that hang would otherwise take all turns for good.
 const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 /// How long a client that has not come back in time may still come.
 pub(super) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-type Recover = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxError>> + Send + Sync;
+type Recover = dyn for<'a> Fn(&'a Run) -> Recovered<'a> + Send + Sync;
+
+/// A call of the user's function. It ends with what its response means, and with the reason if it has not finished the work.
+pub(crate) type Recovered<'a> = BoxFuture<'a, (Report, Option<BoxError>)>;
 
 /// The user's functions for half-done work.
 #[derive(Debug, Clone)]
-pub(crate) struct Recovery(Vec<(Kind, Function<Recover>)>);
+pub(crate) struct Recovery(Vec<Recoverer>);
+
+#[derive(Debug, Clone)]
+struct Recoverer {
+    kind: Kind,
+    function: Function<Recover>,
+    /// Encodes the response of an `ask` callback as the front end does for a retry.
+    encode: Function<Encode<'static>>,
+}
 
 /// A layer or a `Once` as the search knows it.
 #[derive(Debug)]
@@ -58,6 +70,9 @@ pub(super) struct Searched {
 /// A half-done record whose turn for a recovery has come.
 pub(super) struct Due {
     pub(super) owner: Weak<Searched>,
+    /// Names the function that gets it.
+    pub(super) mark: Arc<str>,
+    pub(super) has_unfinished_step: bool,
     pub(super) id: RecordId,
     pub(super) token: Token,
     pub(super) fingerprint: Fingerprint,
@@ -68,38 +83,56 @@ pub(super) struct Due {
 }
 
 impl Recovery {
+    /// Creates the recovery of `recover`, whose function states its own outcome.
     pub(crate) fn new<F>(name: &str, function: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<StoredResponse, BoxError>> + Send + 'static,
     {
         let kind = Kind { mark: Digest::of(name.as_bytes()).digits(16).into(), decision: None, reads: |_| true };
-        Self(vec![(kind, Function(Arc::new(move |attempt| Box::pin(function(attempt)))))])
+        let function: Arc<Recover> = Arc::new(move |run| {
+            Box::pin(function(run.attempt()).map(|response| match response {
+                Ok(stored) => {
+                    (Report { commits: true, ..Report::new(Ending::Complete(stored), Meaning::Verdict) }, None)
+                }
+                Err(error) => (Report::interrupted(), Some(error)),
+            }))
+        });
+        let encode = Function::<Encode<'_>>(Arc::new(|response| StoredResponse::of(response)));
+        Self(vec![Recoverer { kind, function: Function(function), encode }])
     }
 
     /// Creates the recovery of the records that have this decision. Each front end has its own names for decisions.
-    pub(crate) fn from_decision<D: DeserializeOwned, F>(
+    pub(crate) fn from_decision<D: DeserializeOwned + Send>(
         front_end: &str,
         decision: &str,
-        function: impl Fn(Attempt) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output = Result<StoredResponse, BoxError>> + Send + 'static,
-    {
+        encode: impl Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync + 'static,
+        function: impl for<'a> FnOnce(&'a Run, D) -> Recovered<'a> + Clone + Send + Sync + 'static,
+    ) -> Self {
         let reads = |json: &str| serde_json::from_str::<D>(json).is_ok();
         let mark = Digest::of_two(front_end.as_bytes(), decision.as_bytes()).digits(16).into();
-        let kind = Kind { mark, decision: Some(decision.into()), reads };
-        Self(vec![(kind, Function(Arc::new(move |attempt| Box::pin(function(attempt)))))])
+        let name = Arc::<str>::from(decision);
+        let kind = Kind { mark, decision: Some(Arc::clone(&name)), reads };
+        let function: Arc<Recover> = Arc::new(move |run| {
+            let (function, name) = (function.clone(), Arc::clone(&name));
+            Box::pin(async move {
+                match run.continue_from(&name).await {
+                    Ok(decision) => function(run, decision).await,
+                    Err(error) => (Report::interrupted(), Some(error)),
+                }
+            })
+        });
+        Self(vec![Recoverer { kind, function: Function(function), encode: Function(Arc::new(encode)) }])
     }
 
     /// Adds later functions. Each replaces the one for the same records.
     pub(crate) fn and(mut self, later: Self) -> Self {
-        self.0.retain(|(own, _)| later.kinds().all(|kind| kind.decision != own.decision));
+        self.0.retain(|own| later.kinds().all(|kind| kind.decision != own.kind.decision));
         self.0.extend(later.0);
         self
     }
 
     pub(crate) fn kinds(&self) -> impl Iterator<Item = &Kind> {
-        self.0.iter().map(|(kind, _)| kind)
+        self.0.iter().map(|recoverer| &recoverer.kind)
     }
 
     pub(super) fn marks(&self) -> impl Iterator<Item = &str> {
@@ -107,19 +140,12 @@ impl Recovery {
     }
 }
 
-impl Attempt {
-    /// Returns the decision from which a recovery continues.
-    pub(crate) async fn decision<T: DeserializeOwned>(&self, name: &str) -> Result<T, BoxError> {
-        Ok(self.step_result(name).await?.ok_or_else(|| format!("the record has no decision {name:?}"))?)
-    }
-}
-
-impl Searched {
-    /// Returns whether a record has been abandoned for long enough. The record alone decides, so all instances agree.
-    pub(super) fn is_due(&self, token: Token, since: Duration) -> bool {
-        let first = self.runs.policy.recover_after;
-        let pause = first.saturating_mul(1 << token.recoveries());
-        since >= pause.min(LONGEST_PAUSE).max(first)
+impl Run {
+    /// Returns the decision from which a completer continues.
+    async fn continue_from<D: DeserializeOwned>(&self, name: &str) -> Result<D, BoxError> {
+        let decision = self.attempt().step_result(name).await?;
+        self.ownership.journal().pass_steps_before(name);
+        Ok(decision.ok_or_else(|| format!("the record has no decision {name:?}"))?)
     }
 }
 
@@ -127,28 +153,43 @@ impl Due {
     /// Takes over the record, unless another run is faster, and calls the user's function.
     pub(super) async fn recover(self) {
         let Some(owner) = self.owner.upgrade() else { return };
-        let (Some(recovery), waited) = (&owner.recovery, self.found_at.elapsed()) else { return };
+        let mut recoverers = owner.recovery.iter().flat_map(|recovery| &recovery.0);
+        let Some(recoverer) = recoverers.find(|recoverer| recoverer.kind.mark == self.mark) else { return };
+        let waited = self.found_at.elapsed();
         let runs = owner.runs.without_retries(|policy| {
-            (policy.is_recovering, policy.outage, policy.record_age) =
-                (true, OnOutage::Refuse, Some(self.age + waited));
+            (policy.outage, policy.record_age) = (OnOutage::Refuse, Some(self.age + waited));
             policy.retention = policy.retention.max(LATE_RETRIES);
             policy.run_timeout.get_or_insert(TIME_LIMIT);
+            match recoverer.kind.decision {
+                Some(_) => self.complete(policy, &owner.runs.policy.abandoned),
+                None => policy.role = Role::Recovery,
+            }
         });
         let mut claimant = Claimant::new(&runs, self.id, self.fingerprint, MustFinish::default());
         (claimant.claim.replaces, claimant.idle_secs) = (Some(self.token), whole_secs(self.since + waited));
         claimant.claim.token = Token::after(self.token.recoveries() + 1);
         // If it has no turn, it leaves the record as it is.
         if claimant.try_acquire_permit() {
-            observe::request(recovery.perform(claimant)).await;
+            observe::request(recoverer.perform(claimant)).await;
+        }
+    }
+
+    /// Sets the rules of a completer. It goes on after finished steps, and repeats others only as a retry may.
+    fn complete(&self, policy: &mut Policy, retries: &OnAbandoned) {
+        // Its function passes errors on as resumable work does, whatever the set-up is.
+        (policy.role, policy.mode) = (Role::Completer, Mode::Resumable);
+        match retries {
+            OnAbandoned::Rerun => {}
+            OnAbandoned::Ask(_) if self.has_unfinished_step => policy.abandoned = retries.clone(),
+            OnAbandoned::Ask(_) | OnAbandoned::Refuse => policy.repeats_steps = false,
         }
     }
 }
 
-impl Recovery {
+impl Recoverer {
     async fn perform(&self, mut claimant: Claimant) {
         observe::identified(&claimant.id);
-        let start = claimant.start(None, &|_, _| None, &|response| StoredResponse::of(response)).await;
-        let Start::Run(mut run) = start else { return };
+        let Start::Run(mut run) = claimant.start(None, &|_, _| None, &*self.encode.0).await else { return };
         match run.work(self.call(&run)).await {
             Ok(report) => drop(run.end(report).await),
             Err(stopped) => drop(run.stop(stopped).await),
@@ -160,25 +201,16 @@ impl Recovery {
         if run.ownership.attempt == 1 {
             return Report::nothing_done();
         }
-        let function = {
-            let mut journal = run.ownership.journal();
-            let own = self.0.iter().find(|(kind, _)| journal.mark_of_owner() == Some(&kind.mark));
-            // A retry has given the record to another function since it was found.
-            let Some((kind, function)) = own else { return Report::interrupted() };
-            // Such a function passes its errors on as a handler does, whatever the set-up is.
-            journal.is_strict |= kind.decision.is_some();
-            function
-        };
-        let (work, lost) = ((function.0)(run.attempt()), pin!(run.ownership.lease_lost()));
-        match select(lost, work).await {
+        // A retry has given the record to another function since it was found.
+        if run.ownership.journal().mark_of_owner() != Some(&self.kind.mark) {
+            return Report::interrupted();
+        }
+        match select(pin!(run.ownership.lease_lost()), (self.function.0)(run)).await {
             // Another instance may soon call the function too.
             Either::Left(_) => Report::interrupted(),
-            Either::Right((Ok(response), _)) => {
-                Report { commits: true, ..Report::new(Ending::Complete(response), Meaning::Verdict) }
-            }
-            Either::Right((Err(error), _)) => {
-                run.ownership.engine.warnings.emit(&Event::NotRecovered(run.id(), &*error));
-                Report::interrupted()
+            Either::Right(((report, error), _)) => {
+                error.inspect(|error| run.ownership.engine.warnings.emit(&Event::NotRecovered(run.id(), &**error)));
+                report
             }
         }
     }

@@ -17,7 +17,7 @@ use super::{
 use crate::{reject::Rejection, response::StoredResponse};
 
 /// Returns the record for the response of an [`OnAbandoned::ask`] callback.
-pub(super) type Encode<'a> = dyn Fn(&mut Response<Bytes>) -> StoredResponse + Sync + 'a;
+pub(super) type Encode<'a> = dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync + 'a;
 
 impl Run {
     /// Prepares an attempt after the first. The one before it ended so many seconds ago.
@@ -26,7 +26,7 @@ impl Run {
             return start;
         }
         // Before the work, because a read that fails after it would have to discard what it has done.
-        if self.ownership.engine.policy.tracks_half_done
+        if self.ownership.engine.policy.mode.tracks_half_done()
             && let Err(reply) = self.read_earlier_steps(idle_secs).await
         {
             return Start::Reply(reply);

@@ -7,6 +7,7 @@ use http::{Extensions, Response};
 
 use super::{
     decision::Reply,
+    engine::Engine,
     executions::Execution,
     ownership::{Ownership, Progress},
 };
@@ -45,6 +46,10 @@ pub(super) struct Transaction {
 impl Run {
     pub(crate) fn id(&self) -> &RecordId {
         &self.ownership.id
+    }
+
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.ownership.engine
     }
 
     /// Returns whether the last write is done or left to the background.

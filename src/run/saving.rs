@@ -51,7 +51,7 @@ impl Ownership {
         kinds.iter().find(|kind| kind.decision.is_some() && marks.contains(&kind.mark)).inspect(|kind| {
             journal.give_to(&kind.mark);
         });
-        if Owner::is_recovering(record.steps.as_ref()) {
+        if self.engine.policy.is_left_to_recovery(record.steps.as_ref()) {
             journal.keep_from_retries();
         }
         Ok(Fenced::Applied)
@@ -148,8 +148,9 @@ impl Ownership {
             journal.go_on();
         }
         journal.list_receipts();
+        journal.mark_unsent();
         // The next attempt, or the search, has to know whether this one has begun anything.
-        let keeps_all = self.engine.policy.tracks_half_done && (journal.has_calls() || has_transaction);
+        let keeps_all = self.engine.policy.mode.tracks_half_done() && (journal.has_calls() || has_transaction);
         journal.encode(keeps_all).filter(|_| !journal.state().is_shared)
     }
 

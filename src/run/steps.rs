@@ -2,10 +2,13 @@
 
 mod attempt;
 mod call;
+mod checks;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 mod commit;
 mod decision;
+mod enclosing;
 mod receipt;
 mod transaction;
 
+pub(super) use self::enclosing::is_within_step;
 pub use self::receipt::Receipt;

@@ -16,6 +16,7 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::{
     ending::Effects,
+    nesting::RESUMABLE,
     ownership::Ownership,
     running::Run,
     watch::{Part, Watch},
@@ -43,7 +44,7 @@ impl Run {
 
     /// Awaits a part of the work. Returns `None` if the run has taken too long, and the caller has to abandon it.
     pub(crate) fn supervise<F: Future>(&self, work: F) -> Supervised<'_, F> {
-        let run = &*self.ownership;
+        let run = &self.ownership;
         Supervised { work, run, watch: Watch::new(Part::Run, run.monitor.as_ref()), deadline: None }
     }
 }
@@ -53,7 +54,7 @@ pin_project! {
     pub(crate) struct Supervised<'a, F> {
         #[pin]
         work: F,
-        run: &'a Ownership,
+        run: &'a Arc<Ownership>,
         watch: Watch<'a>,
         deadline: Option<Pin<Box<Sleep>>>,
     }
@@ -64,7 +65,12 @@ impl<F: Future> Future for Supervised<'_, F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
-        let mut poll_work = |cx: &mut Context<'_>| this.watch.poll(|| this.work.as_mut().poll(cx));
+        let mut poll_work = |cx: &mut Context<'_>| {
+            this.watch.poll(|| match this.run.engine.policy.enforces_shape {
+                true => RESUMABLE.sync_scope(Arc::clone(this.run), || this.work.as_mut().poll(cx)),
+                false => this.work.as_mut().poll(cx),
+            })
+        };
         let mut poll = poll_work(cx);
         if let Some(monitor) = &this.run.monitor
             && poll.is_pending()

@@ -44,6 +44,7 @@ impl Run {
             transaction: self.transaction.as_ref().map(|transaction| transaction.access.clone()).unwrap_or_default(),
             fingerprint: run.state().claim.fingerprint,
             run: Some(Arc::clone(run)),
+            refuses_steps: false,
         }
     }
 

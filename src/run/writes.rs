@@ -10,6 +10,7 @@ use super::{
     engine::FIRST_PAUSE,
     executions::Execution,
     journal::Journal,
+    mode::{Mode, Role},
     ownership::{Ownership, RunStage},
     policy::OnAbandoned,
     step_error::Failure,
@@ -17,10 +18,7 @@ use super::{
 use crate::{
     observe::{self, Event, Outcome},
     reject::Rejection,
-    store::{
-        Claimed, Fenced, Record, State, StoreError, Token,
-        steps::{Owner, decode},
-    },
+    store::{Claimed, Fenced, Record, State, StoreError, Token, steps::decode},
 };
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -97,7 +95,7 @@ impl Ownership {
     /// which nothing ran.
     pub(super) async fn recover(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
         // A retry that found nothing done may have refused the request, and freed the key.
-        let is_untouched = self.engine.policy.is_resumable && !self.journal().has_begun_effect();
+        let is_untouched = self.is_untouched(self.state().journal.as_deref());
         if !self.is_running() || self.could_erase_steps() || is_untouched {
             return Ok(Reclaimed::Over);
         }
@@ -133,7 +131,7 @@ impl Ownership {
             Decision::Run { .. } | Decision::Refuse(Rejection::Mismatch) => return None,
             Decision::Replay(response) => Reply::Stored(response),
             Decision::Refuse(rejection) => rejection.into(),
-            Decision::Contend(_) => Rejection::InFlight.into(),
+            Decision::Contend(_) | Decision::AwaitRecovery(_) => Rejection::InFlight.into(),
         };
         observe::set_outcome(Outcome::Superseded);
         Some(reply)
@@ -203,7 +201,8 @@ impl Ownership {
                 State::InFlight { .. } => return Ok(Reclaimed::Taken),
                 // A recovery and a handler may take different paths, so neither continues where the other has been.
                 State::Abandoned { .. }
-                    if engine.policy.is_recovering || Owner::is_recovering(record.steps.as_ref()) =>
+                    if engine.policy.role != Role::Handler
+                        || engine.policy.is_left_to_recovery(record.steps.as_ref()) =>
                 {
                     return Ok(Reclaimed::Over);
                 }
@@ -219,7 +218,7 @@ impl Ownership {
 
     /// Returns whether the response of this run would hide a step that another run has begun on this record.
     async fn would_bury(&self, record: &Record) -> Result<bool, StoreError> {
-        if !self.engine.policy.tracks_half_done || !self.state().has_response {
+        if !self.engine.policy.mode.tracks_half_done() || !self.state().has_response {
             return Ok(false);
         }
         let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(true) };
@@ -236,7 +235,7 @@ impl Ownership {
             |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write() || journal.has_decided();
         // A retry of resumable work comes to the same response, so nothing is lost.
         let may_share = state.stage != RunStage::Freeing
-            && !self.engine.policy.is_resumable
+            && self.engine.policy.mode != Mode::Resumable
             && !state.journal.as_deref().is_some_and(is_unsafe);
         state.is_shared |= may_share;
         may_share

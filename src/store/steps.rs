@@ -8,7 +8,7 @@
 //! nothing if that is unknown. A `!` follows if the result is void. Releases that do not know the header drop it.
 //!
 //! The header `steps-owner` has a hash of the name under which the layer recovers its half-done work, if it does. A `!`
-//! follows once that recovery has begun a step of its own.
+//! follows once the function of `recover` has begun a step of its own.
 //!
 //! The header `steps-notes` has an entry for each line too, unless all are empty: the letters of its marks, and for an
 //! unfinished step the time at which it first began, in milliseconds since 1970. Releases that do not know it drop it.
@@ -69,6 +69,10 @@ pub(crate) enum Mark {
     Concurrent = b'j',
     /// It may have written in a transaction that was open around it.
     InTransaction = b't',
+    /// It is a call that has sent nothing. It has the mark `Receipt` too, which earlier releases understand.
+    Unsent = b'n',
+    /// It is an item that began after another had failed, so it may be another way to do the same.
+    AfterFailure = b'f',
 }
 
 /// A set of letters, which may include those of later releases.
@@ -116,8 +120,8 @@ impl StoredStep {
         self.order.is_some()
     }
 
-    /// Returns `false` only for a [decision](crate::Attempt::decide), and for a transaction that is known not to have
-    /// committed. An interrupted record is half done if this is `true` for one of its steps or receipts.
+    /// Returns `false` only for a [decision](crate::Attempt::decide), for a transaction that is known not to have
+    /// committed, and for a step that has [sent nothing](crate::Attempt::retract_step). An interrupted record is half done if this is `true` for one of its steps or receipts.
     #[must_use]
     pub fn may_have_taken_effect(&self) -> bool {
         !self.marks.has(Mark::Decision) && (self.is_finished() || !self.marks.has(Mark::Receipt))
@@ -205,10 +209,6 @@ impl Owner {
         let (response, _) = (!steps.is_sealed()).then(|| steps.decode())?;
         let value = response.headers().get(&OWNER)?.to_str().ok()?;
         Some(Self { name: value.trim_end_matches('!').into(), is_recovering: value.ends_with('!') })
-    }
-
-    pub(crate) fn is_recovering(steps: Option<&StoredResponse>) -> bool {
-        steps.and_then(Self::of).is_some_and(|owner| owner.is_recovering)
     }
 }
 

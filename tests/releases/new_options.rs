@@ -31,6 +31,8 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
             layer
         }
         #[cfg(not(feature = "before-0.1.4"))]
+        "unsearched" => layer.without_search(),
+        #[cfg(not(feature = "before-0.1.4"))]
         "finishing" => {
             let layer = layer.recover_from("order", finish).recover_after(Duration::from_millis(100));
             mem::forget(layer.clone());

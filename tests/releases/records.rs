@@ -85,6 +85,17 @@ async fn a_recovery_that_0_1_3_began_is_finished_by_its_function_and_not_by_a_re
 }
 
 #[tokio::test]
+async fn a_retry_continues_what_a_recovery_of_0_1_4_began_from_a_decision() {
+    let (shop, Database::Sqlite(folder)) = shop_after("0.1.4").await else { unreachable!() };
+    let end_lease = "update idempotency_keys set lease_until = 0 where idempotency_key like 'finishing%'";
+    folder.pool().await.run(end_lease).await;
+    let order = Order::new("finishing steps", "after-decision");
+    assert_eq!(order.retry(&shop, &[("x-options", "steps")]).await.problem(), "in-flight");
+    let retry = report(&order.retry(&shop, &[("x-options", "unsearched finishing steps")]).await);
+    assert!(retry.starts_with("retry run 3, charge first "), "{retry}");
+}
+
+#[tokio::test]
 async fn no_caller_gets_a_record_that_0_1_1_wrote_for_another() {
     let (shop, _database) = shop_after("0.1.1").await;
     let modes = ["plain header", "plain json", "plain multipart", "plain custom"].map(|mode| Order::new(mode, "paid"));

@@ -22,8 +22,13 @@ impl<S> IdempotencyLayer<S> {
     /// Finishes a half-done request from the value of its [decision](Attempt::decide) with this name, if its client does
     /// not retry. Pass the function that your handler calls after `decide`. Its future need not be `Send`.
     ///
-    /// The function's response is stored for late retries. If a call in it fails, or if its response asks for a retry,
-    /// it is called again later. The [guide](crate::guide::recovery) has the rules for the name, and says when it runs.
+    /// The function follows the rules of a retry. Its response is judged as that of the handler, and is stored for late
+    /// retries if it is final. Otherwise the function is called again later. It repeats an unfinished step only if
+    /// [`on_abandoned`](Self::on_abandoned) allows that. The [guide](crate::guide::recovery) has the rules for the name,
+    /// and says when it runs.
+    ///
+    /// There is no request, so no middleware and no extractor runs for it. Take a lock or set a task-local within the
+    /// function, and put what it needs for that, such as the tenant, into the decision.
     ///
     /// # Panics
     ///
@@ -53,7 +58,7 @@ impl<S> IdempotencyLayer<S> {
                     let _ = sender.send(response);
                 }));
             });
-            response.await.map_err(|_| "it has panicked")?
+            Ok((response.await.map_err(|_| "it has panicked")??, None))
         })
     }
 }

@@ -3,11 +3,14 @@
 use std::iter::successors;
 
 use super::{
-    Called, Effect, Journal,
-    state::{Excuses, Origin, Role, Step, Visit, Work},
+    Called, Effect, Journal, resumable,
+    state::{Origin, Step, Visit, Work},
 };
 use crate::{
-    run::ending::Debt,
+    run::{
+        ending::Debt,
+        mode::{Mode, Role},
+    },
     store::{
         StoredStep,
         steps::{Mark, OUTERMOST},
@@ -19,20 +22,35 @@ impl Journal {
     pub(in crate::run) fn debt(&self, is_error: bool) -> Option<(Debt, &StoredStep)> {
         let debts = (0..self.steps.len()).map(|index| (self.debt_of(index), index));
         let (debt, index) = debts.filter(|(debt, _)| *debt > Debt::None).rev().max_by_key(|(debt, _)| *debt)?;
-        // This is how a recovery says that nothing was charged, because it knows the step by another name.
-        let is_denial = self.role == Role::Recovery && debt >= Debt::Errors && (is_error || self.calls.absent_result);
-        Some((if is_denial { Debt::Everything } else { debt }, &self.steps[index].stored))
+        Some((if self.denies(debt, is_error) { Debt::Everything } else { debt }, &self.steps[index].stored))
     }
 
-    /// Returns whether the search would report the record, and a recovery would continue its work.
+    /// Returns whether a step or a commit of any attempt may have taken effect, and the record has to show that.
     pub(in crate::run) fn is_half_done(&self) -> bool {
-        self.role != Role::Plain && self.steps.iter().any(|step| step.stored.may_have_taken_effect())
+        self.mode.tracks_half_done() && self.steps.iter().any(Step::may_have_taken_effect)
     }
 
-    /// Returns whether a step may have taken effect, apart from those that this attempt is only about to begin.
-    pub(in crate::run) fn has_begun_effect(&self) -> bool {
-        let has_begun = |step: &&Step| (step.origin, step.work) != (Origin::ThisRun, Work::NotBegun);
-        self.steps.iter().filter(has_begun).any(|step| step.stored.may_have_taken_effect())
+    /// The same as the search may see it before the last write. It cannot tell whether an announced call was sent.
+    pub(in crate::run) fn looks_half_done(&self) -> bool {
+        self.mode.tracks_half_done() && self.steps.iter().any(|step| step.stored.may_have_taken_effect())
+    }
+
+    /// Returns whether an earlier attempt may have sent this step, which has not finished, and this one has not repeated it.
+    pub(in crate::run) fn would_repeat(&self, name: &str) -> bool {
+        let is_owed = |step: &Step| step.work == Work::NotBegun && !step.stored.is_finished();
+        self.steps.position(name).is_some_and(|at| is_owed(&self.steps[at]) && self.steps[at].may_have_taken_effect())
+    }
+
+    /// Returns whether a step that ran beside this finished one has finished before it, and has not returned yet.
+    pub(in crate::run) fn has_faster_rival(&self, name: &str) -> bool {
+        let is_racing = |at: usize| self.steps[at].stored.marks.has(Mark::Concurrent) && !self.steps[at].stored.is_item;
+        let Some(own) = self.steps.position(name).filter(|own| is_racing(*own)) else { return false };
+        let is_faster = |at: &usize| {
+            let Step { stored, visit, .. } = &self.steps[*at];
+            let is_to_come = matches!(visit, Visit::Unseen | Visit::Covered | Visit::Called);
+            is_to_come && stored.is_finished() && stored.order < self.steps[own].stored.order && is_racing(*at)
+        };
+        (0..self.steps.len()).filter(is_faster).any(|at| !self.is_passed(at))
     }
 
     /// Returns whether another run has begun or finished one of these steps without this run knowing it.
@@ -45,7 +63,7 @@ impl Journal {
     /// Returns the steps with this name, or all, as an attempt may see them, so without void results.
     pub(in crate::run) fn read(&mut self, name: Option<&str>) -> Vec<StoredStep> {
         let positions = match name {
-            Some(name) => self.positions.get(name).map_or(0..0, |index| *index..index + 1),
+            Some(name) => self.steps.position(name).map_or(0..0, |index| index..index + 1),
             None => 0..self.steps.len(),
         };
         self.calls.read = true;
@@ -59,30 +77,24 @@ impl Journal {
     }
 
     pub(in crate::run) fn skip(&mut self, name: &str) {
-        self.skipped.insert(name.to_owned());
-        if let Some(&index) = self.positions.get(name) {
-            self.meet(index, Visit::Skipped);
-        }
-    }
-
-    /// Notes that the work goes on after the failure of its latest steps, so it can do without them.
-    pub(in crate::run) fn go_on(&mut self) {
-        for failed in std::mem::take(&mut self.just_failed) {
-            let marks = &mut self.steps[failed].stored.marks;
-            // Another branch of a join goes on whatever has become of this one.
-            if !marks.has(Mark::Concurrent) {
-                marks.add(Mark::Tolerated);
-            }
+        self.calls.skipped.insert(name.to_owned());
+        let Some(index) = self.steps.position(name) else { return };
+        self.meet(index, Visit::Skipped);
+        if self.mode == Mode::Resumable {
+            self.tolerate(index);
         }
     }
 
     /// Returns a step with which an earlier attempt went on after this transaction had failed, such as a refund.
     pub(in crate::run) fn reaction_to(&self, name: &str) -> Option<&str> {
-        let own = *self.positions.get(name)?;
+        let own = self.steps.position(name)?;
         let stored = &self.steps[own].stored;
         let mut later = (own + 1..self.steps.len()).filter(|index| self.steps[*index].visit == Visit::Unseen);
-        let is_debt =
-            |index: &usize| self.debt_of(*index) >= Debt::Errors && !self.enclosing(*index).any(|at| at == own);
+        let is_debt = |index: &usize| {
+            let later = &self.steps[*index].stored;
+            let is_of_other_branch = later.is_item && later.marks.has(Mark::Concurrent);
+            !is_of_other_branch && self.debt_of(*index) >= Debt::Errors && !self.enclosing(*index).any(|at| at == own)
+        };
         let has_failed = stored.marks.has(Mark::Tolerated) && !stored.is_item && !stored.is_finished();
         has_failed.then(|| later.find(is_debt))?.map(|index| self.steps[index].stored.name())
     }
@@ -90,40 +102,21 @@ impl Journal {
     /// Returns the step of an earlier attempt that this call has to wait for. `known` is the position of its own step.
     pub(super) fn awaited_by(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
         // No transaction commits over a debt, even if it is an item or has failed before.
-        let commits = call.effect == Effect::WithCommit && self.role != Role::Plain;
+        let commits = call.effect == Effect::WithCommit && self.mode.tracks_half_done();
         match known {
             _ if call.effect == Effect::Never => None,
-            None if commits || !call.is_item => self.first_awaited(usize::MAX),
+            _ if !commits && call.is_item => None,
+            None => self.first_awaited(usize::MAX),
+            Some(own) if self.begins_anew(&self.steps[own]) => self.first_awaited(usize::MAX),
             Some(own) if commits && !self.steps[own].stored.is_finished() => self.first_awaited(own),
             _ => None,
         }
     }
 
-    /// Returns a failed call of this attempt that resumable work cannot go on from, because the next attempt may see it
-    /// succeed, and take another path.
-    pub(super) fn failed_before(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
-        let is_repeat = |own: usize| {
-            let step = &self.steps[own];
-            step.work != Work::NotBegun || step.stored.may_have_taken_effect() || step.is_decision()
-        };
-        if !self.is_strict || call.effect == Effect::Never || known.is_some_and(is_repeat) {
-            return None;
-        }
-        // The items of a loop do not depend on each other.
-        let is_in_the_way = |step: &Step| step.is_open() && !(call.is_item && step.stored.is_item);
-        let failed = self.open.iter().find(|at| is_in_the_way(&self.steps[**at]) && !self.is_passed(**at))?;
-        Some(self.steps[*failed].stored.name())
-    }
-
-    /// Returns whether resumable work has called this step, and that call has no result.
-    pub(in crate::run) fn has_failed(&self, name: &str) -> bool {
-        self.is_strict && self.positions.get(name).is_some_and(|index| self.steps[*index].is_open())
-    }
-
     /// Returns a debt that this step begins without, although it may be another way to do the same. Returns only one in
     /// each run.
     pub(in crate::run) fn overtaken_by(&mut self, name: &str) -> Option<String> {
-        let own = *self.positions.get(name).filter(|_| self.role != Role::Plain && !self.calls.has_overtaken)?;
+        let own = self.steps.position(name).filter(|_| self.mode.tracks_half_done() && !self.calls.has_overtaken)?;
         let is_debt = |at: &usize| self.steps[*at].visit == Visit::Unseen && self.debt_of(*at) >= Debt::Errors;
         // The other items of a loop may come in any order.
         let step = match self.steps[own].stored.is_item {
@@ -136,9 +129,24 @@ impl Journal {
     }
 
     pub(super) fn first_awaited(&self, before: usize) -> Option<&str> {
-        let is_awaited =
-            |at: &&usize| self.steps[**at].is_awaited(self.role, self.excuses(**at)) && !self.is_passed(**at);
-        self.expected.range(..before).find(is_awaited).map(|index| self.steps[*index].stored.name())
+        let is_awaited = |at: &&usize| self.is_awaited(**at) && !self.is_passed(**at);
+        self.steps.expected.range(..before).find(is_awaited).map(|index| self.steps[*index].stored.name())
+    }
+
+    /// Returns whether a new step has to wait for this one, because it may be the same under another name, or another way
+    /// to do the same.
+    fn is_awaited(&self, index: usize) -> bool {
+        let step @ Step { stored, visit, .. } = &self.steps[index];
+        let is_met = match (visit, self.role) {
+            (Visit::Unseen, _) | (Visit::Read, Role::Handler) => false,
+            (Visit::Read, Role::Completer) => stored.is_finished(),
+            _ => true,
+        };
+        match stored.is_finished() {
+            _ if is_met || stored.is_item || step.origin == Origin::ThisRun => false,
+            true => !self.is_superseded(index),
+            false => self.mode.tracks_half_done() && step.may_have_taken_effect() && !stored.marks.has(Mark::Tolerated),
+        }
     }
 
     /// Notes that this attempt has come to a step, and so has passed those that began and finished within it.
@@ -153,10 +161,10 @@ impl Journal {
         if step.work != Work::NotBegun || step.stored.marks.has(Mark::Tolerated) || step.is_decision() {
             return;
         }
-        for later in self.expected.range(index + 1..) {
-            let StoredStep { order: finished, marks, .. } = self.steps[*later].stored;
+        for later in Vec::from_iter(self.steps.expected.range(index + 1..).copied()) {
+            let StoredStep { order: finished, marks, .. } = self.steps[later].stored;
             if finished.is_some_and(|other| other <= order) && !marks.has(Mark::LeftOut) {
-                self.steps[*later].visit(Visit::Covered);
+                self.steps[later].visit(Visit::Covered);
             }
         }
     }
@@ -184,26 +192,29 @@ impl Journal {
     }
 
     fn debt_of(&self, index: usize) -> Debt {
-        let debt = if self.is_strict { Step::strict_debt } else { Step::debt };
-        Some(debt(&self.steps[index], self.role, self.excuses(index)))
-            .filter(|debt| *debt > Debt::None && !self.is_passed(index))
-            .unwrap_or(Debt::None)
-    }
-
-    fn excuses(&self, index: usize) -> Excuses {
-        let has_own_step = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
-        let ignores_steps = self.role == Role::Recovery && !self.calls.any && !self.calls.read;
-        Excuses { ignores_steps, has_met_item: self.calls.item, has_met_later: index < self.calls.latest, has_own_step }
+        let step = &self.steps[index];
+        let debt = match self.mode {
+            // The function of `recover` need not come back to each finished step.
+            Mode::Resumable if self.role == Role::Recovery && step.stored.is_finished() => {
+                Some(self.lenient_debt(index)).filter(|debt| *debt < Debt::Commits).unwrap_or(Debt::Everything)
+            }
+            Mode::Resumable => resumable::debt(step, self.calls.item),
+            Mode::Tracked => self.lenient_debt(index),
+            // The record lacks steps that have only begun, so nothing is sure enough to keep a response from being stored.
+            Mode::Plain if step.may_have_taken_effect() && self.is_awaited(index) => Debt::Doubtful,
+            Mode::Plain => Debt::None,
+        };
+        if debt > Debt::None && self.is_passed(index) { Debt::None } else { debt }
     }
 
     /// Returns whether this attempt has passed a finished step that encloses this one, or has skipped such a step. Their
     /// order does not always show it, because a commit can arrive after the step around it has finished.
-    fn is_passed(&self, index: usize) -> bool {
+    pub(super) fn is_passed(&self, index: usize) -> bool {
         let is_left_out = self.steps[index].stored.marks.has(Mark::LeftOut);
         self.enclosing(index).any(|at| {
             let outer = &self.steps[at];
             let is_met =
-                outer.visit != Visit::Unseen || outer.stored.is_item && self.calls.item && self.role != Role::Plain;
+                outer.visit != Visit::Unseen || outer.stored.is_item && self.calls.item && self.mode.tracks_half_done();
             outer.visit == Visit::Skipped || outer.stored.is_finished() && is_met && !is_left_out
         })
     }

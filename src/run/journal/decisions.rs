@@ -15,20 +15,37 @@ impl Journal {
     /// Finishes a decision, or a transaction that was rolled back with a refusal.
     pub(in crate::run) fn decide(&mut self, name: &str, result: String) {
         self.finish(name, Some(result));
-        let index = self.position(name);
+        let index = self.steps.add(name);
         // A later attempt may leave it out. Releases that do not know the mark understand that too.
         self.steps[index].stored.is_item = true;
         self.steps[index].stored.marks.add(Mark::Decision);
-        self.decided.push(index);
+        self.steps[index].saved = Saved::Tentative;
+        self.calls.decided.push(index);
+    }
+
+    /// Makes the next write save the decisions so far, because something is about to depend on them.
+    pub(in crate::run) fn rely_on_decisions(&mut self) {
+        for index in Vec::from_iter(self.tentative_decisions()) {
+            self.steps[index].saved = Saved::NotYet;
+        }
+    }
+
+    /// Returns whether the next attempt would make a decision or a refusal of this one anew.
+    pub(in crate::run) fn has_unsaved_choice(&self) -> bool {
+        self.unsaved_decisions().next().is_some()
+    }
+
+    pub(super) fn tentative_decisions(&self) -> impl Iterator<Item = usize> {
+        self.unsaved_decisions().filter(|index| self.steps[*index].saved == Saved::Tentative)
     }
 
     /// Returns whether this attempt has made a decision, which another run of the key may have made differently.
     pub(in crate::run) fn has_decided(&self) -> bool {
-        !self.decided.is_empty()
+        !self.calls.decided.is_empty()
     }
 
     /// Returns the positions of the decisions that neither the record nor a receipt has yet.
     pub(super) fn unsaved_decisions(&self) -> impl Iterator<Item = usize> {
-        self.decided.iter().copied().filter(|index| self.steps[*index].saved == Saved::NotYet)
+        self.calls.decided.iter().copied().filter(|index| self.steps[*index].saved.is_pending())
     }
 }

@@ -12,19 +12,19 @@ pub(super) const MOST_NAMES: usize = 4;
 impl Journal {
     /// Returns whether a receipt would have to name too many earlier steps.
     pub(super) fn has_many_unnamed_before(&self, name: &str) -> bool {
-        self.positions.get(name).is_some_and(|index| self.unnamed.range(..*index).nth(MOST_NAMES).is_some())
+        self.steps.position(name).is_some_and(|index| self.steps.unnamed.range(..index).nth(MOST_NAMES).is_some())
     }
 
     /// Returns a receipt. It names the earlier steps that nothing else names, so the next attempt does not take them for
     /// renamed ones. The results of unsaved decisions follow its own, because the first result is that of the receipt.
     pub(in crate::run) fn encode_receipt(&mut self, name: &str, result: Option<String>) -> StoredResponse {
-        let index = self.position(name);
+        let index = self.steps.add(name);
         let begun = |index: usize| {
             let StoredStep { ref name, is_item, ref within, marks, begun_at, .. } = self.steps[index].stored;
             StoredStep { is_item, within: within.clone(), marks, begun_at, ..StoredStep::begun(name) }
         };
-        let own = StoredStep { order: Some(self.finished), result, ..begun(index) };
-        let named = Vec::from_iter(self.unnamed.range(..index).map(|earlier| begun(*earlier)).chain([own]));
+        let own = StoredStep { order: Some(self.steps.next_order()), result, ..begun(index) };
+        let named = Vec::from_iter(self.steps.unnamed.range(..index).map(|earlier| begun(*earlier)).chain([own]));
         let decisions = self.unsaved_decisions().map(|decision| &self.steps[decision].stored);
         encode(named.iter().chain(decisions), self.owner.as_ref())
     }
@@ -34,7 +34,7 @@ impl Journal {
         for mut steps in receipts {
             let Some(own) = steps.iter_mut().find(|step| step.is_finished()) else { continue };
             // It finished with its commit, and other steps may have finished since its statement was made.
-            own.order = Some(self.finished);
+            own.order = Some(self.steps.next_order());
             let name = own.name.clone();
             self.merge(steps);
             self.record.has_receipts = true;
@@ -72,12 +72,12 @@ impl Journal {
 
     /// Returns whether a call with another name has failed, although its transaction may have committed.
     pub(in crate::run) fn has_failed_in_doubt(&self, except: &str) -> bool {
-        let mut failed = self.open.iter().map(|index| &self.steps[*index]);
+        let mut failed = self.calls.open.iter().map(|index| &self.steps[*index]);
         failed.any(|step| step.commit == Commit::InDoubt && step.stored.name != except)
     }
 
     pub(in crate::run) fn is_in_doubt(&self, name: &str) -> bool {
-        self.positions.get(name).is_some_and(|index| self.steps[*index].commit == Commit::InDoubt)
+        self.steps.position(name).is_some_and(|index| self.steps[index].commit == Commit::InDoubt)
     }
 
     /// Returns whether the work may believe that a transaction has not committed. Another run can make that false.

@@ -1,9 +1,9 @@
 //! The journal and the list of steps in the record.
 
-use super::{Journal, Origin, Role, Saved, Step, Visit, Work};
+use super::{Journal, Origin, Saved, Sent, Step, Visit, Work};
 use crate::{
     response::StoredResponse,
-    run::ending::Effects,
+    run::{ending::Effects, mode::Mode},
     store::{StoredStep, steps::Mark},
 };
 
@@ -70,7 +70,7 @@ impl Journal {
 
     /// Returns whether a step has finished, and the store has not confirmed that yet.
     pub(in crate::run) fn is_unsaved(&self, name: &str) -> bool {
-        self.positions.get(name).is_some_and(|index| self.steps[*index].saved == Saved::NotYet)
+        self.steps.position(name).is_some_and(|index| self.steps[index].saved == Saved::NotYet)
     }
 
     pub(in crate::run) fn has_unsaved(&self) -> bool {
@@ -89,14 +89,30 @@ impl Journal {
         let lists_all = self.record.lists_receipts;
         let is_listed = |step: &Step| lists_all || step.saved != Saved::InReceipt || step.stored.order < last;
         // Both numbers only grow, also from one attempt to the next.
-        let version = u32::try_from(self.steps.len() + self.finished).unwrap_or(u32::MAX);
+        let version = u32::try_from(self.steps.len() + self.listed_results()).unwrap_or(u32::MAX);
         Some(self.steps.list(is_listed).encode(Some(version), self.owner.as_ref()))
+    }
+
+    /// Prepares the last write, by marking the steps that have sent nothing. No earlier write may say so, because it could
+    /// arrive after the step has begun again.
+    pub(in crate::run) fn mark_unsent(&mut self) {
+        let is_unsent = |step: &&mut Step| step.sent == Sent::Nothing && !step.stored.is_finished();
+        for Step { stored, .. } in self.steps.iter_mut().filter(is_unsent) {
+            if self.mode.tracks_half_done() && stored.may_have_taken_effect() {
+                [Mark::Receipt, Mark::Unsent].into_iter().for_each(|mark| stored.marks.add(mark));
+                stored.begun_at = None;
+            }
+        }
+    }
+
+    fn listed_results(&self) -> usize {
+        self.steps.finished - self.tentative_decisions().count()
     }
 
     pub(in crate::run) fn snapshot(&self) -> Snapshot {
         let unsaved = self.steps.iter().enumerate().filter(|(_, step)| step.saved == Saved::NotYet);
         let unsaved = unsaved.map(|(index, step)| (index, step.stored.is_void)).collect();
-        Snapshot { steps: self.steps.len(), finished: self.finished, unsaved }
+        Snapshot { steps: self.steps.len(), finished: self.listed_results(), unsaved }
     }
 
     pub(in crate::run) fn mark_saved(&mut self, written: &Snapshot) {
@@ -104,7 +120,7 @@ impl Journal {
         if self.record.unconfirmed.is_some_and(|finished| finished != written.finished) {
             return;
         }
-        self.unnamed = self.unnamed.split_off(&written.steps);
+        self.steps.unnamed = self.steps.unnamed.split_off(&written.steps);
         for &(index, was_void) in &written.unsaved {
             if self.steps[index].stored.is_void == was_void {
                 self.steps[index].saved = Saved::InList;
@@ -123,7 +139,7 @@ impl Journal {
         let unsaved = self.steps.iter_mut().filter(|step| step.saved == Saved::NotYet && !step.is_decision());
         let results = unsaved.map(|step| &mut step.stored.result);
         let dropped = results.max_by_key(|result| result.as_ref().map(String::len)).and_then(Option::take);
-        dropped.inspect(|result| self.size -= result.len()).is_some()
+        dropped.inspect(|result| self.steps.size -= result.len()).is_some()
     }
 
     /// Adds what the record has: its list, if there is one, and its receipts.
@@ -133,7 +149,7 @@ impl Journal {
         }
         list.into_iter().for_each(|list| self.merge(list));
         self.merge_receipts(receipts);
-        for name in self.skipped.clone() {
+        for name in self.calls.skipped.clone() {
             self.skip(&name);
         }
     }
@@ -141,8 +157,8 @@ impl Journal {
     /// Notes that the unfinished steps of earlier attempts began no later than `latest`. Those whose time is unknown,
     /// because an earlier release has written them, count as begun at `unknown`.
     pub(in crate::run) fn date(&mut self, latest: u64, unknown: Option<u64>) {
-        for step in self.steps.iter_mut().filter(|step| step.origin == Origin::AnotherRun && !step.stored.is_finished())
-        {
+        let is_begun = |step: &&mut Step| step.origin == Origin::AnotherRun && step.sent != Sent::Nothing;
+        for step in self.steps.iter_mut().filter(is_begun).filter(|step| !step.stored.is_finished()) {
             step.stored.begun_at = Some(step.stored.begun_at.or(unknown).unwrap_or(latest).min(latest));
         }
     }
@@ -150,10 +166,20 @@ impl Journal {
     /// Adds the steps of other runs. A step that has finished here or there stays finished.
     pub(super) fn merge(&mut self, others: Vec<StoredStep>) {
         self.record.content = Content::Something;
-        for other in others {
-            let is_new = !self.positions.contains_key(&other.name);
-            let index = self.position(&other.name);
-            self.unnamed.remove(&index);
+        for mut other in others {
+            let is_new = self.steps.position(&other.name).is_none();
+            let index = self.steps.add(&other.name);
+            // An earlier release keeps the mark `Unsent` when it sends the call, and removes the other.
+            let is_unsent = other.marks.take(Mark::Unsent) && other.marks.take(Mark::Receipt);
+            let step = &mut self.steps[index];
+            // Resumable work shares its record with no other run, so a step that it knows is one of its own.
+            if !is_unsent && (is_new || self.mode != Mode::Resumable && other.may_have_taken_effect()) {
+                step.sent = Sent::Earlier;
+            }
+            // While the list says that it has sent nothing, it has to be announced again.
+            if step.sent != Sent::Nothing || step.origin == Origin::ThisRun && !is_new {
+                self.steps.unnamed.remove(&index);
+            }
             let step = &mut self.steps[index];
             step.stored.is_void |= other.is_void;
             if step.is_decision() && other.is_finished() && !step.stored.is_void {
@@ -163,15 +189,15 @@ impl Journal {
                 continue;
             }
             // What this run has made of the failure of its own call is no longer true.
-            let is_overtaken = other.is_finished() && self.role != Role::Plain && step.work == Work::Returned;
+            let is_overtaken = other.is_finished() && self.mode.tracks_half_done() && step.work == Work::Returned;
             if is_overtaken && step.visit == Visit::Called {
                 (step.visit, step.work) = (Visit::Unseen, Work::NotBegun);
             }
             if is_new || other.is_finished() && step.visit == Visit::Unseen {
                 step.origin = Origin::AnotherRun;
-                self.expected.extend((!other.is_item).then_some(index));
+                self.steps.expected.extend((!other.is_item).then_some(index));
             }
-            let stored = &mut step.stored;
+            let stored = &mut self.steps[index].stored;
             let is_receipt = other.marks.has(Mark::Receipt) && (is_new || stored.marks.has(Mark::Receipt));
             stored.marks.add_all(other.marks);
             if !is_receipt {
@@ -183,7 +209,7 @@ impl Journal {
                 stored.within = other.within;
             }
             if let Some(order) = other.order {
-                self.set_result(index, order, other.result);
+                self.steps.set_result(index, order, other.result);
             }
         }
     }

@@ -1,24 +1,65 @@
-//! The steps of a journal, together with the list that was last encoded from them.
+//! The steps of a journal, their indexes, and the list that was last encoded from them.
 //!
 //! Each write of a run holds all its steps. So that a long loop does not format them again and again, the table notes the
 //! first step that was borrowed mutably, and encodes only from there.
 
-use std::ops::{Deref, Index, IndexMut};
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::{Deref, Index, IndexMut},
+};
 
-use super::state::Step;
-use crate::store::steps::List;
+use super::state::{Origin, Saved, Sent, Step};
+use crate::store::{
+    StoredStep,
+    steps::{List, Mark},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
+    /// In the order in which they began.
     steps: Vec<Step>,
+    positions: HashMap<String, usize>,
+    /// The positions of the steps of other runs that are no items.
+    pub(super) expected: BTreeSet<usize>,
+    /// The positions of the steps that the record does not show as they are, neither in its list nor in a receipt.
+    pub(super) unnamed: BTreeSet<usize>,
+    pub(super) finished: usize,
+    highest_order: Option<usize>,
+    /// The size of all results in bytes.
+    pub(super) size: usize,
     list: List,
     /// For each step that has not changed since the list was encoded, whether it is in the list.
     listed: Vec<bool>,
 }
 
 impl Table {
-    pub(super) fn push(&mut self, step: Step) {
-        self.steps.push(step);
+    pub(super) fn position(&self, name: &str) -> Option<usize> {
+        self.positions.get(name).copied()
+    }
+
+    /// Returns the position of the step with this name, and adds it if it is new.
+    pub(super) fn add(&mut self, name: &str) -> usize {
+        self.position(name).unwrap_or_else(|| {
+            let index = self.steps.len();
+            self.steps.push(Step::new(name, Origin::ThisRun));
+            self.positions.insert(name.to_owned(), index);
+            self.unnamed.insert(index);
+            index
+        })
+    }
+
+    /// Returns the place of the next step in the order of finishing. A decision that was never saved leaves a gap in it.
+    pub(super) fn next_order(&self) -> usize {
+        self.highest_order.map_or(0, |highest| highest + 1).max(self.finished)
+    }
+
+    pub(super) fn set_result(&mut self, index: usize, order: usize, result: Option<String>) {
+        let stored = &self.steps[index].stored;
+        self.finished += usize::from(!stored.is_finished());
+        self.highest_order = self.highest_order.max(Some(order));
+        self.size = self.size + result.as_ref().map_or(0, String::len) - stored.result().map_or(0, str::len);
+        let Step { stored, sent, .. } = &mut self[index];
+        (stored.order, stored.result, stored.begun_at, *sent) = (Some(order), result, None, Sent::Earlier);
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Step> {
@@ -33,12 +74,21 @@ impl Table {
         self.list.truncate(self.listed.iter().filter(|was| **was).count());
         for step in &self.steps[unchanged..] {
             self.listed.push(is_listed(step));
-            if is_listed(step) {
-                self.list.push(&step.stored);
+            match step.saved {
+                _ if !is_listed(step) => {}
+                Saved::Tentative => self.list.push(&undecided(&step.stored)),
+                _ => self.list.push(&step.stored),
             }
         }
         &self.list
     }
+}
+
+/// Returns a decision as it was while it was being made.
+fn undecided(decision: &StoredStep) -> StoredStep {
+    let mut begun = StoredStep { within: decision.within.clone(), ..StoredStep::begun(&decision.name) };
+    begun.marks.add(Mark::Receipt);
+    begun
 }
 
 impl Deref for Table {
@@ -66,11 +116,8 @@ impl IndexMut<usize> for Table {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::state::{Origin, Saved},
-        *,
-    };
-    use crate::store::steps::{Mark, decode, encode};
+    use super::*;
+    use crate::store::steps::{decode, encode};
 
     #[test]
     fn after_any_changes_the_list_is_the_one_that_is_encoded_anew() {
@@ -78,7 +125,7 @@ mod tests {
         for _ in 0..200 {
             let mut table = Table::default();
             for round in 0..30 {
-                table.push(Step::new(&format!("step \"{round}\""), Origin::ThisRun));
+                table.add(&format!("step \"{round}\""));
                 let step = &mut table[rng.usize(..=round)];
                 match rng.u8(..5) {
                     0 => (step.stored.order, step.stored.result) = (Some(round), Some("[1,\n2]".to_owned())),

@@ -7,10 +7,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::run::{recovery::Searched, runs::Runs};
-
-/// The longest pause between two searches.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+use crate::run::{policy::LONGEST_SEARCH_PAUSE, recovery::Searched, runs::Runs};
 
 /// Each engine can have options and a function of its own.
 #[derive(Debug, Default)]
@@ -45,7 +42,7 @@ impl Engines {
 
     /// Returns the time from one search to the next.
     pub(super) fn pause(&self) -> Duration {
-        self.all().iter().map(|engine| engine.runs.policy.recover_after).fold(LONGEST_PAUSE, Duration::min)
+        self.all().iter().map(|engine| engine.runs.policy.recover_after).fold(LONGEST_SEARCH_PAUSE, Duration::min)
     }
 
     pub(super) fn longest_retention(&self) -> Duration {

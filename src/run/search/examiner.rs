@@ -43,12 +43,13 @@ pub(super) struct Examiner {
 }
 
 /// What the runs of a record may have done.
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum Work {
     Nothing,
     /// They have committed transactions with receipts, and called nothing in a step.
     Receipts,
-    Calls,
+    FinishedCalls,
+    UnfinishedCall,
 }
 
 impl Examiner {
@@ -102,18 +103,21 @@ impl Examiner {
         let owner = record.steps.iter().chain(&receipts).find_map(Owner::of);
         let is_overdue = match owner {
             None => finding.age() >= engine.policy.recover_after,
-            Some(owner) => self.is_overdue(engine, finding, &owner, (id, &record, since)).await,
+            Some(owner) => self.is_overdue(engine, finding, &owner, (id, &record, since, work)).await,
         };
         Ok(Examined::HalfDone { is_overdue, has_only_receipts: work == Work::Receipts })
     }
 
     /// Starts the recovery of a record if that is due. Returns whether its function has had its turn.
     async fn is_overdue(&mut self, engine: &Runs, finding: &mut Finding, owner: &Owner, found: Found<'_>) -> bool {
-        let (owner, (_, record, since)) = (self.engines.owning(&owner.name), &found);
+        let (mark, owner, (_, record, since, _)) = (&owner.name, self.engines.owning(&owner.name), &found);
         let recover_after = owner.as_ref().map_or(engine, |owner| &owner.runs).policy.recover_after;
         finding.has_had_turn |= record.token.recoveries() > 0;
         let has_missed_turn = match owner {
-            Some(owner) => owner.is_due(record.token, *since) && !self.recover(&owner, finding, found).await,
+            Some(owner) => {
+                *since >= owner.runs.policy.recovery_pause(record.token)
+                    && !self.recover((&owner, mark), finding, found).await
+            }
             // The function may belong to a layer with another search, which needs time to come to the record.
             None => *since >= recover_after.saturating_add(2 * self.engines.pause()),
         };
@@ -122,7 +126,8 @@ impl Examiner {
     }
 
     /// Starts a recovery. Returns whether that is in time.
-    async fn recover(&mut self, owner: &Arc<Searched>, finding: &mut Finding, (id, record, since): Found<'_>) -> bool {
+    async fn recover(&mut self, owner: (&Arc<Searched>, &Arc<str>), finding: &mut Finding, found: Found<'_>) -> bool {
+        let ((owner, mark), (id, record, since, work)) = (owner, found);
         let Record { token, fingerprint, .. } = *record;
         let earlier = finding.recovery.as_ref().filter(|(replaced, _)| *replaced == token);
         if earlier.is_some_and(|(_, task)| !task.is_finished()) {
@@ -131,7 +136,9 @@ impl Examiner {
         // An earlier one could not take the record over, for example because of `max_runs`.
         let is_first = earlier.is_none();
         let (owner, age, found_at) = (Arc::downgrade(owner), finding.age().max(since), Instant::now());
-        let task = self.start(Due { owner, id, token, fingerprint, age, since, found_at }).await;
+        let (mark, has_unfinished_step) = (Arc::clone(mark), work == Work::UnfinishedCall);
+        let task =
+            self.start(Due { owner, mark, has_unfinished_step, id, token, fingerprint, age, since, found_at }).await;
         finding.recovery = task.map(|task| (token, task));
         is_first && finding.recovery.is_some()
     }
@@ -170,16 +177,19 @@ impl Work {
         // Version 0.1.3 does not mark its receipts in a list of steps.
         let committed: HashSet<_> = in_receipts.iter().filter(|it| it.is_finished()).map(StoredStep::name).collect();
         let is_receipt = |step: &&StoredStep| step.marks.has(Mark::Receipt) || committed.contains(step.name());
+        // A receipt names steps without their results.
+        let finished: HashSet<_> = effects.iter().filter(|it| it.is_finished()).map(|it| it.name()).collect();
         Ok(match &effects[..] {
             [] => Self::Nothing,
             effects if effects.iter().all(is_receipt) => Self::Receipts,
-            _ => Self::Calls,
+            effects if effects.iter().all(|step| finished.contains(step.name())) => Self::FinishedCalls,
+            _ => Self::UnfinishedCall,
         })
     }
 }
 
-/// An abandoned record, and the time since its lease ended.
-type Found<'a> = (RecordId, &'a Record, Duration);
+/// An abandoned record, the time since its lease ended, and what its runs may have done.
+type Found<'a> = (RecordId, &'a Record, Duration, Work);
 
 /// Runs a recovery in a task of its own, so that neither its panic nor its end concerns the search.
 fn spawn(due: Due, turn: OwnedSemaphorePermit) -> JoinHandle<()> {

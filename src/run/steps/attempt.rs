@@ -8,7 +8,7 @@ use super::call::Call;
 use crate::{
     fingerprint::Digest,
     run::{attempt::Attempt, journal::Effect, step_error::StepError},
-    store::StoredStep,
+    store::{StoreError, StoredStep},
 };
 
 /// Steps, which never run again once they have finished.
@@ -94,11 +94,11 @@ impl Attempt {
     /// Each step costs one write to the store, or two with `recommended` or `recover`. Each attempt after the first costs
     /// one read. Each write contains all
     /// results of the run, so keep them short, and see [`max_steps`](crate::IdempotencyLayer::max_steps). Results are
-    /// stored until the run has a response, and after an interruption for the
-    /// [retention](crate::IdempotencyLayer::retention).
+    /// stored until the run has a response. After an interruption, they are kept until the work is finished, or without
+    /// `recommended` and `recover` for the [retention](crate::IdempotencyLayer::retention).
     ///
     /// If the store is down and [`OnOutage::Proceed`](crate::OnOutage::Proceed) lets a request run anyway, its steps
-    /// run, but their results are not stored.
+    /// run, but their results are not stored. In resumable work on a SQL store, they fail.
     ///
     /// # Errors
     ///
@@ -122,26 +122,27 @@ impl Attempt {
     }
 
     /// Runs a [`step`](Self::step) for one item of a loop. A later attempt may take the items in any order, and may
-    /// leave some out.
+    /// leave out those that have finished.
     ///
-    /// Name the item by what identifies it, never by its position. Nothing notices if you rename an item, so it would
-    /// run again. An item has the same key and result as a step of its name, and the steps within it are items too.
+    /// Take the list from [`decide`](Self::decide), so each attempt comes back to an item whose reply was lost. Name the
+    /// item by what identifies it, never by its position. Nothing notices if you rename an item, so it would run again.
+    /// An item has the same key and result as a step of its name, and the steps within it are items too.
     ///
     /// ```
-    /// use std::collections::HashSet;
+    /// use std::io;
     /// use tower_idempotency::{Attempt, StepError};
-    /// # async fn refund(_: u64, _: String) -> std::io::Result<()> { Ok(()) }
+    /// # async fn open_lines() -> io::Result<Vec<u64>> { Ok(vec![]) }
+    /// # async fn refund(_: u64, _: String) -> io::Result<()> { Ok(()) }
     ///
-    /// async fn refund_all(
-    ///     attempt: Attempt,
-    ///     open: HashSet<u64>,
-    /// ) -> Result<(), StepError<std::io::Error>> {
-    ///     for line in open {
+    /// async fn refund_all(attempt: Attempt) -> Result<(), StepError<io::Error>> {
+    ///     for line in attempt.decide("lines", open_lines).await? {
     ///         attempt.item(&format!("refund {line}"), |key| refund(line, key)).await?;
     ///     }
     ///     Ok(())
     /// }
     /// ```
+    ///
+    /// Items are for calls that should all happen. To try one way after another, such as saved cards, use steps.
     ///
     /// # Errors
     ///
@@ -159,11 +160,45 @@ impl Attempt {
         self.run_step(name.to_owned(), true, work)
     }
 
-    /// Declares that this attempt leaves out a [`step`](Self::step) on purpose. Without this call, the next new step
-    /// would fail, because it could be the same step under another name, and no error would be final. If the step has finished, it stays finished.
+    /// Declares that this attempt can do without a [`step`](Self::step). Without this call, the next new step would fail,
+    /// because it could be the same step under another name, and no error would be final. If the step has finished, it
+    /// stays finished. In resumable work, this also covers a call that fails, whether you make it before or afterwards.
     pub fn skip_step(&self, name: &str) {
         if let Some(run) = &self.run {
             run.journal().skip(name);
+        }
+    }
+
+    /// Declares that the latest call of a [`step`](Self::step) or an item has sent nothing, as after a refused connection
+    /// or with an open circuit breaker. Call it within the step's work before that returns its error, or afterwards.
+    ///
+    /// If nothing else has taken effect, the key is not half done. So no recovery makes the call later, when the customer
+    /// may have paid in another way, and resumable work frees its key. A timeout is no reason for this, because the
+    /// request may have arrived.
+    ///
+    /// ```
+    /// use std::io;
+    /// use tower_idempotency::{Attempt, StepError};
+    /// # async fn charge(_: String) -> io::Result<String> { Ok("ch_1".into()) }
+    ///
+    /// async fn pay(attempt: Attempt) -> Result<String, StepError<io::Error>> {
+    ///     let work = async |key| {
+    ///         charge(key).await.inspect_err(|error| {
+    ///             if error.kind() == io::ErrorKind::ConnectionRefused {
+    ///                 attempt.retract_step("charge");
+    ///             }
+    ///         })
+    ///     };
+    ///     attempt.step("charge", work).await
+    /// }
+    /// ```
+    ///
+    /// This never cancels an earlier call of the step, in this attempt or another, that may have arrived. Nor does it
+    /// change a call that returns `Ok` or is dropped. If another step has taken effect, the work stays half done, and a
+    /// retry or a recovery makes this call again.
+    pub fn retract_step(&self, name: &str) {
+        if let Some(run) = &self.run {
+            run.journal().retract(name);
         }
     }
 
@@ -226,6 +261,11 @@ impl Attempt {
         F: Future<Output = Result<T, E>>,
     {
         let work = async { work(self.step_key(&name)).await };
+        if self.refuses_steps {
+            return Err(StepError::Store(StoreError::unavailable(
+                "this run has no record, so no commit could book what the step does",
+            )));
+        }
         if !self.is_protected() {
             return work.await.map_err(StepError::Failed);
         }

@@ -1,17 +1,21 @@
 //! One call of a step: find its result, or do its work and save the result.
 
-use std::{iter::successors, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use serde_core::{Serialize, de::DeserializeOwned};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
+use super::enclosing::{ENCLOSING, Enclosing};
 use crate::{
     observe::Event,
     run::{
         attempt::Attempt,
         clock::now,
-        ending::Effects,
         journal::{Called, Circumstances, Effect, Journal, Next},
+        mode::Mode,
         ownership::{Ownership, RunStage},
         result::Encoded,
         saving::unconfirmed,
@@ -25,9 +29,6 @@ use crate::{
     },
 };
 
-/// The maximum length of a name. Names are stored with the results.
-const MAX_NAME_LENGTH: usize = 255;
-
 /// The room for all results of a run, unless the limit for responses is higher.
 const RESULTS_LIMIT: usize = 1024 * 1024;
 
@@ -35,37 +36,26 @@ const RESULTS_LIMIT: usize = 1024 * 1024;
 /// of the run may be about to begin them.
 const MISSING_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The same for a call that the work can do without. It gives way first, because others may wait for the steps after it.
+const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a finished step waits for those that won a race against it. This attempt may never call them.
+const RIVAL_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// The cures for a result that cannot be stored.
 const TOO_LARGE: &str = "return an ID in place of the data";
 const NO_JSON: &str =
     "return a type that JSON can hold, so no `Option<()>`, nested `Option`, NaN, or map with compound keys";
 
-tokio::task_local! {
-    /// The innermost step that is being polled.
-    static ENCLOSING: Arc<Enclosing>;
-}
-
-/// A step, as the steps within it see it.
-struct Enclosing {
-    run: Arc<Ownership>,
-    name_hash: String,
-    /// The steps within an item are left out together with it.
-    is_item: bool,
-    /// Whether it or a step around it is a receipt, whose transaction the steps within it may use.
-    is_in_receipt: bool,
-    /// Whether it is a transaction in which no step may begin.
-    refuses_steps: bool,
-    /// The next step around it, which may belong to another run.
-    outer: Option<Arc<Self>>,
-}
-
 pub(super) struct Call<'a> {
     pub(super) attempt: &'a Attempt,
     pub(super) run: &'a Arc<Ownership>,
     pub(super) name: &'a str,
-    called: Called<'a>,
+    pub(super) called: Called<'a>,
     /// Whether the call is made within a transaction that allows none.
-    is_misplaced: bool,
+    pub(super) is_misplaced: bool,
+    /// Whether it is made within a step whose work may take effect at any time.
+    pub(super) is_in_call: bool,
 }
 
 /// A step whose work is under way.
@@ -91,13 +81,13 @@ impl<'a> Call<'a> {
     /// Returns `None` if the run has ended or has no record.
     pub(super) fn new(attempt: &'a Attempt, name: &'a str, is_item: bool, effect: Effect) -> Option<Self> {
         let run = attempt.run.as_ref().filter(|run| run.is_running())?;
-        let innermost = ENCLOSING.try_with(Arc::clone).ok();
-        let enclosing =
-            successors(innermost.as_ref(), |step| step.outer.as_ref()).find(|step| Arc::ptr_eq(&step.run, run));
+        let enclosing = Enclosing::of(run);
+        let enclosing = enclosing.as_deref();
         let within = enclosing.map_or(OUTERMOST, |step| &step.name_hash).to_owned();
         let is_item = is_item || enclosing.is_some_and(|step| step.is_item);
         let is_misplaced = enclosing.is_some_and(|step| step.refuses_steps);
-        Some(Self { attempt, run, name, called: Called { name, within, is_item, effect }, is_misplaced })
+        let is_in_call = enclosing.is_some_and(|step| step.is_in_call);
+        Some(Self { attempt, run, name, called: Called { name, within, is_item, effect }, is_misplaced, is_in_call })
     }
 
     /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
@@ -162,7 +152,10 @@ impl<'a> Call<'a> {
         let outer = ENCLOSING.try_with(Arc::clone).ok();
         let (is_item, is_in_receipt) = (self.called.is_item, outer.as_ref().is_some_and(|outer| outer.is_in_receipt));
         let is_in_receipt = is_in_receipt || self.called.effect == Effect::WithCommit;
-        ENCLOSING.scope(Arc::new(Enclosing { run, name_hash, is_item, is_in_receipt, refuses_steps, outer }), work)
+        let is_in_call =
+            self.called.effect == Effect::AnyTime || self.called.effect == Effect::Never && self.is_in_call;
+        let own = Enclosing { run, name_hash, is_item, is_in_receipt, is_in_call, refuses_steps, outer };
+        ENCLOSING.scope(Arc::new(own), work)
     }
 
     /// Begins the step. Returns `None` if it has finished before.
@@ -173,18 +166,19 @@ impl<'a> Call<'a> {
             run.journal().note_call();
         }
         self.check_call()?;
-        if is_first && effect == Effect::AnyTime && policy.is_resumable {
+        if is_first && effect == Effect::AnyTime && policy.enforces_shape {
             self.check_receipts().await?;
         }
         run.load_steps().await.inspect_err(|_| run.journal().note_unread(name))?;
-        self.check_age()?;
+        self.check_repeat()?;
         if is_first && effect == Effect::AnyTime {
             self.warn_unless_recoverable();
         }
-        if effect != Effect::Never && !self.called.is_item && run.journal().is_strict {
+        if effect != Effect::Never && !self.called.is_item && policy.mode == Mode::Resumable {
             self.rule_out(Journal::has_failed_in_doubt).await?;
         }
         let (begun, mut is_synced) = (Instant::now(), false);
+        let patience = if run.journal().is_optional(name) { OPTIONAL_STEP_TIMEOUT } else { MISSING_STEP_TIMEOUT };
         loop {
             let around =
                 Circumstances { max_steps: policy.max_steps, now: now(), has_snapshot: run.hold() == Hold::Snapshot };
@@ -218,7 +212,7 @@ impl<'a> Call<'a> {
                     self.save(|_, _| true).await?;
                     is_synced = true;
                 }
-                Ok(Next::WaitFor(_) | Next::WaitForRepeat(_)) if begun.elapsed() < MISSING_STEP_TIMEOUT => {
+                Ok(Next::WaitFor(_) | Next::WaitForRepeat(_)) if begun.elapsed() < patience => {
                     sleep((begun.elapsed() / 4).max(Duration::from_millis(2))).await;
                     is_synced = false;
                 }
@@ -246,54 +240,6 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Refuses a call with an invalid name, or in a place where its result could outlive its work.
-    fn check_call(&self) -> Result<(), Failure> {
-        let (run, name) = (self.run, self.name);
-        if name.is_empty() || name.len() > MAX_NAME_LENGTH {
-            let why = format!("the name of a step has 1 to {MAX_NAME_LENGTH} bytes, and this one has {}", name.len());
-            return Err(Failure::Changed(why));
-        }
-        let has_effect = self.called.effect != Effect::Never;
-        if self.is_misplaced || has_effect && run.engine.policy.is_resumable && run.has_open_transaction() {
-            run.journal().note_mistake(Effects::Failed);
-            run.journal().spoil(&self.called.within);
-            return Err(Failure::Changed(format!(
-                "{name:?} was called within a transaction, so a retry would skip it even after a rollback; call other \
-                 services before the transaction or after it, and write in it without a step"
-            )));
-        }
-        if has_effect && run.hold() == Hold::WriteLock {
-            const WHY: &str = "in this database, a step has to finish before the transaction begins, because only one \
-                               connection can write";
-            return Err(Failure::Store(StoreError::rejected(WHY)));
-        }
-        Ok(())
-    }
-
-    /// Refuses to repeat an unfinished step whose key the gateway may have forgotten, or warns of it.
-    fn check_age(&self) -> Result<(), Failure> {
-        let (policy, name) = (&self.run.engine.policy, self.name);
-        let begun_at = self.run.journal().find(name).and_then(|step| step.begun_at);
-        let begun_at = begun_at.filter(|_| self.called.effect == Effect::AnyTime);
-        let age = begun_at.map(|time| Duration::from_millis(now().saturating_sub(time)));
-        if age.is_none_or(|age| age < policy.repeat_steps_for) {
-            return Ok(());
-        }
-        self.run.engine.warnings.emit(&Event::StepTooOld {
-            id: &self.attempt.id,
-            name,
-            is_refused: policy.refuses_old_steps,
-        });
-        if !policy.refuses_old_steps {
-            return Ok(());
-        }
-        Err(Failure::Changed(format!(
-            "the step {name:?} began more than {:?} ago and has not finished, so its gateway may have forgotten its key; \
-             look up what it has done, and settle the key",
-            policy.repeat_steps_for
-        )))
-    }
-
     /// Writes the steps, if this step needs it.
     pub(super) async fn save(&self, is_needed: fn(&Journal, &str) -> bool) -> Result<(), Failure> {
         if !is_needed(&self.run.journal(), self.name) {
@@ -308,6 +254,9 @@ impl<'a> Call<'a> {
     /// Returns the result of the finished step once it is in the record.
     pub(super) async fn deliver(&self) -> Result<String, Failure> {
         self.save(Journal::is_unsaved).await?;
+        if self.run.journal().has_faster_rival(self.name) {
+            Box::pin(self.let_rivals_return()).await;
+        }
         let mut journal = self.run.journal();
         if journal.is_unsaved(self.name) && journal.has_unconfirmed_write() {
             return Err(unconfirmed());
@@ -318,6 +267,15 @@ impl<'a> Call<'a> {
                 self.name
             ))
         })
+    }
+
+    /// Lets concurrent steps return in the order in which they finished, so a race has the same winner in each attempt.
+    async fn let_rivals_return(&self) {
+        let begun = Instant::now();
+        yield_now().await;
+        while self.run.journal().has_faster_rival(self.name) && begun.elapsed() < RIVAL_TIMEOUT {
+            sleep(RIVAL_TIMEOUT / 100).await;
+        }
     }
 
     /// Returns the JSON that is worth storing, and what is wrong with the result.

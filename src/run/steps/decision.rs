@@ -7,7 +7,8 @@ use crate::{
     observe::Event,
     run::{
         attempt::Attempt,
-        journal::Effect,
+        journal::{Effect, Journal},
+        mode::Role,
         policy::Kind,
         step_error::{Failure, StepError},
     },
@@ -35,7 +36,8 @@ impl Attempt {
     ///
     /// The value is saved together with the next [step](Self::step) or commit, before that can take effect. Until then
     /// nothing depends on it, so a retry decides anew, and the key is not half done. For the same reason, `work` must
-    /// change nothing. Using up a one-time code, for example, belongs in a step or a commit.
+    /// change nothing. Using up a one-time code, for example, belongs in a step or a commit. Within a step of resumable
+    /// work, the value is saved at once.
     ///
     /// A decision goes stale, so check the stock again when you book. Names and values follow the rules for steps, but a
     /// later attempt may leave a decision out.
@@ -69,11 +71,6 @@ impl Attempt {
         let call = Call::new(self, &name, false, Effect::Never).ok_or(StepError::Lost)?;
         // Boxed, because each future around the work would contain it again.
         let result = call.decide(Box::pin(work)).await;
-        // A recovery keeps the record that it has got.
-        let policy = &call.run.engine.policy;
-        if let (Ok(Ok(_)), Some(kind), false) = (&result, policy.kind(Some(&name)), policy.is_recovering) {
-            call.run.journal().give_to(&kind.mark);
-        }
         call.report(result)
     }
 }
@@ -83,12 +80,39 @@ impl Call<'_> {
     where
         T: Serialize + DeserializeOwned,
     {
-        let Some(mut running) = self.begin().await? else { return self.decode(&self.deliver().await?).map(Ok) };
-        let result = self.enclose(work, false).await;
-        running.has_returned = true;
-        match result {
-            Ok(value) => self.remember(running, self.encode(&value)).map(|_| Ok(value)),
-            Err(error) => Ok(Err(error)),
+        let Some(mut running) = self.begin().await? else {
+            return self.decode(&self.deliver().await?).inspect(|_| self.name_recovery()).map(Ok);
+        };
+        // No error of the work is held across an await, so the future is `Send` even with `Box<dyn Error>`.
+        let value = {
+            let result = self.enclose(work, false).await;
+            running.has_returned = true;
+            match result {
+                Ok(value) => value,
+                Err(error) => return Ok(Err(error)),
+            }
+        };
+        self.remember(running, self.encode(&value))?;
+        self.name_recovery();
+        if self.is_in_call {
+            // The rest of the step around it may act on it.
+            self.run.journal().rely_on_decisions();
+            if self.run.engine.policy.enforces_shape && !self.run.has_open_transaction() {
+                self.save(Journal::is_unsaved).await?;
+            }
+        }
+        self.run.journal().deliver(self.name).map(|_| Ok(value))
+    }
+
+    /// Gives the record to the function that continues from this decision, if there is one. A recovery keeps its own.
+    fn name_recovery(&self) {
+        let (policy, mut journal) = (&self.run.engine.policy, self.run.journal());
+        if let Some(kind) = policy.kind(Some(self.name)).filter(|_| policy.role == Role::Handler) {
+            journal.give_to(&kind.mark);
+            // That function is all that can finish the work without a client.
+            if journal.is_half_done() {
+                journal.rely_on_decisions();
+            }
         }
     }
 
@@ -117,6 +141,6 @@ impl Call<'_> {
         };
         self.run.journal().decide(self.name, json.clone());
         drop(running);
-        self.run.journal().deliver(self.name).map(|_| json)
+        Ok(json)
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     run::{
         attempt::Attempt,
         journal::{Effect, Journal},
+        mode::Mode,
         policy::Function,
         result::is_refusal,
         step_error::{Failure, StepError},
@@ -269,8 +270,8 @@ impl Call<'_> {
                 result: PhantomData,
             };
             let work = async { work(receipt).await.map(|value| is_refusal(&value).then(|| self.encode(&value))) };
-            let is_strict = self.run.journal().is_strict;
-            let (returned, used) = watch.run(self.enclose(work, is_strict)).await;
+            let refuses_steps = self.run.engine.policy.mode == Mode::Resumable;
+            let (returned, used) = watch.run(self.enclose(work, refuses_steps)).await;
             let issue = open.close();
             self.run.journal().end_transaction(self.name);
             if used == Use::Foreign && matches!(issue, Issue::Issued) {

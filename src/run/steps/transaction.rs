@@ -2,7 +2,6 @@
 
 use std::{error::Error, fmt, time::Duration};
 
-use http::StatusCode;
 use serde_core::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
@@ -53,7 +52,10 @@ impl<'a> Call<'a> {
             self.run.journal().end(self.name, true);
             self.rule_out(Journal::is_in_doubt).await?;
         }
-        self.remember(running, refusal)
+        let json = self.remember(running, refusal)?;
+        let mut journal = self.run.journal();
+        journal.rely_on_decisions();
+        journal.deliver(self.name).map(|_| json)
     }
 
     /// Makes sure that the transactions which the work takes for failed have not committed, and never will.
@@ -84,9 +86,7 @@ impl<'a> Call<'a> {
     /// Returns the settings of a SQL store of this crate. They travel with a statement, because every wrapper of a store
     /// forwards that.
     pub(super) fn sql_settings(&self) -> Option<SqlSettings> {
-        let nothing = StoredResponse::not_replayable(StatusCode::OK);
-        let store = &self.run.engine.store;
-        store.receipt_statement(&self.attempt.id, self.run.token(), &"0".repeat(32), &nothing).ok()?.settings
+        self.run.engine.sample_receipt(&self.attempt.id, self.run.token())?.settings
     }
 
     /// Records that the transaction may commit from now on.

@@ -1,0 +1,130 @@
+//! The rules for resumable work. Its retry repeats no effect, so no response has to be stored over a debt.
+
+use super::{
+    Called, Effect, Journal,
+    state::{Commit, Origin, Sent, Step, Visit, Work},
+};
+use crate::{
+    run::{
+        ending::{Debt, Effects},
+        mode::{Mode, Role},
+    },
+    store::steps::Mark,
+};
+
+/// Returns what a step keeps the attempt from doing. `has_met_item` says whether the attempt has entered a loop.
+pub(super) fn debt(step: &Step, has_met_item: bool) -> Debt {
+    let stored = &step.stored;
+    match step.visit {
+        _ if step.is_open() => Debt::Everything,
+        Visit::Skipped | Visit::Delivered => Debt::None,
+        _ if !step.may_have_taken_effect() => Debt::None,
+        _ if !stored.is_finished() => Debt::Everything,
+        Visit::Read | Visit::Called => Debt::None,
+        // A loop may take only the items that are still open. That looks the same as one that stops at its first success.
+        _ if stored.is_item && has_met_item && stored.marks.has(Mark::AfterFailure) => Debt::Doubtful,
+        _ if stored.is_item && has_met_item => Debt::None,
+        _ if stored.is_item => Debt::Errors,
+        Visit::Covered => Debt::Errors,
+        Visit::Unseen => Debt::Everything,
+    }
+}
+
+pub(super) fn effects(step: &Step) -> Effects {
+    let is_harmless = !step.may_have_taken_effect() || step.visit == Visit::Skipped && !step.stored.is_finished();
+    match step.commit {
+        Commit::None | Commit::Declined if is_harmless && !step.work.is_running() => Effects::None,
+        _ => step.effects(),
+    }
+}
+
+impl Journal {
+    /// Returns a failed call of this attempt that the work cannot go on from, because the next attempt may see it succeed,
+    /// and take another path.
+    pub(super) fn failed_before(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
+        let is_repeat = |own: usize| {
+            let step = &self.steps[own];
+            let is_announced = step.origin == Origin::ThisRun && step.stored.may_have_taken_effect();
+            step.work != Work::NotBegun || is_announced || step.may_have_taken_effect() || step.is_decision()
+        };
+        if self.mode != Mode::Resumable || call.effect == Effect::Never || known.is_some_and(is_repeat) {
+            return None;
+        }
+        // The items of a loop do not depend on each other.
+        let failed = self.failures().find(|step| !(call.is_item && step.stored.is_item))?;
+        Some(failed.stored.name())
+    }
+
+    /// Returns whether resumable work has called this step, and that call has no result.
+    pub(in crate::run) fn has_failed(&self, name: &str) -> bool {
+        self.mode == Mode::Resumable && self.steps.position(name).is_some_and(|index| self.steps[index].is_open())
+    }
+
+    /// Returns whether a step that an earlier attempt has named has to wait for all others, as a new one does. It has had
+    /// no effect, so the steps after it may be another way to do the same.
+    pub(super) fn begins_anew(&self, step: &Step) -> bool {
+        // `reaction_to` guards a transaction that was skipped.
+        let is_unguarded = step.sent == Sent::Nothing || !step.stored.marks.has(Mark::Tolerated);
+        (self.mode, step.origin, step.work) == (Mode::Resumable, Origin::AnotherRun, Work::NotBegun)
+            && self.role != Role::Recovery
+            && !step.stored.is_finished()
+            && !step.may_have_taken_effect()
+            && !step.stored.marks.has(Mark::Concurrent)
+            && is_unguarded
+    }
+
+    /// Returns whether the work can do without this call, so it need not wait long for anything.
+    pub(in crate::run) fn is_optional(&self, name: &str) -> bool {
+        let is_tolerated = || self.find(name).is_some_and(|step| step.marks.has(Mark::Tolerated));
+        self.mode == Mode::Resumable && (self.calls.skipped.contains(name) || is_tolerated())
+    }
+
+    /// Marks an item that begins after another has failed.
+    pub(super) fn note_fallback(&mut self, index: usize) {
+        let own = &self.steps[index].stored;
+        if own.is_item && self.failures().any(|failed| failed.stored.name != own.name) {
+            self.steps[index].stored.marks.add(Mark::AfterFailure);
+        }
+    }
+
+    /// Tells later attempts that the work has done without a call that has no result.
+    pub(super) fn tolerate(&mut self, index: usize) {
+        let step = &self.steps[index];
+        let has_begun = step.origin == Origin::AnotherRun || step.work != Work::NotBegun;
+        if has_begun && !step.stored.is_finished() && !step.stored.marks.has(Mark::Tolerated) {
+            self.steps[index].stored.marks.add(Mark::Tolerated);
+            self.steps.unnamed.insert(index);
+        }
+    }
+
+    /// Accounts for the steps that the handler has left behind before this decision, because a completer begins after it.
+    pub(in crate::run) fn pass_steps_before(&mut self, decision: &str) {
+        for index in 0..self.steps.position(decision).unwrap_or_default() {
+            let stored = &self.steps[index].stored;
+            // In records of 0.1.4, an item has this mark even if it was not skipped.
+            if stored.is_finished() || stored.marks.has(Mark::Tolerated) && !stored.is_item {
+                self.steps[index].visit(Visit::Skipped);
+            }
+        }
+    }
+
+    fn failures(&self) -> impl Iterator<Item = &Step> {
+        let open = self.calls.open.iter().filter(|at| self.steps[**at].is_open() && !self.is_passed(**at));
+        open.map(|at| &self.steps[*at])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::state::tests::all, *};
+
+    #[test]
+    fn no_response_is_final_over_an_unfinished_step() {
+        for mut step in all().filter(|step| !step.stored.is_finished() && step.visit < Visit::Skipped) {
+            let expected = if step.stored.may_have_taken_effect() { Debt::Everything } else { Debt::None };
+            assert_eq!(debt(&step, true), expected, "{step:?}");
+            step.work = Work::Returned;
+            assert_eq!(debt(&step, true), Debt::Everything, "{step:?}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The reasons for which a call is refused before its work begins.
+
+use std::time::Duration;
+
+use super::call::Call;
+use crate::{
+    observe::Event,
+    run::{clock::now, ending::Effects, journal::Effect, step_error::Failure},
+    store::{StoreError, monitor::Hold},
+};
+
+/// The maximum length of a name. Names are stored with the results.
+const MAX_NAME_LENGTH: usize = 255;
+
+impl Call<'_> {
+    /// Refuses a call with an invalid name, or in a place where its result could outlive its work.
+    pub(super) fn check_call(&self) -> Result<(), Failure> {
+        let (run, name) = (self.run, self.name);
+        if name.is_empty() || name.len() > MAX_NAME_LENGTH {
+            let why = format!("the name of a step has 1 to {MAX_NAME_LENGTH} bytes, and this one has {}", name.len());
+            return Err(Failure::Changed(why));
+        }
+        let has_effect = self.called.effect != Effect::Never;
+        if self.is_misplaced || has_effect && run.engine.policy.enforces_shape && run.has_open_transaction() {
+            run.journal().note_mistake(Effects::Failed);
+            run.journal().spoil(&self.called.within);
+            return Err(Failure::Changed(format!(
+                "{name:?} was called within a transaction, so a retry would skip it even after a rollback; call other \
+                 services before the transaction or after it, and write in it without a step"
+            )));
+        }
+        if has_effect && run.hold() == Hold::WriteLock {
+            const WHY: &str = "in this database, a step has to finish before the transaction begins, because only one \
+                               connection can write";
+            return Err(Failure::Store(StoreError::rejected(WHY)));
+        }
+        Ok(())
+    }
+
+    /// Refuses to repeat an unfinished step without consent, or if the gateway may have forgotten its key.
+    pub(super) fn check_repeat(&self) -> Result<(), Failure> {
+        let (policy, name) = (&self.run.engine.policy, self.name);
+        if !policy.repeats_steps && self.run.journal().would_repeat(name) {
+            self.run.engine.warnings.emit(&Event::RepeatRefused(&self.attempt.id, name));
+            return Err(Failure::Changed(format!(
+                "the step {name:?} has begun and not finished, and `on_abandoned` does not allow a rerun; look up what \
+                 it has done, and settle the key"
+            )));
+        }
+        let begun_at = self.run.journal().find(name).and_then(|step| step.begun_at);
+        let begun_at = begun_at.filter(|_| self.called.effect == Effect::AnyTime);
+        let age = begun_at.map(|time| Duration::from_millis(now().saturating_sub(time)));
+        if age.is_none_or(|age| age < policy.repeat_steps_for) {
+            return Ok(());
+        }
+        self.run.engine.warnings.emit(&Event::StepTooOld {
+            id: &self.attempt.id,
+            name,
+            is_refused: policy.refuses_old_steps,
+        });
+        if !policy.refuses_old_steps {
+            return Ok(());
+        }
+        Err(Failure::Changed(format!(
+            "the step {name:?} began more than {:?} ago and has not finished, so its gateway may have forgotten its key; \
+             look up what it has done, and settle the key",
+            policy.repeat_steps_for
+        )))
+    }
+}

@@ -1,0 +1,177 @@
+//! Resumable work together with a second layer, a nested `Once`, loops, races and optional calls.
+
+use std::future::pending;
+
+use futures_util::future::{Either, select};
+use tokio::time::timeout;
+use tower_idempotency::OnAbandoned;
+
+use super::app::*;
+
+type Layer = IdempotencyLayer<Arc<MemoryStore>>;
+
+/// Returns a service with two layers on one store. The reply to its first charge gets lost.
+fn two_layers(outer: fn(Layer) -> Layer, inner: fn(Layer) -> Layer, charges: &Runs) -> Router {
+    let (store, charges) = (Arc::new(MemoryStore::new()), charges.clone());
+    let handler = async move |attempt: Attempt| {
+        attempt.decide("order", async || Ok(())).await?;
+        let charge = async |_| if charges.count() == 1 { Err(StatusCode::INTERNAL_SERVER_ERROR) } else { Ok(()) };
+        attempt.step("charge", charge).await.and(CREATED)
+    };
+    let route = post(handler).route_layer(inner(resumable(store.clone())));
+    Router::new().route("/", route).route_layer(outer(IdempotencyLayer::new(store)))
+}
+
+fn same_scope(layer: Layer) -> Layer {
+    layer.scope(|_| Some("tenant".into()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_layer_refuses_to_run_within_one_that_would_override_its_options() {
+    type Change = fn(Layer) -> Layer;
+    let alike: Change = |layer| same_scope(layer).resumable();
+    let cases: [(Change, Change, &str); 5] = [
+        (same_scope, |layer| layer, "resumable"),
+        (|layer| same_scope(layer).recommended(), |layer| layer, "resumable"),
+        (alike, |layer| layer.on_abandoned(OnAbandoned::Refuse), "on_abandoned"),
+        (alike, |layer| layer.repeat_steps_for(MINUTE), "repeat_steps_for"),
+        (alike, |layer| layer.recover_from("order", async |_, ()| ()), "recover_from"),
+    ];
+    for (outer, inner, option) in cases {
+        let ((log, _guard), charges) = (Log::start(), Runs::default());
+        let app = two_layers(outer, inner, &charges);
+        assert_eq!((request(&app, "/", Some("k")).await, charges.total()), (500, 0), "{option}");
+        assert_eq!(log.lines(&["ERROR", "another layer around it", &format!("option=\"{option}")]).len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outer_layer_stores_nothing_that_the_resumable_one_has_left_open() {
+    let outers: [fn(Layer) -> Layer; 3] = [
+        |layer| layer,
+        |layer| layer.recommended().scope(|_| Some("other".into())),
+        |layer| same_scope(layer).resumable(),
+    ];
+    for outer in outers {
+        let app = two_layers(outer, |layer| layer, &Runs::default());
+        assert_eq!([request(&app, "/", Some("k")).await, request(&app, "/", Some("k")).await], [500, 201]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_once_makes_the_work_half_done_so_its_decision_holds() {
+    for (is_in_step, retries, code) in [(false, true, 500), (false, false, 500), (false, true, 404), (true, false, 500)]
+    {
+        let (store, calls, plans) = (Arc::new(MemoryStore::new()), Runs::default(), Runs::default());
+        let (once, own) = (Once::new(store.clone()).resumable(), calls.clone());
+        let fulfil = async move |attempt: Attempt, plan: usize| {
+            let pay_all = async {
+                for person in 0..3 {
+                    let calls = own.clone();
+                    let bank = async move |_| if calls.count() == 2 { Err("down") } else { Ok(()) };
+                    let payout = once.key("payouts", format!("{plan}-{person}"));
+                    payout.run(async move |inner| inner.step("pay", bank).await).await.map_err(|_| status(code))?;
+                }
+                Ok(())
+            };
+            if is_in_step {
+                attempt.step("pay all", |_| pay_all).await
+            } else {
+                pay_all.await.map_err(StepError::Failed)
+            }
+            .and(CREATED)
+        };
+        let layer = resumable(store).recover_from("payroll", fulfil.clone());
+        let handler = async move |attempt: Attempt| {
+            let plan = attempt.decide("payroll", async || Ok(plans.count())).await?;
+            fulfil(attempt, plan).await
+        };
+        assert_eq!(send(&layer, handler.clone()).await, [if code == 404 { 503 } else { 500 }]);
+        sleep(if retries { MINUTE } else { 60 * MINUTE }).await;
+        assert_eq!(fate(&layer).await, if retries { "interrupted" } else { "stored" });
+        assert_eq!((send(&layer, handler).await, calls.total()), ([201], 4));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_once_that_has_done_nothing_leaves_the_key_free() {
+    let (layer, once) = (in_memory(), Once::new(MemoryStore::new()).resumable());
+    let handler = async move |_| {
+        once.key("seats", "7")
+            .run(async |_| Err::<(), _>("sold out"))
+            .await
+            .map_or(StatusCode::CONFLICT, |_| status(201))
+    };
+    assert_eq!((send(&layer, handler).await, fate(&layer).await), ([409], "free"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_item_that_replaced_a_failed_one_is_logged_if_the_retry_leaves_it_out() {
+    for stops_at_success in [true, false] {
+        let (log, _guard) = Log::start();
+        let handler = async move |attempt: Attempt| {
+            for card in ["visa", "amex"] {
+                let reply = if card == "visa" && !attempt.is_rerun() { Err(()) } else { Ok(()) };
+                if attempt.item(card, async |_| reply).await.is_ok() && stops_at_success {
+                    break;
+                }
+            }
+            CREATED
+        };
+        assert_eq!(send(&in_memory(), handler).await, [503, 201]);
+        assert_eq!(log.lines(&["WARN", "amex", "use `step` in place of `item`"]).len(), usize::from(stops_at_success));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_comes_back_to_an_unfinished_item_if_its_list_is_a_decision_and_is_logged_if_not() {
+    for is_decided in [true, false] {
+        let (log, _guard) = Log::start();
+        let handler = async move |attempt: Attempt| {
+            let open = async || Ok(if attempt.is_rerun() { vec![2] } else { vec![1, 2] });
+            for line in if is_decided { attempt.decide("lines", open).await? } else { open().await.unwrap() } {
+                let reply = if attempt.is_rerun() { Ok(()) } else { Err(StatusCode::GATEWAY_TIMEOUT) };
+                attempt.item(&format!("refund {line}"), async |_| reply).await?;
+            }
+            CREATED
+        };
+        assert_eq!(send(&in_memory(), handler).await, [504, if is_decided { 201 } else { 503 }]);
+        assert_eq!(log.lines(&["WARN", "refund 1", "take the list of a loop"]).is_empty(), is_decided);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_race_of_two_steps_has_the_same_winner_in_each_attempt() {
+    for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
+        let handler = async |attempt: Attempt| {
+            let reserve = async |name, code, minutes| {
+                attempt.step(name, async |_| Ok::<_, ()>(sleep(minutes * MINUTE).await)).await.map(|()| code).unwrap()
+            };
+            let (north, south) = (Box::pin(reserve("north", 201, 3)), Box::pin(reserve("south", 202, 1)));
+            let (Either::Left((winner, loser)) | Either::Right((winner, loser))) = select(north, south).await;
+            loser.await;
+            if attempt.is_rerun() { status(winner) } else { status(winner + 300) }
+        };
+        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
+        assert_eq!(send(&layer, handler).await, [502, 202]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_optional_call_may_be_skipped_before_or_after_it_fails_or_hangs() {
+    for (skips_before, hangs) in [(false, false), (false, true), (true, false), (true, true)] {
+        let layer = in_memory();
+        let handler = async move |attempt: Attempt| {
+            if skips_before {
+                attempt.skip_step("mail");
+            }
+            let mail = attempt.step("mail", async |_| if hangs { pending().await } else { Err::<(), _>(()) });
+            drop(timeout(MINUTE, mail).await);
+            if !skips_before {
+                attempt.skip_step("mail");
+            }
+            step(&attempt, "declined", &Runs::default()).await.and(Ok(StatusCode::PAYMENT_REQUIRED))
+        };
+        assert_eq!((send(&layer, handler).await, fate(&layer).await), ([402], "stored"), "{skips_before}, {hangs}");
+    }
+}
