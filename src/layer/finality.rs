@@ -20,6 +20,26 @@ impl Rules {
     /// Returns the report for a response that is not stored, whatever its body is.
     #[inline]
     pub(super) fn unstored_by_head(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
+        if self.awaits_code(head) { None } else { self.unstored(head, progress) }
+    }
+
+    /// The same for an error of Connect that has its code in its body.
+    #[inline]
+    pub(super) fn unstored_by_code(
+        &self,
+        head: &mut response::Parts,
+        body: &[u8],
+        progress: Progress,
+    ) -> Option<Report> {
+        self.awaits_code(head).then(|| grpc::note_code(head, body))?;
+        self.unstored(head, progress)
+    }
+
+    fn awaits_code(&self, head: &response::Parts) -> bool {
+        self.protocol.reads_grpc_status && grpc::hides_code(head)
+    }
+
+    fn unstored(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
         let ending = self.outcome_of(head, progress).unstored()?;
         Some(Report::new(ending, meaning(head, None)))
     }
@@ -33,7 +53,9 @@ impl Rules {
         sent: Option<HeaderMap>,
     ) -> Report {
         unmark(&mut head.headers);
-        if let Some(report) = self.unstored_by_head(&mut head, run.progress().await) {
+        let progress = run.progress().await;
+        let unstored = self.unstored_by_head(&mut head, progress);
+        if let Some(report) = unstored.or_else(|| self.unstored_by_code(&mut head, data, progress)) {
             return report;
         }
         if is_short(&head, data) {

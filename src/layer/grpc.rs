@@ -4,6 +4,7 @@ mod last_frame;
 mod wire;
 
 use http::{HeaderMap, HeaderName, StatusCode, response};
+use serde_json::Value;
 
 pub(crate) use self::{
     last_frame::{LastFrame, Trailers},
@@ -53,6 +54,10 @@ const CONNECT_CODES: [(&str, u16); 17] = [
     ("unauthenticated", 401),
 ];
 
+/// In the extensions of an error of Connect.
+#[derive(Clone)]
+struct ConnectCode(u16);
+
 /// Returns whether a call is a health check or reflection. Those are POSTs too, but they change nothing, and the tools
 /// that send them have no key and no login.
 pub(crate) fn is_standard_read(path: &str) -> bool {
@@ -64,12 +69,36 @@ pub(crate) fn is_error(fields: &HeaderMap) -> bool {
     has(fields, &STATUS) && fields[&STATUS] != "0"
 }
 
+/// Returns whether a response may be an error of a unary call of Connect whose HTTP status does not say what its code
+/// says.
+pub(crate) fn hides_code(head: &response::Parts) -> bool {
+    matches!(head.status.as_u16(), 400 | 499 | 501) && Wire::of(&head.headers) == Wire::Plain
+}
+
+/// Notes the code of such an error in its head. If the body is compressed or missing, only `canceled` can be told.
+pub(crate) fn note_code(head: &mut response::Parts, body: &[u8]) {
+    let named = serde_json::from_slice(body).ok().and_then(|error| connect_code(&error));
+    if let Some(code) = named.or((head.status == 499).then_some(CANCELLED)) {
+        head.extensions.insert(ConnectCode(code));
+    }
+}
+
+/// Returns the code that an error of Connect names.
+fn connect_code(error: &Value) -> Option<u16> {
+    (1..).zip(&CONNECT_CODES[1..]).find(|(_, (name, _))| error["code"] == *name).map(|(code, _)| code)
+}
+
 /// Returns the HTTP status that says what a response says. An error of gRPC is sent with 200. Its code is in the
 /// trailers, or in the headers if there is no message.
 pub(crate) fn status(head: &response::Parts, trailers: Option<&HeaderMap>) -> StatusCode {
-    let error = trailers.into_iter().chain([&head.headers]).find(|fields| is_error(fields));
-    let Some(fields) = error.filter(|_| head.status.as_u16() < 400) else { return head.status };
-    match fields[&STATUS].to_str().ok().and_then(|code| code.parse().ok()) {
+    let code = if head.status.as_u16() < 400 {
+        let error = trailers.into_iter().chain([&head.headers]).find(|fields| is_error(fields));
+        error.map(|fields| fields[&STATUS].to_str().ok().and_then(|code| code.parse().ok()))
+    } else {
+        head.extensions.get().map(|ConnectCode(code)| Some(*code))
+    };
+    let Some(code) = code else { return head.status };
+    match code {
         Some(CANCELLED) => StatusCode::REQUEST_TIMEOUT,
         Some(INVALID_ARGUMENT | OUT_OF_RANGE) => StatusCode::BAD_REQUEST,
         Some(DEADLINE_EXCEEDED) => StatusCode::GATEWAY_TIMEOUT,

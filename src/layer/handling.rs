@@ -127,13 +127,16 @@ where
                     });
                 }
                 Captured::Whole(stored, data, trailers) => {
-                    let report = rules.report(&shared.engine, &head, trailers.as_deref(), stored);
+                    let unstored = rules.unstored_by_code(&mut head, &data, progress);
+                    let report =
+                        unstored.unwrap_or_else(|| rules.report(&shared.engine, &head, trailers.as_deref(), stored));
                     (report, Produced::Body(Body::buffered(frame(&mut head, data, is_head), trailers.sent)))
                 }
                 // The handler's writes are committed first, because the client could not be told later that they were not.
                 Captured::Flowing(flow) => {
+                    let unstored = rules.unstored_by_code(&mut head, &flow.start, progress);
                     let report = rules.report(&shared.engine, &head, None, StoredResponse::not_replayable(head.status));
-                    (Report { is_partial: true, ..report }, Produced::Flowing(flow))
+                    (unstored.unwrap_or(Report { is_partial: true, ..report }), Produced::Flowing(flow))
                 }
                 Captured::Broken(body) => (Report::interrupted(), Produced::Body(body)),
             };

@@ -122,6 +122,51 @@ async fn a_refusal_has_the_protocol_of_its_request() {
     }
 }
 
+/// The names and statuses are those of the specification of Connect, in the order of the codes of gRPC.
+#[tokio::test]
+async fn each_error_of_a_unary_call_of_connect_is_judged_as_its_code_is_in_grpc() {
+    let errors = "canceled 499, unknown 500, invalid_argument 400, deadline_exceeded 504, not_found 404, already_exists 409, \
+        permission_denied 403, resource_exhausted 429, failed_precondition 400, aborted 409, out_of_range 400, \
+        unimplemented 501, internal 500, unavailable 503, data_loss 500, unauthenticated 401";
+    for (code, error) in (1_u16..).zip(errors.split(", ")) {
+        let (name, status) = error.split_once(' ').unwrap();
+        let set_ups = [std::convert::identity, IdempotencyLayer::recommended, IdempotencyLayer::resumable];
+        for (set_up, has_step) in set_ups.into_iter().flat_map(|set_up| [(set_up, false), (set_up, true)]) {
+            let mut attempts = [Vec::new(), Vec::new()];
+            for (is_connect, attempts) in [false, true].into_iter().zip(&mut attempts) {
+                let handler = async move |attempt: Attempt| {
+                    if has_step {
+                        attempt.step("charge", async |_| Ok::<_, ()>(())).await.unwrap();
+                    }
+                    let head = Response::builder().header("x-attempt", attempt.number());
+                    let head = if is_connect {
+                        head.status(status).header(JSON.0, JSON.1)
+                    } else {
+                        head.header("grpc-status", code)
+                    };
+                    head.body(if is_connect { Body::from(format!(r#"{{"code":"{name}"}}"#)) } else { Body::empty() })
+                        .unwrap()
+                };
+                let layer = IdempotencyLayer::new(MemoryStore::new()).grpc().scope(|_| Some("anna".into()));
+                let app = Router::new().fallback(handler).layer(set_up(layer));
+                for _ in 0..2 {
+                    let headers = call(&app, "/", &[KEY]).await.into_parts().0.headers;
+                    attempts.push((headers.get("x-attempt").cloned(), headers.contains_key("idempotent-replayed")));
+                }
+            }
+            assert_eq!(attempts[0], attempts[1], "{name}, with a step: {has_step}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn without_the_preset_499_is_an_ordinary_status() {
+    let canceled = async || (http::StatusCode::from_u16(499).unwrap(), [JSON], r#"{"code":"canceled"}"#);
+    let app = Router::new().fallback(canceled).layer(layer().recommended().scope(|_| Some("anna".into())));
+    call(&app, "/", &[KEY]).await;
+    assert!(call(&app, "/", &[KEY]).await.headers().contains_key("idempotent-replayed"));
+}
+
 #[tokio::test(start_paused = true)]
 async fn five_attempts_outlast_a_lease() {
     for lease in [3, 30, 600] {

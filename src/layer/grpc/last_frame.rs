@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
 
-use super::{CONNECT_CODES, END_OF_STREAM, STATUS, UNKNOWN, Wire};
+use super::{END_OF_STREAM, STATUS, UNKNOWN, Wire, connect_code};
 
 /// The flag of the frame with the trailers of gRPC-Web.
 const TRAILERS: u8 = 0x80;
@@ -101,8 +101,7 @@ impl LastFrame {
             END_OF_STREAM => {
                 let end = serde_json::from_slice::<Value>(content).ok()?;
                 let error = end.get("error").filter(|error| !error.is_null())?;
-                let code = (1..).zip(&CONNECT_CODES[1..]).find(|(_, (name, _))| error["code"] == *name);
-                Some(HeaderMap::from_iter([(STATUS.clone(), code.map_or(UNKNOWN, |(code, _)| code).into())]))
+                Some(HeaderMap::from_iter([(STATUS.clone(), connect_code(error).unwrap_or(UNKNOWN).into())]))
             }
             _ => None,
         }
