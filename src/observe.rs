@@ -144,6 +144,8 @@ pub(crate) enum Event<'a> {
     StepsChanged(&'a RecordId, &'a str),
     /// The receipt with this name has committed, although its work returned an error.
     ReceiptOverError(&'a RecordId, &'a str),
+    /// The transaction with this name has got a receipt for an `Err`, outside of resumable work.
+    RefusalCommits(&'a RecordId, &'a str),
     /// An attempt has succeeded without meeting the step with this name, which an earlier one has finished.
     StepLeftOut(&'a RecordId, &'a str),
     /// A response was stored, although the step with this name has begun and not finished.

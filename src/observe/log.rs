@@ -138,6 +138,12 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
                  the pool, your writes are missing"
             );
         }
+        Event::RefusalCommits(id, name) => warn!(
+            target: TARGET,
+            { idempotency.key_hash = id.key_hash(), step = name },
+            "a transaction has got a receipt for an `Err`, so its writes commit. If that is a refusal such as \"sold \
+             out\", roll back and return it without a statement. If the writes are meant, use a type other than `Result`"
+        ),
         Event::StepLeftOut(id, name) => warn!(
             target: TARGET,
             { idempotency.key_hash = id.key_hash(), step = name },

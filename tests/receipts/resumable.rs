@@ -11,9 +11,51 @@ use tower_idempotency::{
 };
 
 use super::app::{Shop, layer, send};
-use crate::support::sockets::Runs;
+use crate::support::{log::Log, sockets::Runs};
 
 type Seat = Result<(), String>;
+
+/// Writes, and then commits whatever the result is, as a function for all transactions of a service may.
+async fn commit_any(shop: &Shop, receipt: Receipt<Seat>, result: Seat) -> sqlx::Result<Seat> {
+    let mut tx = shop.begin("ticket").await?;
+    tx.execute(receipt.statement(&result)).await?;
+    tx.commit().await.and(Ok(result))
+}
+
+#[tokio::test]
+async fn the_receipt_of_a_refusal_lets_no_write_commit() {
+    for shop in Shop::each().await {
+        let (own, transactions, refunds) = (shop.clone(), Runs::default(), Runs::default());
+        let (own_transactions, own_refunds) = (transactions.clone(), refunds.clone());
+        let handler = move |attempt: Attempt| {
+            let (shop, transactions, refunds) = (own.clone(), own_transactions.clone(), own_refunds.clone());
+            async move {
+                let book = |receipt| commit_any(&shop, receipt, Err(format!("sold out {}", transactions.count())));
+                assert_eq!(attempt.commit_once("book", book).await.unwrap(), Err("sold out 1".to_owned()));
+                attempt.step("refund", async |_| Ok::<_, ()>(refunds.count())).await.unwrap();
+                if attempt.is_rerun() { StatusCode::CONFLICT } else { StatusCode::BAD_GATEWAY }
+            }
+        };
+        for expected in [502, 409] {
+            assert_eq!(send(shop.layer().resumable(), "k", handler.clone()).await, expected);
+        }
+        assert_eq!((shop.charges().await.len(), transactions.total(), refunds.total()), (0, 1, 1));
+    }
+}
+
+/// Programs for 0.1.2 and 0.1.3 may record a declined payment in this way.
+#[tokio::test]
+async fn outside_of_resumable_work_the_writes_of_a_refusal_commit_with_a_warning() {
+    for shop in Shop::each().await {
+        let (log, _guard) = Log::start();
+        let handler = async |shop: Shop, attempt: Attempt| {
+            let seat = attempt.commit_once("book", |receipt| commit_any(&shop, receipt, Err("declined".into()))).await;
+            assert_eq!(seat.unwrap(), Err("declined".to_owned()));
+        };
+        assert_eq!((shop.post("k", handler).await, shop.charges().await.len()), (200, 1));
+        assert_eq!(log.lines(&["WARN", "book", "its writes commit"]).len(), 1, "{}", log.text());
+    }
+}
 
 #[tokio::test]
 async fn a_refusal_that_the_store_has_not_confirmed_is_not_sent_over_a_step() {

@@ -68,6 +68,8 @@ enum Issue {
     Unused,
     Issued,
     Refused(Failure),
+    /// The result is a refusal with this JSON, so the transaction has got a statement that fails.
+    Refusal((Option<String>, Option<String>)),
     /// Its call has ended, so nobody would notice a commit.
     Closed,
 }
@@ -200,10 +202,23 @@ impl<T: Serialize + DeserializeOwned> Receipt<T> {
     ///
     /// The statement fails if the run has lost its key, if this name has committed before, or if the result cannot be
     /// stored. **Never commit after it has failed.** Only PostgreSQL prevents that by itself.
+    ///
+    /// In [resumable](crate::IdempotencyLayer::resumable) work, it also fails if the result is an `Err`. Your
+    /// transaction then rolls back, and [`commit_once`](Attempt::commit_once) returns and remembers that refusal.
     pub fn statement(&self, result: &T) -> ReceiptStatement {
         let Some(call) = Call::new(&self.attempt, &self.name, false, Effect::WithCommit) else {
             return ReceiptStatement::refused();
         };
+        if is_refusal(result) && call.run.engine.policy.enforces_shape {
+            let (refusal, mut issue) = (call.encode(result), lock(&self.issue));
+            if !matches!(*issue, Issue::Closed) {
+                *issue = Issue::Refusal(refusal);
+            }
+            return ReceiptStatement::refused();
+        }
+        if is_refusal(result) {
+            call.run.engine.warnings.emit(&Event::RefusalCommits(&self.attempt.id, &self.name));
+        }
         let statement = if (self.has_used_transaction.0)() { Err(call.misused()) } else { call.statement(result) };
         let mut issue = lock(&self.issue);
         match statement {
@@ -288,6 +303,7 @@ impl Call<'_> {
             if !self.run.journal().is_finished(self.name) {
                 let refusal = match (issue, returned) {
                     (Issue::Refused(failure), _) => return Err(failure),
+                    (Issue::Refusal(refusal), Err(_)) => refusal,
                     (_, Err(error)) => return Ok(Err(error)),
                     (_, Ok(Some(refusal))) => refusal,
                     (Issue::Issued, Ok(None)) => return Err(self.no_receipt(NOT_EXECUTED)),

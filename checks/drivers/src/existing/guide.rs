@@ -30,6 +30,7 @@ async fn transaction<T: Serialize + DeserializeOwned>(
     let committed = attempt.commit_once("transaction", async |receipt| {
         let mut tx = pool.begin().await?;
         let value = work(&mut tx).await?;
+        // For a refusal, which is `Ok(Err(..))`, this statement fails and rolls back.
         let insert = receipt.statement(&value);
         sqlx::query(&insert.sql).bind(insert.parameter).execute(&mut *tx).await?;
         tx.commit().await?;
