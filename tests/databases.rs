@@ -7,6 +7,7 @@ mod commits {
     mod endings;
     mod errors;
     mod guard;
+    mod mysql;
 }
 
 /// Transactional mode on real databases.

@@ -12,6 +12,8 @@ pub(crate) mod connections;
 pub(crate) mod listing;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod logging;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) mod pools;
 pub(crate) mod receipts;
 pub(crate) mod repair;
 pub(crate) mod rows;

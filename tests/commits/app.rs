@@ -51,46 +51,59 @@ pub(super) fn sql(text: &str) -> Do {
 #[async_trait]
 pub(super) trait Driver: SqlPool {
     async fn commit(&self, attempt: &Attempt, name: &str, script: &[Do]) -> Booked;
+
+    /// Runs the script in an ordinary transaction of sqlx.
+    async fn transact(&self, attempt: &Attempt, script: &[Do]) -> Booked;
 }
 
 macro_rules! driver {
     ($($pool:ty: $connection:ty),*) => {$(
-        #[async_trait]
-        impl Driver for $pool {
-            async fn commit(&self, attempt: &Attempt, name: &str, script: &[Do]) -> Booked {
-                fn run<'a>(
-                    tx: &'a mut $connection,
-                    attempt: &'a Attempt,
-                    script: &'a [Do],
-                ) -> BoxFuture<'a, sqlx::Result<Result<u32, String>>> {
-                    Box::pin(async move {
-                        for part in script {
-                            match part {
-                                Do::Insert(row) => {
-                                    raw_sql(AssertSqlSafe(format!("insert into writes values ('{row}')"))).execute(&mut *tx).await?;
-                                }
-                                Do::Sql(text) => _ = raw_sql(AssertSqlSafe(text.clone())).execute(&mut *tx).await?,
-                                Do::Nested(parts) => {
-                                    let mut nested = tx.begin().await?;
-                                    run(&mut nested, attempt, parts).await?.unwrap();
-                                    nested.commit().await?;
-                                }
-                                Do::Try(parts) => drop(run(tx, attempt, parts).await),
-                                Do::CancelBegin => drop(futures_util::FutureExt::now_or_never(tx.begin())),
-                                Do::Item => {
-                                    let refused = attempt.item("line", |_| run(tx, attempt, &[Do::Insert("line")])).await;
-                                    assert!(refused.unwrap_err().to_string().contains("was called within a transaction"));
-                                }
-                                Do::Refuse => return Ok(Err("sold out".to_owned())),
-                                Do::Hang => std::future::pending().await,
+        const _: () = {
+            fn run<'a>(
+                tx: &'a mut $connection,
+                attempt: &'a Attempt,
+                script: &'a [Do],
+            ) -> BoxFuture<'a, sqlx::Result<Result<u32, String>>> {
+                Box::pin(async move {
+                    for part in script {
+                        match part {
+                            Do::Insert(row) => {
+                                raw_sql(AssertSqlSafe(format!("insert into writes values ('{row}')"))).execute(&mut *tx).await?;
                             }
+                            Do::Sql(text) => _ = raw_sql(AssertSqlSafe(text.clone())).execute(&mut *tx).await?,
+                            Do::Nested(parts) => {
+                                let mut nested = tx.begin().await?;
+                                run(&mut nested, attempt, parts).await?.unwrap();
+                                nested.commit().await?;
+                            }
+                            Do::Try(parts) => drop(run(tx, attempt, parts).await),
+                            Do::CancelBegin => drop(futures_util::FutureExt::now_or_never(tx.begin())),
+                            Do::Item => {
+                                let refused = attempt.item("line", |_| run(tx, attempt, &[Do::Insert("line")])).await;
+                                assert!(refused.unwrap_err().to_string().contains("was called within a transaction"));
+                            }
+                            Do::Refuse => return Ok(Err("sold out".to_owned())),
+                            Do::Hang => std::future::pending().await,
                         }
-                        Ok(Ok(attempt.number()))
-                    })
-                }
-                attempt.commit(name, self, async |tx| run(tx, attempt, script).await).await
+                    }
+                    Ok(Ok(attempt.number()))
+                })
             }
-        }
+
+            #[async_trait]
+            impl Driver for $pool {
+                async fn commit(&self, attempt: &Attempt, name: &str, script: &[Do]) -> Booked {
+                    attempt.commit(name, self, async |tx| run(tx, attempt, script).await).await
+                }
+
+                async fn transact(&self, attempt: &Attempt, script: &[Do]) -> Booked {
+                    let mut tx = self.begin().await.map_err(StepError::Failed)?;
+                    let booked = run(&mut tx, attempt, script).await.map_err(StepError::Failed)?;
+                    let ended = if booked.is_ok() { tx.commit().await } else { tx.rollback().await };
+                    ended.map(|()| booked).map_err(StepError::Failed)
+                }
+            }
+        };
     )*};
 }
 
@@ -115,15 +128,54 @@ impl Shop {
         shops.into_iter().inspect(|shop| println!("on {:?}", shop.kind()))
     }
 
-    pub(super) async fn without_receipts() -> [Self; 3] {
-        let (postgres, mysql) = (postgres::schema().await, mysql::Server::shared().database().await);
+    /// Returns one of each kind, and one at a level at which PostgreSQL has another guard.
+    pub(super) async fn each_guard() -> impl Iterator<Item = Self> {
+        let strict = [Self::postgres_at("repeatable read").await];
+        Self::each().await.chain(strict.into_iter().inspect(|_| println!("on Postgres, at repeatable read")))
+    }
+
+    /// Returns a shop whose transactions have this isolation level by default.
+    pub(super) async fn postgres_at(level: &str) -> Self {
+        let database = postgres::schema().await;
+        let other = database.pool(4).await;
+        let options = (*other.connect_options()).clone().options([("default_transaction_isolation", level)]);
+        let pool = other.options().clone().max_connections(1).connect_lazy_with(options);
+        Self::with_receipts(pool, other, database).await
+    }
+
+    pub(super) async fn mysql_at(level: &'static str) -> Self {
+        let database = mysql::Server::shared().database().await;
+        let other = database.pool(4).await;
+        let options = other.options().clone().max_connections(1).after_connect(move |connection, _| {
+            let set = raw_sql(AssertSqlSafe(format!("set session transaction isolation level {level}")));
+            Box::pin(async move { set.execute(connection).await.map(drop) })
+        });
+        Self::with_receipts(options.connect_lazy(database.url()).unwrap(), other, database).await
+    }
+
+    pub(super) async fn with_receipts<P: Driver + 'static>(
+        pool: P,
+        other: P,
+        database: impl Any + Send + Sync,
+    ) -> Self {
+        let shop = Self::create(pool, other, database).await;
+        shop.store.migrate_receipts().await.unwrap();
+        shop
+    }
+
+    pub(super) async fn sqlite() -> Self {
         let folder = Folder::new();
         let any = folder.pool().await;
         let single = any.options().clone().max_connections(1).connect_lazy_with((*any.connect_options()).clone());
+        Self::create(single, any, folder).await
+    }
+
+    pub(super) async fn without_receipts() -> [Self; 3] {
+        let (postgres, mysql) = (postgres::schema().await, mysql::Server::shared().database().await);
         [
             Self::create(postgres.pool(1).await, postgres.pool(4).await, postgres).await,
             Self::create(mysql.pool(1).await, mysql.pool(4).await, mysql).await,
-            Self::create(single, any, folder).await,
+            Self::sqlite().await,
         ]
     }
 
@@ -158,6 +210,11 @@ impl Shop {
     /// Sends a request whose handler commits this script.
     pub(super) async fn book(&self, key: &str, script: Vec<Do>) -> u16 {
         self.post(key, async move |shop, attempt| respond(shop.pool.commit(&attempt, "book", &script).await)).await
+    }
+
+    /// Does the same with a new key.
+    pub(super) async fn book_anew(&self, script: Vec<Do>) -> u16 {
+        self.book(&uuid::Uuid::new_v4().to_string(), script).await
     }
 
     /// Returns the committed rows and removes them, on the connection of the transactions, so that has to be usable.

@@ -24,6 +24,7 @@ use crate::{
             commit::{Supported, WithReceipt},
             logging::muted,
             mysql_number,
+            pools::Pools,
             transaction::{Sessions, ended_early},
         },
     },
@@ -32,28 +33,70 @@ use crate::{
 /// The error of a server without XA transactions, such as a node of Galera.
 const NOT_SUPPORTED: u16 = 1235;
 
+/// The errors of `ALLOW_TEMPORARY` on a server without that setting, and for a user who may not change it.
+const UNKNOWN_VARIABLE: u16 = 1193;
+const RIGHT_MISSING: u16 = 1227;
+
+/// Since 8.0.29, MySQL refuses temporary tables in an XA transaction while this setting is on. Its other effects concern
+/// only prepared transactions.
+const ALLOW_TEMPORARY: &str =
+    "set @tower_idempotency_detach = @@session.xa_detach_on_prepare, session xa_detach_on_prepare = off";
+
+/// Undoes `ALLOW_TEMPORARY` once the transaction has ended.
+const RESTORE_DETACH: &str = "set session xa_detach_on_prepare = @tower_idempotency_detach";
+
+/// Whether a session of each pool has refused `ALLOW_TEMPORARY`.
+static REFUSES_SETTING: Pools<MySql, AtomicBool> = Pools::new();
+
+/// Begins and ends one transaction.
 struct OfPool {
     pool: MySqlPool,
     isolation: Option<&'static str>,
     /// The quoted ID of the transaction.
     xid: String,
     has_xa: AtomicBool,
+    /// Whether the transaction begins with `ALLOW_TEMPORARY`.
+    has_setting: AtomicBool,
 }
 
 impl Supported for MySql {
     fn sessions(pool: &MySqlPool, settings: SqlSettings) -> Arc<dyn WithReceipt<Self>> {
         let xid = format!("'tower-idempotency {}'", random_uuid());
-        Arc::new(OfPool { pool: pool.clone(), isolation: settings.isolation, xid, has_xa: true.into() })
+        let has_setting = AtomicBool::new(!REFUSES_SETTING.of(pool).load(Relaxed));
+        Arc::new(OfPool { pool: pool.clone(), isolation: settings.isolation, xid, has_xa: true.into(), has_setting })
+    }
+}
+
+impl OfPool {
+    async fn begin_xa(&self) -> Result<Transaction<'static, MySql>, Error> {
+        // A read-only server accepts `xa start`, so the pool would keep its connections to an old primary.
+        let (probe, start) = (format!("{START}; {ROLLBACK}; "), format!("xa start {}", self.xid));
+        if self.has_setting.load(Relaxed) {
+            match begin(&self.pool, self.isolation, &format!("{probe}{ALLOW_TEMPORARY}; "), &start).await {
+                Err(error) if matches!(mysql_number(&error), Some(UNKNOWN_VARIABLE | RIGHT_MISSING)) => {
+                    self.has_setting.store(false, Relaxed);
+                    REFUSES_SETTING.of(&self.pool).store(true, Relaxed);
+                }
+                begun => return begun,
+            }
+        }
+        begin(&self.pool, self.isolation, &probe, &start).await
+    }
+
+    /// Returns the statements that end the XA transaction with this one, and undo the setting for it.
+    fn end_xa(&self, ending: String) -> Vec<String> {
+        let restore = self.has_setting.load(Relaxed).then(|| RESTORE_DETACH.to_owned());
+        [format!("xa end {}", self.xid), ending].into_iter().chain(restore).collect()
     }
 }
 
 #[async_trait]
 impl Sessions<MySql> for OfPool {
     async fn begin(&self) -> Result<Transaction<'static, MySql>, Error> {
-        match begin(&self.pool, self.isolation, &format!("xa start {}", self.xid)).await {
+        match self.begin_xa().await {
             Err(error) if mysql_number(&error) == Some(NOT_SUPPORTED) => {
                 self.has_xa.store(false, Relaxed);
-                begin(&self.pool, self.isolation, START).await
+                begin(&self.pool, self.isolation, "", START).await
             }
             begun => begun,
         }
@@ -65,8 +108,8 @@ impl Sessions<MySql> for OfPool {
         }
         // The server has refused the driver's attempt to end the transaction, so only the driver shows it.
         let is_intact = transaction.is_in_transaction();
-        let (end, rollback) = (format!("xa end {}", self.xid), format!("xa rollback {}", self.xid));
-        undo(transaction, &format!("{end}; {rollback}"), &[&end, &rollback]).await?;
+        let statements = self.end_xa(format!("xa rollback {}", self.xid));
+        undo(transaction, &statements.join("; "), &statements).await?;
         if is_intact { Ok(()) } else { Err(ended_early()) }
     }
 }
@@ -76,9 +119,10 @@ impl WithReceipt<MySql> for OfPool {
     /// Takes one round trip if the receipt can be sent as text.
     async fn commit(&self, mut open: Transaction<'static, MySql>, receipt: ReceiptStatement) -> Result<(), Error> {
         let commit = match self.has_xa.load(Relaxed) {
-            true => format!("xa end {0}; xa commit {0} one phase; {ALLOW_WRITES}", self.xid),
-            false => format!("{COMMIT}; {ALLOW_WRITES}"),
+            true => self.end_xa(format!("xa commit {} one phase", self.xid)).join("; "),
+            false => COMMIT.to_owned(),
         };
+        let commit = format!("{commit}; {ALLOW_WRITES}");
         let committed = async {
             match receipt.around_parameter("?".len()) {
                 Some((start, rest)) => {

@@ -77,7 +77,7 @@ impl Sessions<MySql> for Table {
     }
 
     async fn begin(&self) -> Result<Transaction<'static, MySql>, Error> {
-        begin(&self.transaction_pool.application, self.isolation.map(Isolation::name), START).await
+        begin(&self.transaction_pool.application, self.isolation.map(Isolation::name), "", START).await
     }
 
     async fn undo(&self, transaction: Transaction<'static, MySql>) -> Result<(), Error> {
@@ -149,14 +149,15 @@ impl Transact<MySql> for Table {
     }
 }
 
-/// Begins a transaction with the statement `start`.
+/// Begins a transaction with the statement `start`. The statements `before` come first, each with its semicolon.
 pub(super) async fn begin(
     pool: &MySqlPool,
     isolation: Option<&str>,
+    before: &str,
     start: &str,
 ) -> Result<Transaction<'static, MySql>, Error> {
     let level = isolation.map(|level| format!("set transaction isolation level {level}; "));
-    let statements = format!("{}{start}; {SAVEPOINT}; {REFUSE_LATER_WRITES}", level.unwrap_or_default());
+    let statements = format!("{before}{}{start}; {SAVEPOINT}; {REFUSE_LATER_WRITES}", level.unwrap_or_default());
     let begin = || pool.begin_with(AssertSqlSafe(statements.clone()));
     for tries in 1..MAX_TRIES {
         match begin().await {
@@ -175,7 +176,7 @@ pub(super) async fn begin(
 pub(super) async fn undo(
     mut transaction: Transaction<'static, MySql>,
     rollback: &str,
-    clean_up: &[&str],
+    clean_up: &[String],
 ) -> Result<(), Error> {
     let Err(error) = send_ending::<MySql>(&mut transaction, &format!("{RELEASE}; {rollback}; {ALLOW_WRITES}")).await
     else {

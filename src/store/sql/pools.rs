@@ -1,0 +1,29 @@
+//! Remembers what is known about the pools of the application.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use sqlx::{Connection, Database, Pool};
+
+type Entry<DB, T> = (Weak<<<DB as Database>::Connection as Connection>::Options>, Arc<T>);
+
+/// A value for each pool. A pool of sqlx cannot carry data of ours, so the options of its connections identify it.
+pub(crate) struct Pools<DB: Database, T>(Mutex<Vec<Entry<DB, T>>>);
+
+impl<DB: Database, T: Default> Pools<DB, T> {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    /// Returns the value of this pool. It is new if the pool or its options are.
+    pub(crate) fn of(&self, pool: &Pool<DB>) -> Arc<T> {
+        let options = Arc::downgrade(&pool.connect_options());
+        let mut pools = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, value)) = pools.iter().find(|(other, _)| other.ptr_eq(&options)) {
+            return Arc::clone(value);
+        }
+        let value = Arc::default();
+        pools.retain(|(other, _)| other.strong_count() > 0);
+        pools.push((options, Arc::clone(&value)));
+        value
+    }
+}
