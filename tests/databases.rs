@@ -8,6 +8,7 @@ mod commits {
     mod errors;
     mod guard;
     mod mysql;
+    mod postgres;
 }
 
 /// Transactional mode on real databases.

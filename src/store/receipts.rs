@@ -19,6 +19,8 @@ pub struct ReceiptStatement {
     pub parameter: String,
     /// Only the stores of this crate have them.
     pub(crate) settings: Option<SqlSettings>,
+    /// On PostgreSQL, the quoted name of the table of receipts, with its schema.
+    pub(crate) table: Option<String>,
 }
 
 /// What a transaction with a receipt has to know about the store.
@@ -35,7 +37,7 @@ pub(crate) struct SqlSettings {
 impl ReceiptStatement {
     /// Creates a statement, for [`Store::receipt_statement`](super::Store::receipt_statement).
     pub fn new(sql: String, parameter: String) -> Self {
-        Self { sql, parameter, settings: None }
+        Self { sql, parameter, settings: None, table: None }
     }
 
     /// Returns a statement that every database refuses.

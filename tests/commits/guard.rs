@@ -42,7 +42,7 @@ fn batch(refused: usize, failing: usize) -> Vec<Do> {
 
 #[tokio::test]
 async fn savepoints_of_which_sqlx_loses_count_commit_all_or_nothing() {
-    for shop in Shop::each().await {
+    for shop in Shop::each_guard().await {
         for (refused, failing) in (0..=4).flat_map(|refused| (0..=4).map(move |failing| (refused, failing))) {
             let rows = rows_of(&shop, batch(refused, failing)).await;
             // Only PostgreSQL aborts a transaction after a statement.
@@ -53,6 +53,20 @@ async fn savepoints_of_which_sqlx_loses_count_commit_all_or_nothing() {
         rows_of(&shop, vec![Insert("debit"), Try(vec![Nested(vec![CancelBegin])]), Try(vec![Insert("payout")])]).await;
         rows_of(&shop, vec![Insert("debit"), CancelBegin, Try(vec![sql("select 1")]), Try(vec![Insert("payout")])])
             .await;
+    }
+}
+
+#[tokio::test]
+async fn with_one_snapshot_any_number_of_dropped_begins_commits_all_or_nothing() {
+    let shop = Shop::postgres_at("repeatable read").await;
+    let lose = [CancelBegin, Try(vec![sql("select 1")]), Try(vec![sql("select 1")]), Try(vec![Insert("payout")])];
+    for drops in 1..=4 {
+        let lost = Nested(vec![lose.to_vec(); drops].concat());
+        for nested in [lost.clone(), Nested(vec![lost])] {
+            // The server may reply before a `begin` is dropped, and then nothing is lost.
+            let rows = rows_of(&shop, vec![Insert("debit"), Try(vec![nested])]).await;
+            assert!(rows.is_empty() || rows.len() == 1 + drops, "{rows:?}");
+        }
     }
 }
 
@@ -73,7 +87,7 @@ async fn the_closure_cannot_end_its_transaction() {
 
 #[tokio::test]
 async fn a_refusal_after_the_transaction_was_lost_is_not_remembered() {
-    for shop in Shop::each().await {
+    for shop in Shop::each_guard().await {
         let lose = match shop.kind() {
             Kind::MySql => "kill connection_id()",
             Kind::Postgres | Kind::Sqlite => "rollback",
@@ -143,7 +157,7 @@ async fn resumable_work_calls_no_step_within_its_other_transactions_either() {
 
 #[tokio::test]
 async fn a_run_that_has_lost_its_key_neither_commits_nor_refuses() {
-    for shop in Shop::each().await {
+    for shop in Shop::each_guard().await {
         for (key, ending) in [("commits", Insert("payout")), ("refuses", Refuse)] {
             let handler = async move |shop: Shop, attempt: Attempt| {
                 take_over_id(&shop.store, &id(key)).await;
@@ -156,7 +170,7 @@ async fn a_run_that_has_lost_its_key_neither_commits_nor_refuses() {
 
 #[tokio::test]
 async fn a_dropped_call_rolls_back_and_restores_its_connection() {
-    for shop in Shop::each().await {
+    for shop in Shop::each_guard().await {
         let handler = async |shop: Shop, attempt: Attempt| {
             // Each round lets the call come further.
             for polls in 0..50 {

@@ -8,7 +8,7 @@ use http::{Extensions, Request, StatusCode};
 use sqlx::{AssertSqlSafe, Encode, Executor, IntoArguments, MySql, Pool, Postgres, Type, pool::PoolOptions};
 use tower::ServiceExt;
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, MySqlStore, PostgresStore, Receipt, RedisStore, Store, store::Committed,
+    Attempt, IdempotencyLayer, Isolation, MySqlStore, PostgresStore, Receipt, RedisStore, Store, store::Committed,
 };
 
 use crate::support::{
@@ -48,6 +48,24 @@ async fn on_postgres_a_response_above_8_kib_takes_one_more() {
     pool.store().migrate().await.unwrap();
     assert_eq!(transactional_with_response(&proxy, &pool, 7 << 10).await, 4);
     assert_eq!(transactional_with_response(&proxy, &pool, 9 << 10).await, 5);
+}
+
+#[tokio::test]
+async fn on_postgres_a_commit_above_read_committed_takes_two_more() {
+    let database = Server::<Postgres>::shared().database().await;
+    let (proxy, pool) = behind_proxy(&database, Postgres::USER).await;
+    let store = PostgresStore::new(pool.clone());
+    store.migrate_receipts().await.unwrap();
+    let mut counts = Vec::new();
+    for store in [store.clone(), store.isolation(Isolation::RepeatableRead)] {
+        let pool = pool.clone();
+        let handler = async move |attempt: Attempt| {
+            attempt.commit("charge", &pool, async |tx| tx.execute("select 1").await.map(drop)).await.unwrap();
+        };
+        let app = Router::new().route("/", post(handler)).layer(patient(IdempotencyLayer::new(store)));
+        counts.push(count(&proxy, async |key| send(&app, "/", key, 200).await).await);
+    }
+    assert_eq!(counts, [5, 7]);
 }
 
 #[tokio::test]
@@ -169,7 +187,13 @@ where
 
 /// Leaves out what sqlx sends when a connection leaves its pool or comes back.
 async fn count(proxy: &Proxy, request: impl AsyncFn(&str)) -> usize {
-    let of_pool: [&[u8]; 4] = [b"S\0\0\0\x04", b"Q\0\0\0\x0dROLLBACK", b"\x01\0\0\0\x0e", b"\x09\0\0\0\x03ROLLBACK"];
+    let of_pool: [&[u8]; 5] = [
+        b"S\0\0\0\x04",
+        b"Q\0\0\0\x2cROLLBACK TO SAVEPOINT _sqlx_savepoint_1",
+        b"Q\0\0\0\x0dROLLBACK",
+        b"\x01\0\0\0\x0e",
+        b"\x09\0\0\0\x03ROLLBACK",
+    ];
     fewest(proxy, |sent| !of_pool.iter().any(|start| sent.starts_with(start)), request).await
 }
 

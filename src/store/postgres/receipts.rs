@@ -67,7 +67,8 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
         );
         let [scope, key] = [&*scope, key].map(|text| hex(text.as_bytes()));
         let parameter = json!([scope, key, token.as_uuid().to_string(), name_hash, hex(receipt.as_encoded())]);
-        self.statement(&start, &rest, parameter.to_string())
+        let table = self.dialect.resolved.initialized().then_some(receipts);
+        ReceiptStatement { table, ..self.statement(&start, &rest, parameter.to_string()) }
     }
 
     pub(super) fn receipts_name(&self) -> String {

@@ -1,11 +1,12 @@
 //! The SQL statements: the parts that they share, and how they are put together for a table.
 //!
-//! The statements themselves are in [`records`] and [`handlers`], each with the invariant that it keeps.
+//! The statements themselves are in [`records`], [`handlers`] and [`commits`], each with the invariant that it keeps.
 
 use std::sync::Arc;
 
 use crate::store::{Token, sql::rows::is_late};
 
+pub(super) mod commits;
 pub(super) mod handlers;
 mod records;
 

@@ -147,8 +147,8 @@ impl Sessions<Postgres> for Table {
         self.transaction_pool.application.begin_with(AssertSqlSafe(format!("{keep_role}{begin}; {MARK_RUN}"))).await
     }
 
-    async fn undo(&self, transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
-        undo(transaction, self.restore_writes()).await
+    async fn undo(&self, mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
+        undo(&mut transaction, self.restore_writes()).await
     }
 }
 
@@ -230,12 +230,12 @@ pub(super) fn begin(isolation: Option<&str>, restore: Option<&str>) -> String {
 
 /// Takes one round trip. An empty transaction stays open, and the driver ends it. If the session has become read-only,
 /// this ends it, because the pool would otherwise hand it to the next handler.
-pub(super) async fn undo(mut transaction: Transaction<'static, Postgres>, restore: Option<&str>) -> Result<(), Error> {
+pub(super) async fn undo(transaction: &mut PgConnection, restore: Option<&str>) -> Result<(), Error> {
     let restore = restore.unwrap_or_default();
     let mut error = ended_early();
     if transaction.is_in_transaction() {
         let undo = format!("rollback and chain; {restore} commit and chain; {TERMINATE} {IF_READ_ONLY}");
-        match send_ending::<Postgres>(&mut transaction, &undo).await {
+        match send_ending::<Postgres>(transaction, &undo).await {
             Ok(()) => return Ok(()),
             Err(failed) if code(&failed).as_deref() == Some(NO_TRANSACTION) => {}
             Err(failed) => error = failed,
@@ -243,7 +243,7 @@ pub(super) async fn undo(mut transaction: Transaction<'static, Postgres>, restor
     }
     // If this fails, the connection is broken, and the pool closes it.
     let undo = format!("rollback; {restore} {TERMINATE} {IF_READ_ONLY}");
-    let _ = send_ending::<Postgres>(&mut transaction, &undo).await;
+    let _ = send_ending::<Postgres>(transaction, &undo).await;
     Err(error)
 }
 

@@ -22,7 +22,7 @@ pub(crate) trait Supported: Database {
     fn sessions(pool: &Pool<Self>, settings: SqlSettings) -> Arc<dyn WithReceipt<Self>>;
 }
 
-/// What each database implements for a transaction with a receipt. Its `begin` also makes every other commit fail.
+/// What each database implements for a transaction with a receipt. Its `begin` also keeps sqlx from committing.
 #[async_trait]
 pub(crate) trait WithReceipt<DB: Database>: Sessions<DB> {
     /// Adds the receipt if this is still the transaction that was begun, and commits, or else rolls back. Restores the

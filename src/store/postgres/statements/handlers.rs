@@ -53,15 +53,6 @@ where pid = pg_backend_pid() and locktype = 'relation' and mode not in ('AccessS
 /// is committed, so it outlasts a rollback. The chained transaction is like the first one, so it can write.
 pub(crate) const REFUSE_LATER_WRITES: &str = "set default_transaction_read_only = on; commit and chain";
 
-/// Makes a commit fail, such as one that sqlx sends after it has lost count of its savepoints. A cursor `with hold` is read
-/// to its end by the commit, and this one raises an error. It takes a snapshot, so it suits no transaction whose handler
-/// may still choose the isolation level.
-pub(crate) const REFUSE_COMMIT: &str = "declare tower_idempotency no scroll cursor with hold for select \
-    ('tower-idempotency: only `Attempt::commit` may commit this transaction' || left(pg_backend_pid()::text, 0))::int4";
-
-/// Undoes `REFUSE_COMMIT`. Fails unless this is the transaction that was begun.
-pub(crate) const ALLOW_COMMIT: &str = "close tower_idempotency";
-
 /// These undo `REFUSE_LATER_WRITES` once they are committed.
 pub(crate) const RESET_WRITES: &str = "reset default_transaction_read_only;";
 pub(crate) const ALLOW_WRITES: &str = "set default_transaction_read_only = off;";

@@ -1,0 +1,77 @@
+//! The statements that guard the transaction of `Attempt::commit`, and choose the role for its receipt.
+
+use super::handlers::OPEN;
+use crate::store::postgres::function::quoted;
+
+/// Makes a commit fail, such as one that sqlx sends after it has lost count of its savepoints. A cursor `with hold` is read
+/// to its end by the commit, and this one raises an error. It takes a snapshot, so it suits only read committed.
+pub(crate) const REFUSE_COMMIT: &str = "declare tower_idempotency no scroll cursor with hold for select \
+    ('tower-idempotency: only `Attempt::commit` may commit this transaction' || left(pg_backend_pid()::text, 0))::int4";
+
+/// Undoes `REFUSE_COMMIT`. Fails unless this is the transaction that was begun.
+pub(crate) const ALLOW_COMMIT: &str = "close tower_idempotency";
+
+/// A part of the error of [`unless_snapshot`].
+pub(crate) const KEEPS_SNAPSHOT: &str = "tower-idempotency: the isolation level has changed, so this begins again";
+
+/// A part of the error of [`unless_ended`].
+pub(crate) const ENDED: &str = "tower-idempotency: the transaction has ended";
+
+/// Returns the isolation level. Unlike a query, this takes no snapshot.
+pub(crate) const SHOW_LEVEL: &str = "show transaction_isolation";
+
+/// A setting of the session that gets the ID of a transaction. After a rollback, it has that ID only if the transaction had
+/// committed before.
+pub(crate) const COMMITTED: &str = "tower_idempotency.committed";
+
+/// Remembers the user and the role that the session has before the closure runs. This outlasts a `commit and chain`.
+pub(crate) const KEEP_FIRST_ROLE: &str = "select set_config('tower_idempotency.first_user', session_user, false), \
+    set_config('tower_idempotency.first_role', current_setting('role'), false)";
+
+/// Remembers those that the closure has left.
+const KEEP_LAST_ROLE: &str = "set_config('tower_idempotency.last_user', session_user, true), \
+    set_config('tower_idempotency.last_role', current_setting('role'), true)";
+
+/// Returns a statement that fails if the transaction keeps its first snapshot.
+pub(crate) fn unless_snapshot() -> String {
+    fail_unless("current_setting('transaction_isolation') not in ('repeatable read', 'serializable')", KEEPS_SNAPSHOT)
+}
+
+/// Returns a statement that fails unless the marked transaction is open.
+pub(crate) fn unless_ended() -> String {
+    fail_unless(OPEN, ENDED)
+}
+
+/// Returns the statement that precedes a receipt. It takes the first role, because one for row-level security may not have
+/// access to the store's tables. If the first role may not insert into this table of receipts, the closure's role stays.
+pub(crate) fn take_first_role(receipts: &str) -> String {
+    let (receipts, first, last) = (quoted(receipts), take("first"), take("last"));
+    // Without the right to use the schema, the question about the table would be an error.
+    format!(
+        "select {KEEP_LAST_ROLE}, {first}, case \
+         when not has_schema_privilege((parse_ident({receipts}))[1], 'usage') then concat({last}) \
+         when not has_any_column_privilege({receipts}, 'insert') then concat({last}) end"
+    )
+}
+
+/// Returns the statement that follows the receipt. The commit runs deferred triggers, which need the closure's role.
+pub(crate) fn take_last_role() -> String {
+    format!("select {}", take("last"))
+}
+
+/// Returns two expressions that take a remembered user and role until the transaction ends. The user comes first, because
+/// a change of it resets the role. After `reset all`, nothing is remembered, and nothing changes.
+fn take(which: &str) -> String {
+    let take = |setting: &str, name: &str| {
+        let kept = format!("current_setting('tower_idempotency.{which}_{name}', true)");
+        format!(
+            "case when {kept} not in ('', current_setting('{setting}')) then set_config('{setting}', {kept}, true) end"
+        )
+    };
+    format!("{}, {}", take("session_authorization", "user"), take("role", "role"))
+}
+
+/// A cast that fails is how plain SQL raises an error.
+fn fail_unless(condition: &str, message: &str) -> String {
+    format!("select (case when {condition} then '1' else '{message}' end)::int4")
+}
