@@ -309,7 +309,7 @@ impl PostgresStore {
     /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
     /// in a transaction that it rolls back. Call it when your application starts, to get a clear error early.
     ///
-    /// It logs a warning if the store cannot use TLS to a server that is not local.
+    /// It logs a warning if the store cannot use TLS to a server that is not local, or if the database uses Citus.
     ///
     /// # Errors
     ///
@@ -326,6 +326,7 @@ impl PostgresStore {
         self.body.table.check().await?;
         self.body.table.check_foreign_keys().await?;
         self.body.table.check_receipts_logged().await?;
+        self.body.table.warn_of_citus().await?;
         self.body.table.connections.warn_of_plain_text().await;
         try_reading(self).await
     }

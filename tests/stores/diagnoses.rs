@@ -66,6 +66,21 @@ async fn check_warns_of_galera_and_of_a_server_that_is_not_supported() {
 }
 
 #[tokio::test]
+async fn check_warns_of_citus() {
+    let ((log, _guard), database) = (Log::start(), postgres::Server::shared().database().await);
+    let store = database.application_pool(1).await.store();
+    store.migrate_receipts().await.unwrap();
+    store.check().await.unwrap();
+    assert_eq!(log.lines(&["WARN", "Citus"]), [""; 0]);
+    // Citus is not installed, so another extension takes its name.
+    database.pool(1).await.run("update pg_extension set extname = 'citus' where extname = 'plpgsql'").await;
+    for _ in 0..2 {
+        store.check().await.unwrap();
+    }
+    assert_eq!(log.lines(&["WARN", "Citus", "not supported for commits"]).len(), 1);
+}
+
+#[tokio::test]
 async fn a_store_that_gets_no_connection_says_why() {
     // The port stays reserved, and nothing listens on it.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();

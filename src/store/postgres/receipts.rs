@@ -32,6 +32,13 @@ const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replic
 
 const NO_FOREIGN_KEYS: &str = "receipts need foreign keys, which session_replication_role = replica turns off";
 
+const FIND_CITUS: &str = "select extname::text from pg_extension where extname = 'citus'";
+
+/// If a transaction has written to one worker only, Citus commits there first, and then on the coordinator. That
+/// second commit, which has the receipt, can fail.
+const CITUS: &str = "the database uses Citus, which is not supported for commits and transactional mode. It can commit \
+    your writes on a worker and then fail to commit their receipt or response, so a retry may repeat them";
+
 impl Table {
     /// Returns the statement that inserts a receipt. If the run does not own the record, the cast fails, which is how
     /// plain SQL raises an error. The expiry is compared with the start of the transaction, because its snapshot may
@@ -106,6 +113,13 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
             Some(row) if row.number(2)? == Some(1) => Err(StoreError::unavailable(NO_FOREIGN_KEYS)),
             _ => Ok(()),
         }
+    }
+
+    pub(super) async fn warn_of_citus(&self) -> Result<(), StoreError> {
+        if self.ask(FIND_CITUS).await?.is_some() {
+            self.connections.warn_once(CITUS);
+        }
+        Ok(())
     }
 
     async fn describe_receipts(&self) -> Result<Option<PgRow>, StoreError> {

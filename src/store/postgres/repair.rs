@@ -200,7 +200,7 @@ impl Table {
     }
 
     /// Returns the first column of the first row.
-    async fn ask(&self, query: &str) -> Result<Option<String>, StoreError> {
+    pub(super) async fn ask(&self, query: &str) -> Result<Option<String>, StoreError> {
         let mut session = self.acquire().await?;
         let rows =
             timeout(MAINTENANCE_TIMEOUT, self.send(&mut session, query)).await.map_err(|_| session.time_out())??;
