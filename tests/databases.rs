@@ -4,6 +4,7 @@
 mod commits {
     mod app;
 
+    mod differences;
     mod endings;
     mod errors;
     mod guard;

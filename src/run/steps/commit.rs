@@ -55,7 +55,8 @@ impl Attempt {
     /// [`commit_once`](Self::commit_once). Names and results follow the rules for [steps](Self::step).
     ///
     /// Nothing commits if the server or the driver ends the transaction early, as after a deadlock, even if `work`
-    /// ignores that error. Savepoints work as usual, and a `commit` statement of your own fails.
+    /// ignores that error. Savepoints work as usual, but do not send a `commit` statement of your own. The
+    /// [guide](crate::guide::receipts) lists what differs from an ordinary transaction.
     ///
     /// # Errors
     ///
