@@ -94,11 +94,12 @@ fn rules(setters: &[Setter]) -> BTreeMap<String, String> {
 
 #[test]
 fn each_set_up_and_preset_changes_these_rules_and_no_other() {
-    let recommended = "wait: Some(35s); max_waiters: Some(1000); tracks_half_done: true; expects_durable_store: true; \
+    let recommended = "wait: Some(35s); max_waiters: Some(1000); mode: Tracked; expects_durable_store: true; \
         purges: true; searches: true; needs_scope: true; fingerprint: Meaning,; resumes_after_failure: true; \
         allows_corrections: true; stores_service_errors: true; warns_of_risks: true";
-    let resumable = "is_resumable: true; run_timeout: Some(1800s); refuses_old_steps: true";
-    let recover = "recovered: [Kind; tracks_half_done: true; searches: true; searches_unused: true; \
+    let resumable =
+        "is_resumable: true; mode: Resumable; enforces_shape: true; run_timeout: Some(1800s); refuses_old_steps: true";
+    let recover = "recovered: [Kind; mode: Tracked; searches: true; searches_unused: true; \
         refuses_old_steps: true";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
         retention: 3024000s; wait: Some(10s); request_limit: 2097152; deliveries: Some(; final_statuses: Only2xx; \

@@ -224,9 +224,9 @@ async fn a_lock_and_a_tenant_in_the_shared_function_hold_for_a_recovery() {
         let is_paid = TENANT.scope(tenant, attempt.step("payout", payout)).await?;
         if is_paid { CREATED } else { Ok(StatusCode::PAYMENT_REQUIRED) }
     };
-    let layer = in_memory().recover_from("payout", fulfil.clone());
+    let layer = in_memory().recover_from("order", fulfil.clone());
     let handler = async move |attempt: Attempt| {
-        let tenant = attempt.decide("payout", async || Ok("anna".to_owned())).await?;
+        let tenant = attempt.decide("order", async || Ok("anna".to_owned())).await?;
         fulfil(attempt, tenant).await
     };
     let app = Router::new().route("/", post(handler)).route_layer(layer);
