@@ -1,18 +1,24 @@
 //! The world of a shop, and the books of its gateway, by which each sale is judged.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
-    client::{Front, Setup},
     handler::Failure,
     ledger::{Entries, Ledger},
-    sale::Order,
+    limits::Limit,
+    sale::{Booking, Order},
+    setup::{Front, Setup},
 };
 
 pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
 
 /// How long the gateway remembers a key.
 const MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(super) const LOST: u64 = 15;
 
 /// What every test has to see happen to sales.
 pub(super) const EVENTS: [&str; 14] = [
@@ -60,8 +66,9 @@ pub(crate) struct Books {
     /// Whether a client was told of a success, or of a final refusal.
     pub(crate) was_sold: bool,
     pub(crate) was_refused: bool,
-    /// Whether the engine has logged a warning that names a step.
-    pub(super) has_warning: bool,
+    /// The steps that warnings of the engine have named, although a response was stored or a step began.
+    pub(super) warned_of: BTreeSet<String>,
+    pub(super) has_old_step: bool,
     /// Whether the key is still half done at the end.
     pub(super) is_half_done: bool,
 }
@@ -123,8 +130,8 @@ impl Ledger {
         self.lock().books.now += time;
     }
 
-    pub(super) fn call_gateway(&self, key: String, request: Request) -> Reply {
-        let luck = self.roll("gateway", 16);
+    /// With a `luck` of [`LOST`], the request does not arrive.
+    pub(super) fn call_gateway(&self, key: String, request: Request, luck: u64) -> Reply {
         let mut entries = self.lock();
         let (what, reply) = entries.books.call(key, request, luck);
         entries.has_effect |= !entries.books.charges.is_empty();
@@ -148,7 +155,7 @@ impl Books {
     fn call(&mut self, key: String, request: Request, luck: u64) -> (&'static str, Reply) {
         let now = self.now;
         match self.keys.get(&key) {
-            _ if luck == 15 => return ("the request is lost", Err(())),
+            _ if luck == LOST => return ("the request is lost", Err(())),
             Some(kept) if now - kept.since >= MEMORY => {}
             Some(kept) if kept.request != request => return ("the gateway refuses other parameters", Err(())),
             Some(kept) if kept.reply.is_err() => return ("the gateway repeats its 500", Err(())),
@@ -201,40 +208,58 @@ impl Entries {
             books.charges
         ));
         self.books.is_half_done = is_half_done;
-        // Without `recover`, a retry may repeat a step at any time.
-        let is_late_repeat = books.is_late() && setup.recovery.is_none();
-        // A handler may state that its error is final, and the result of a `Once` does not show that it is one.
-        let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
-            run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
-        });
-        // A retry may leave out an item, or debit the wallet behind our back, before its response is stored and logged.
-        let is_still_open = sale.is_ambiguous() && sale.has_wallet && is_half_done && !setup.program.is_resumable;
-        // A recovery may leave out a finished step before one that it has called, so it may choose the wallet anew.
-        let chooses_again = self.has_recovery && sale.has_wallet && sale.order != Order::Decided;
-        let is_excused = chooses_again || sale.is_ambiguous() || is_late_repeat || is_stated;
-        if books.has_warning && is_excused && !setup.program.is_resumable {
-            return;
-        }
         let uses = |(charge, refunds)| refunds + bookings.iter().filter(|row| **row == booking(Some(charge))).count();
         let uses: Vec<usize> = books.charges.iter().enumerate().map(uses).collect();
         let payments = books.standing() + bookings.iter().filter(|row| **row == booking(None)).count();
-        let rules = [
-            (payments <= 1 + usize::from(is_still_open), "a customer never pays twice"),
-            (bookings.len() <= 1, "an order is booked once"),
-            (uses.iter().all(|uses| *uses <= 1), "a charge is booked or refunded once"),
-            (is_half_done || !uses.contains(&0), "each charge is booked, refunded or reported as half done"),
-            (!books.was_sold || bookings.len() == 1, "a client who is told of a success has a booking"),
-            (!books.was_refused || payments == 0, "a client who is told of a refusal has not paid"),
-        ];
-        for (holds, promise) in rules {
-            self.require(holds, promise);
-        }
+        let limits = self.limits_of_plain_mode(setup);
+        // A retry may debit the wallet behind our back, before its response is stored and logged.
+        let is_still_open = sale.is_ambiguous() && sale.has_wallet && is_half_done && !setup.program.is_resumable;
+        let not_yet_logged = (Limit::SuccessOverStep, is_still_open && payments == 2);
+        let [over_step, _, late_repeat, anew] = limits;
+        self.require_unless(
+            payments <= 1,
+            "a customer never pays twice",
+            &[over_step, late_repeat, anew, not_yet_logged],
+        );
+        self.require(bookings.len() <= 1, "an order is booked once");
+        let is_bare = (over_step.0, over_step.1 && sale.booking == Booking::Bare);
+        self.require_unless(
+            uses.iter().all(|uses| *uses <= 1),
+            "a charge is booked or refunded once",
+            &[is_bare, late_repeat],
+        );
+        let is_accounted_for = is_half_done || !uses.contains(&0);
+        self.require_unless(is_accounted_for, "each charge is booked, refunded or reported as half done", &limits);
+        self.require(!books.was_sold || bookings.len() == 1, "a client who is told of a success has a booking");
+        let is_unpaid = !books.was_refused || payments == 0;
+        self.require_unless(is_unpaid, "a client who is told of a refusal has not paid", &limits[1..]);
+    }
+
+    /// Returns the limits under which a charge can be left over, and whether each applies. None does without its
+    /// warning.
+    fn limits_of_plain_mode(&self, setup: &Setup) -> [(Limit, bool); 4] {
+        let sale = setup.program.sale().unwrap();
+        let is_payment = |step: &String| ["charge", "pay", "refund", "book"].contains(&step.trim_start_matches("new "));
+        let is_logged = !self.is_resumable && self.books.warned_of.iter().any(is_payment);
+        let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
+            run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
+        });
+        // A warning is not repeated within a minute, so it may name another old step of this key.
+        let is_late_repeat = self.books.is_late() && setup.recovery.is_none() && self.books.has_old_step;
+        let chooses_anew = self.has_recovery && sale.has_wallet && sale.order != Order::Decided;
+        [
+            (Limit::SuccessOverStep, is_logged && sale.is_ambiguous()),
+            (Limit::StatedOverStep, is_logged && is_stated),
+            (Limit::LateRepeat, !self.is_resumable && is_late_repeat),
+            (Limit::RecoveryChoosesAnew, is_logged && chooses_anew),
+        ]
     }
 
     /// Judges the order that a customer has placed after a refusal.
-    pub(crate) fn close_second_order(&mut self, second: &Self) {
-        let is_paid_once = second.books.was_sold && second.books.standing() == 1 && self.bookings().is_empty();
-        let is_excused = self.books.has_warning && !self.is_resumable;
-        self.require(is_paid_once || is_excused, "a client who orders again after a refusal pays once");
+    pub(crate) fn close_second_order(&mut self, second: &Self, setup: &Setup) {
+        self.require(second.books.was_sold, "a client who orders again after a refusal gets a ticket");
+        let is_paid_once = second.books.standing() == 1 && self.bookings().is_empty();
+        let limits = self.limits_of_plain_mode(setup);
+        self.require_unless(is_paid_once, "a client who orders again after a refusal pays once", &limits[1..]);
     }
 }

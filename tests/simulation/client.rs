@@ -1,15 +1,17 @@
 //! Puts a generated handler behind the layer or `Once`, and calls it as a client does.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use bytes::Bytes;
-use fastrand::Rng;
+use axum::body::Body;
 use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_idempotency::{
-    Attempt, IdempotencyKey, IdempotencyLayer, OnAbandoned, Once, OnceError, Outcome, Rejection, Scope,
+    Attempt, IdempotencyKey, IdempotencyLayer, OnAbandoned, Once, OnceError, Outcome, Rejection, Scope, Verdict,
     store::{RecordId, State, StoredStep, TransactionalStore},
 };
 
@@ -17,30 +19,12 @@ use super::{
     books::HOUR,
     handler::{Failure, Run},
     ledger::Ledger,
-    program::{Program, Shape},
-    recovery::{RECOVER_AFTER, Recovery, fulfil, recover},
-    sale::{Booking, Order},
+    limits::Limit,
+    network::pause,
+    recovery::{RECOVER_AFTER, fulfil, recover},
+    setup::{Front, LOCKED, MEANT, Protocol, Setup},
     world::World,
 };
-
-#[derive(Debug, Clone)]
-pub(crate) struct Setup {
-    pub(crate) key: String,
-    pub(crate) front: Front,
-    pub(super) waits: bool,
-    pub(super) policy: OnAbandoned,
-    pub(crate) recovery: Option<Recovery>,
-    /// The status that the application's error type gives to a failure of the engine.
-    catch_all: u16,
-    pub(crate) program: Arc<Program>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Front {
-    Layer,
-    RecommendedLayer,
-    Once,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
@@ -58,76 +42,8 @@ pub(crate) struct Instance {
     setup: Arc<Setup>,
     world: Arc<dyn World>,
     pub(crate) layer: IdempotencyLayer<Arc<dyn TransactionalStore>>,
+    outer: IdempotencyLayer<Arc<dyn TransactionalStore>>,
     once: Once,
-}
-
-impl Setup {
-    pub(crate) fn generate(seed: u64, shape: Shape) -> Self {
-        let mut rng = Rng::with_seed(seed).fork();
-        Self {
-            key: format!("k{seed}"),
-            front: [Front::Layer, Front::RecommendedLayer, Front::Once][rng.usize(..3)],
-            waits: false,
-            policy: OnAbandoned::Rerun,
-            recovery: None,
-            catch_all: if rng.bool() { 500 } else { 410 },
-            program: Arc::new(Program::generate(&mut rng, shape)),
-        }
-    }
-
-    /// Sets the recovery function. A shop needs a saved order for that, and is `recommended` if it has none.
-    pub(crate) fn recovering(mut self, recovery: Option<Recovery>) -> Self {
-        self.recovery = recovery.filter(|_| self.program.sale().is_none_or(|sale| sale.order != Order::Unsaved));
-        if self.program.is_resumable {
-            self.recovery = self.recovery.map(|_| Recovery::Finish);
-        }
-        if self.program.sale().is_some() && self.recovery.is_none() && self.front == Front::Layer {
-            self.front = Front::RecommendedLayer;
-        }
-        self
-    }
-
-    fn is_recommended(&self) -> bool {
-        self.program.is_resumable
-            || self.front == Front::RecommendedLayer
-            || self.front == Front::Once && self.program.sale().is_some()
-    }
-
-    /// Returns the response of a resumable handler, which states no outcome.
-    fn respond(&self, run: usize, result: Result<(), Failure>) -> Response<Full<Bytes>> {
-        let status = match result {
-            Ok(()) => 200,
-            Err(Failure::NothingDone) => 503,
-            Err(Failure::Interrupted) => 504,
-            Err(Failure::Declined) => 410,
-            Err(Failure::DeclinedAndDone) => 402,
-            Err(Failure::Refused(status)) => status,
-            Err(Failure::Ours) => self.catch_all,
-            Err(Failure::Unexpected | Failure::Error | Failure::Panic) => 500,
-        };
-        Response::builder().status(status).body(run.to_string().into()).unwrap()
-    }
-
-    /// Returns whether a begun step is a debt.
-    pub(super) fn keeps_debts(&self) -> bool {
-        self.is_recommended() || self.recovery.is_some()
-    }
-
-    /// Returns whether a shop has to say itself that its 500 is an interruption.
-    fn needs_mark(&self) -> bool {
-        self.program.sale().is_some_and(|sale| self.front == Front::Layer || sale.booking == Booking::Bare)
-    }
-}
-
-impl fmt::Display for Setup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { front, waits, policy, recovery, catch_all, program, .. } = self;
-        let mode = if program.has_transaction { "transactional " } else { "" };
-        let mode = if program.is_resumable { "resumable " } else { mode };
-        writeln!(f, "{mode}{front:?}, {policy:?}, waits: {waits}, a failure of the engine becomes {catch_all}")?;
-        recovery.iter().try_for_each(|recovery| writeln!(f, "its recovery: {recovery:?}"))?;
-        program.fmt(f)
-    }
 }
 
 impl Instance {
@@ -147,20 +63,29 @@ impl Instance {
         if setup.waits {
             layer = layer.wait(Duration::from_secs(2));
         }
+        layer = match setup.protocol {
+            Protocol::Http => layer,
+            Protocol::OutcomeFunction => {
+                layer.outcome(|head| if head.status == LOCKED { Outcome::Interrupted } else { Outcome::of(head) })
+            }
+            Protocol::Grpc => layer.grpc(),
+        };
         let (lease, store_timeout) = world.limits();
-        layer = layer.lease(lease).store_timeout(store_timeout).on_abandoned(setup.policy.clone());
+        let policy = if let OnAbandoned::Ask(_) = setup.policy { ask(world.ledger()) } else { setup.policy.clone() };
+        layer = layer.lease(lease).store_timeout(store_timeout).on_abandoned(policy);
+        let outer = IdempotencyLayer::new(world.store()).lease(lease).store_timeout(store_timeout);
         let mut once = Once::from(layer.clone());
         let (own_setup, own_world) = (Arc::clone(&setup), Arc::clone(&world));
         let function = move |attempt| recover(Arc::clone(&own_setup), Arc::clone(&own_world), attempt);
         let (own_setup, own_world) = (Arc::clone(&setup), Arc::clone(&world));
-        let finish = move |attempt, terms| fulfil(own_setup, own_world, attempt, terms);
+        let finish = move |attempt, saved| fulfil(own_setup, own_world, attempt, saved);
         // On a database, the histories share a table, so each needs its own name for the decision.
         let (has_decision, order) = (setup.program.is_resumable && setup.program.sale().is_some(), &setup.key);
         match (setup.recovery, setup.front) {
             (None, _) => {}
             (Some(_), Front::Once) if has_decision => {
-                once = once.recover_after(RECOVER_AFTER).recover_from(order, move |attempt, terms| {
-                    finish(attempt, terms).map(|(run, result)| match result {
+                once = once.recover_after(RECOVER_AFTER).recover_from(order, move |attempt, saved| {
+                    finish(attempt, saved).map(|(run, result)| match result {
                         Ok(()) | Err(Failure::DeclinedAndDone) => Ok(run),
                         Err(failure) => Err(format!("{failure:?}")),
                     })
@@ -168,8 +93,8 @@ impl Instance {
             }
             (Some(_), _) if has_decision => {
                 let setup = Arc::clone(&setup);
-                layer = layer.recover_after(RECOVER_AFTER).recover_from(order, move |attempt, terms| {
-                    finish(attempt, terms).map(move |(run, result)| setup.respond(run, result))
+                layer = layer.recover_after(RECOVER_AFTER).recover_from(order, move |attempt, saved| {
+                    finish(attempt, saved).map(move |(run, result)| setup.respond(run, result))
                 });
             }
             (Some(_), Front::Once) => once = once.recover_after(RECOVER_AFTER).recover(&setup.key, function),
@@ -184,13 +109,20 @@ impl Instance {
                     .recover(&setup.key, move |attempt| function(attempt).map_ok(respond));
             }
         }
-        Self { setup, world, layer, once }
+        Self { setup, world, layer, outer, once }
     }
 
     /// Sends the request or delivers the message. The panic of a handler continues here.
     pub(crate) async fn call(self) -> Answer {
-        self.world.ledger().occurs(format!("{:?}", self.setup.front));
-        if self.setup.front == Front::Once { self.message().await } else { self.request().await }
+        let (setup, ledger, run) = (Arc::clone(&self.setup), self.world.ledger().clone(), Arc::new(OnceLock::new()));
+        ledger.occurs(format!("{:?}", setup.front));
+        let (troubles, own) = (ledger.lock().troubles, Arc::clone(&run));
+        let answer = if setup.front == Front::Once { self.message(own).await } else { self.request(own).await };
+        let mut ledger = ledger.lock();
+        if let Some(run) = run.get().filter(|_| ledger.is_resumable && ledger.troubles == troubles) {
+            ledger.judge_untroubled(*run, answer, setup.front != Front::Once);
+        }
+        answer
     }
 
     /// Judges a sale by the books, after a last request unless the client has given up or believes a refusal.
@@ -203,49 +135,68 @@ impl Instance {
             last = Some(self.clone().call().await);
         }
         self.world.read_rows().await;
-        last.inspect(|answer| ledger.lock().answer(*answer));
+        last.inspect(|answer| ledger.lock().answer(*answer, setup));
         let id = RecordId::new("shop".into(), IdempotencyKey::new(&setup.key).unwrap());
         let record = self.world.store().lookup(&id).await.unwrap();
+        let steps = Vec::from_iter(record.iter().flat_map(|record| record.decode_steps().unwrap()));
         let is_half_done = record.is_some_and(|record| {
-            let has_effect = record.decode_steps().unwrap().iter().any(StoredStep::may_have_taken_effect);
+            let has_effect = steps.iter().any(StoredStep::may_have_taken_effect);
             !matches!(record.state, State::Completed(_)) && (has_effect || ledger.lock().has_row("book"))
         });
         let orders_again = {
             let mut ledger = ledger.lock();
             ledger.close_books(setup, is_half_done);
-            // A retry is refused while a recovery that has begun a step waits for its next try.
-            let is_in_time = !ledger.books.has_stored_error && !ledger.books.is_late();
-            let needs_person = !is_in_time || ledger.has_recovery && !setup.program.is_resumable;
-            let is_continued = setup.program.is_resumable && is_in_time && (!gives_up || setup.recovery.is_some());
-            ledger.require(!is_continued || !is_half_done, "a retry or a recovery in time finishes resumable work");
-            let must_finish = setup.program.sale().unwrap().is_repeatable() && !needs_person;
-            ledger.require(
-                !must_finish || last != Some(Answer::TryAgain),
-                "once faults stop, a repeatable sale finishes",
-            );
+            let has = |name: &str| steps.iter().any(|step| step.name() == name && step.is_finished());
+            let has_open_step = steps.iter().any(|step| !step.is_finished() && step.may_have_taken_effect());
+            let is_resumable = setup.program.is_resumable;
+            // Without a client, nothing repeats the part of the handler before the function of its recovery.
+            let lacks_decision = setup.program.sale().unwrap().prelude.is_some()
+                && !(has(&setup.key) && has("customer"))
+                && !ledger.calls.saved.contains_key(&setup.key);
+            let is_within_step = steps.iter().any(|step| step.name() == "customer" && !step.is_finished())
+                && !ledger.calls.optional.contains("customer");
+            // A recovery that cannot get past that step has the key for as long as it tries.
+            let is_kept_out = is_within_step && ledger.is_recovering;
+            let has_retry = !gives_up && !ledger.refuses_reruns && !is_kept_out;
+            let limits = [
+                (Limit::CallKeepsFailing, ledger.books.has_stored_error),
+                (Limit::StepTooOld, ledger.books.is_late()),
+                (Limit::RefundBegun, ledger.has_recovery && !is_resumable),
+                (Limit::StepRenamed, ledger.occurred.contains("a deployment renames a step")),
+                (Limit::RerunRefused, ledger.refuses_reruns && (has_open_step || setup.recovery.is_none())),
+                (Limit::NoDecision, !has_retry && (lacks_decision || is_within_step)),
+            ];
+            let is_finished = !(is_resumable && is_half_done && (!gives_up || setup.recovery.is_some()));
+            ledger.require_unless(is_finished, "a retry or a recovery in time finishes resumable work", &limits);
+            let has_answer = !setup.program.sale().unwrap().is_repeatable() || last != Some(Answer::TryAgain);
+            let limits = [limits[0], limits[1], limits[2], (Limit::NoDecision, is_kept_out)];
+            ledger.require_unless(has_answer, "once faults stop, a repeatable sale finishes", &limits);
             ledger.books.was_refused || matches!(last, Some(Answer::RefusalOf(_))) && !ledger.books.was_sold
         };
         if orders_again {
             let (second, key) = (ledger.for_another_order(), format!("{}-again", setup.key));
-            let setup = Arc::new(Setup { key: key.clone(), recovery: None, ..Setup::clone(setup) });
+            let setup =
+                Arc::new(Setup { key: key.clone(), recovery: None, has_outer_layer: false, ..Setup::clone(setup) });
             let world = other_world(second.clone(), key);
             let answer = Self::start(setup, Arc::clone(&world)).call().await;
             world.read_rows().await;
-            second.lock().answer(answer);
-            ledger.lock().close_second_order(&second.lock());
+            second.lock().answer(answer, self.setup.as_ref());
+            ledger.lock().close_second_order(&second.lock(), &self.setup);
         }
     }
 
-    async fn request(self) -> Answer {
-        let Self { setup, world, layer, .. } = self;
+    /// Sets `own` if the request leads to a run.
+    async fn request(self, own: Arc<OnceLock<usize>>) -> Answer {
+        let Self { setup, world, layer, outer, .. } = self;
+        let (is_grpc, has_outer_layer) = (setup.protocol == Protocol::Grpc, setup.has_outer_layer);
         let (frees_key, is_resumable, ledger) =
             (setup.is_recommended(), setup.program.is_resumable, world.ledger().clone());
-        let request = Request::post("/").header("idempotency-key", &setup.key).body(Full::<Bytes>::default()).unwrap();
-        let handler = service_fn(move |request: Request<_>| {
-            let (setup, world) = (Arc::clone(&setup), Arc::clone(&world));
-            let attempt = request.extensions().get::<Attempt>().unwrap().clone();
+        let request = Request::post("/").header("idempotency-key", &setup.key).body(Body::empty()).unwrap();
+        let handle = move |attempt: Attempt| {
+            let (setup, world, own) = (Arc::clone(&setup), Arc::clone(&world), Arc::clone(&own));
             async move {
                 let run = Run::begin(Arc::clone(&world), attempt, false);
+                own.set(run.number).unwrap();
                 let head = Response::builder();
                 let head = match run.handle(&setup.program).await {
                     result if is_resumable && result != Err(Failure::Error) => {
@@ -270,15 +221,33 @@ impl Instance {
                     Err(Failure::Ours) => head.status(setup.catch_all),
                     Err(failure @ (Failure::Error | Failure::Panic)) => return Err(failure),
                 };
-                Ok(head.body(Full::<Bytes>::from(run.number.to_string())).unwrap())
+                Ok(head.body(Body::from(run.number.to_string())).unwrap())
             }
-        });
-        let Ok(response) = layer.layer(handler).oneshot(request).boxed().await else { return Answer::TryAgain };
-        let (status, is_replay) = (response.status().as_u16(), response.headers().contains_key("idempotent-replayed"));
-        let body = String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap();
+        };
+        let service = layer.layer(service_fn(move |request: Request<_>| {
+            handle(request.extensions().get::<Attempt>().unwrap().clone())
+        }));
+        let service = service.map_response(|response: Response<_>| response.map(Body::new));
+        let response = match has_outer_layer {
+            true => {
+                ledger.occurs("an outer layer");
+                let service = outer.layer(service.map_request(|request: Request<_>| request.map(Body::new)));
+                service.oneshot(request).map_ok(|response| response.map(Body::new)).boxed()
+            }
+            false => service.oneshot(request).boxed(),
+        };
+        let Ok((head, body)) = response.await.map(Response::into_parts) else { return Answer::TryAgain };
+        let (header, body) = (|name| head.headers.get(name), body.collect().await.unwrap());
+        let status = header(MEANT).map_or(head.status.as_u16(), |meant| meant.to_str().unwrap().parse().unwrap());
+        let (is_replay, has_trailers) = (header("idempotent-replayed").is_some(), body.trailers().is_some());
+        let body = String::from_utf8(body.to_bytes().into()).unwrap();
+        ledger.lock().require(!is_grpc || header(MEANT).is_none() || has_trailers, "a response keeps its trailers");
         match status {
-            _ if body.contains("outcome-unknown") => Answer::OutcomeUnknown,
-            401 | 500.. if !is_replay => Answer::TryAgain,
+            _ if body.contains("outcome-unknown") || header("grpc-status").is_some_and(|code| code == "9") => {
+                Answer::OutcomeUnknown
+            }
+            _ if header("grpc-status").is_some() => Answer::TryAgain,
+            401 | LOCKED | 500.. if !is_replay => Answer::TryAgain,
             409 if body.parse::<usize>().is_err() => Answer::TryAgain,
             400.. if is_resumable && !is_replay && !ledger.lock().runs[body.parse::<usize>().unwrap()].has_step => {
                 Answer::RefusalOf(body.parse().unwrap())
@@ -288,11 +257,12 @@ impl Instance {
         }
     }
 
-    async fn message(self) -> Answer {
+    async fn message(self, own: Arc<OnceLock<usize>>) -> Answer {
         let Self { setup, world, once, .. } = self;
         let is_resumable = setup.program.is_resumable;
         let work = once.key("shop", &setup.key).run(async move |attempt| {
             let run = Run::begin(world, attempt, false);
+            own.set(run.number).unwrap();
             match run.handle(&setup.program).await {
                 Err(Failure::DeclinedAndDone) if setup.program.sale().is_some() => Ok(run.number),
                 result => result.map(|()| run.number).map_err(|failure| (failure, run.number)),
@@ -310,4 +280,22 @@ impl Instance {
             Err(_) => Answer::TryAgain,
         }
     }
+}
+
+/// Returns a callback that agrees to most reruns of resumable work, and to all others.
+fn ask(ledger: &Ledger) -> OnAbandoned {
+    let ledger = ledger.clone();
+    OnAbandoned::ask(move |abandoned| {
+        let ledger = ledger.clone();
+        async move {
+            pause(30).await;
+            let is_refused = ledger.roll("consent", 3) == 2;
+            let mut ledger = ledger.lock();
+            if is_refused && ledger.is_resumable {
+                return Verdict::Refuse;
+            }
+            ledger.calls.consents.iter_mut().for_each(|all| all.extend([abandoned.next_attempt()]));
+            Verdict::Rerun
+        }
+    })
 }

@@ -15,7 +15,7 @@ use futures_util::future::{BoxFuture, join, try_join};
 use tokio::time::timeout;
 use tower_idempotency::{Attempt, Once, Ran};
 
-pub(super) use self::shop::{Selling, Terms};
+pub(super) use self::shop::{Saved, Selling};
 use super::{
     ledger::{Fate, Ledger},
     program::{Enclosure, Line, Mistake, Node, Program, Reaction},
@@ -48,7 +48,7 @@ pub(super) const INGREDIENTS: [&str; 21] = [
 ];
 
 /// The same for resumable handlers.
-pub(super) const RESUMABLE_INGREDIENTS: [&str; 10] = [
+pub(super) const RESUMABLE_INGREDIENTS: [&str; 15] = [
     "step",
     "item",
     "receipt",
@@ -59,6 +59,11 @@ pub(super) const RESUMABLE_INGREDIENTS: [&str; 10] = [
     "retry within a receipt",
     "decision",
     "a commit refuses",
+    "nested Once",
+    "SkipBefore",
+    "SkipAfter",
+    "a loop goes on",
+    "a call sends nothing",
 ];
 
 /// How a run ends without a success.
@@ -130,7 +135,9 @@ impl Run {
         self.world.hazard().await;
         self.ledger.note(format!("run {} ends with {result:?}", self.number));
         let mut ledger = self.ledger.lock();
-        ledger.may_be_unknown |= *result != Err(Failure::NothingDone);
+        ledger.may_be_unknown |= *result != Err(Failure::NothingDone) && !ledger.is_resumable;
+        let asks_again = matches!(result, Err(Failure::NothingDone | Failure::Interrupted | Failure::Unexpected));
+        ledger.runs[self.number].is_interrupted |= asks_again && ledger.is_resumable;
         ledger.runs[self.number].ending = Some(result.clone());
         ledger.runs[self.number].charges = ledger.books.charges.len();
         result.clone()
@@ -144,7 +151,7 @@ impl Run {
             match node {
                 Node::Skippable(name) if ledger.lock().finished.contains_key(name) => {
                     ledger.occurs("skipped step");
-                    self.attempt.skip_step(name);
+                    self.skip(name);
                     ledger.lock().runs[self.number].has_step = true;
                 }
                 Node::Step(name) | Node::Skippable(name) => drop(self.step(name).await?),
@@ -156,7 +163,7 @@ impl Run {
                 Node::Commit(name, tries) => {
                     ledger.occurs("receipt");
                     let call = self.attempt.commit_once(name, |receipt| self.transact(name, *tries, receipt));
-                    rows = self.committed(name, call).await?;
+                    rows = self.committed(name, false, call).await?;
                 }
                 Node::Write(line) => rows = self.write(line).await?,
                 Node::Batch(lines) => rows = self.batch(lines).await,
@@ -168,22 +175,22 @@ impl Run {
                         self.item(&item).await?;
                     }
                 }
+                Node::AllItems(name) => {
+                    for item in self.open_items(name) {
+                        self.item(&item).await.unwrap_or_else(|_| ledger.occurs("a loop goes on"));
+                    }
+                }
+                Node::Decision(name) => drop(self.choose(name).await?),
                 Node::CommitItems(name) => {
                     for item in &self.open_items(name) {
                         ledger.occurs("receipt in a loop");
                         let call = self.attempt.commit_item(item, |receipt| self.transact(item, 1, receipt));
-                        self.committed(item, call).await?;
+                        self.committed(item, true, call).await?;
                     }
                     rows = items(name).into();
                 }
                 Node::Branch(name, paths) => rows = self.node(&paths[self.step(name).await?]).await?,
-                Node::Choice(name, paths) => {
-                    let choose = || match ledger.roll(name, 5) {
-                        4 => Err(Failure::Declined),
-                        luck => Ok(luck as usize % 2),
-                    };
-                    rows = self.node(&paths[self.decide(name, choose).await?]).await?;
-                }
+                Node::Choice(name, paths) => rows = self.node(&paths[self.choose(name).await?]).await?,
                 Node::Sequence(nodes) => {
                     for node in nodes {
                         rows.extend(self.node(node).await?);
@@ -223,6 +230,9 @@ impl Run {
     }
 
     async fn react(&self, reaction: Reaction, name: &str, node: &Node) -> Rows {
+        if matches!(reaction, Reaction::SkipBefore) {
+            self.skip(name);
+        }
         let failure = match self.node(node).await {
             Ok(rows) => return Ok(rows),
             Err(failure) => failure,
@@ -231,12 +241,16 @@ impl Run {
             return Err(failure);
         }
         self.ledger.occurs(format!("{reaction:?}"));
-        if matches!(node, Node::Commit(..)) {
+        if matches!(node, Node::Commit(..)) && !matches!(reaction, Reaction::Retry) {
             self.ledger.lock().given_up.insert(name.to_owned());
         }
         // The other paths are items, because the next attempt may not take them.
         match reaction {
-            Reaction::Ignore => Ok(Vec::new()),
+            Reaction::Ignore | Reaction::SkipBefore => Ok(Vec::new()),
+            Reaction::SkipAfter => {
+                self.skip(name);
+                Ok(Vec::new())
+            }
             Reaction::Retry => self.node(node).await,
             Reaction::Compensate => self.item(&format!("refund {name}")).await.and(Err(Failure::Declined)),
             Reaction::PayAnotherWay => self.item(&format!("card {name}")).await.map(|()| Vec::new()),
@@ -303,13 +317,23 @@ impl Run {
         self.has_bare_effect.store(true, SeqCst);
         let (world, (lease, store_timeout)) = (Arc::clone(&self.world), self.world.limits());
         let once = if has_transaction { Once::transactional(world.store()) } else { Once::new(world.store()) };
-        let key = format!("{}/{key}", self.attempt.key().as_str());
+        let once =
+            if self.ledger.lock().is_resumable { once.resumable().without_search().without_purge() } else { once };
+        let (name, key) = (format!("Once {key}"), format!("{}/{key}", self.attempt.key().as_str()));
+        self.ledger.lock().call_begins(self.number, &name, true);
         let ran = once.lease(lease).store_timeout(store_timeout).key("nested", key).run(async move |attempt| {
             let run = Arc::new(Self::begin(world, attempt, true));
             let result = work(Arc::clone(&run)).await;
             run.end(&result).await
         });
-        ran.await.map(Ran::into_result).map_err(|_| Failure::Interrupted)
+        let (ran, mut ledger) = (ran.await, self.ledger.lock());
+        ledger.call_ends(self.number, &name, ran.is_ok());
+        if ledger.is_resumable {
+            // The run around it is half done from now on.
+            ledger.may_be_unknown = true;
+            ledger.runs[self.number].has_step |= ran.is_ok();
+        }
+        ran.map(Ran::into_result).map_err(|_| Failure::Interrupted)
     }
 }
 

@@ -3,6 +3,7 @@
 //! `TOWER_IDEMPOTENCY_SEED=7 scripts/test simulation` repeats one history and prints all of it if it fails.
 
 use std::{
+    collections::BTreeSet,
     env,
     sync::{Arc, Mutex},
     thread,
@@ -22,19 +23,20 @@ use tower_idempotency::{
 
 use super::{
     books::HOUR,
-    client::{Answer, Instance, Setup},
+    client::{Answer, Instance},
     ledger::Ledger,
     network::{LATE_COPY, Link, RESOLUTION, pause},
     program::Shape,
     recovery::{RECOVER_AFTER, Recovery},
     report::{Report, seeds},
+    setup::Setup,
     transactions::{RECEIPT_TROUBLES, RUN_TROUBLES},
     warnings,
 };
 
-async fn call(instance: Instance, ledger: Ledger) -> Answer {
+async fn call(instance: Instance, setup: Arc<Setup>, ledger: Ledger) -> Answer {
     let answer = instance.call().await;
-    ledger.lock().answer(answer);
+    ledger.lock().answer(answer, &setup);
     answer
 }
 
@@ -44,20 +46,20 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
     setup.waits = rng.bool();
     setup.policy = match rng.u8(..5) {
         0 => OnAbandoned::Refuse,
-        1 => OnAbandoned::ask(async |_| {
-            pause(30).await;
-            Verdict::Rerun
-        }),
+        // Each instance puts a callback in its place that tells the ledger.
+        1 => OnAbandoned::ask(async |_| Verdict::Rerun),
         _ => OnAbandoned::Rerun,
     };
     let is_sale = setup.program.sale().is_some();
-    if is_sale {
+    if is_sale && !is_resumable {
         setup.policy = OnAbandoned::Rerun;
     }
+    setup.has_outer_layer = is_resumable && rng.u8(..4) == 0;
     let recovery = [Recovery::Finish, Recovery::Undo].get(rng.usize(..if is_sale { 4 } else { 6 })).copied();
     let setup = setup.recovering(recovery);
     let (setup, ledger, store) = (Arc::new(setup), Ledger::new(seed), Arc::new(MemoryStore::new()));
     ledger.lock().refuses_reruns = matches!(setup.policy, OnAbandoned::Refuse);
+    ledger.lock().calls.consents = matches!(setup.policy, OnAbandoned::Ask(_)).then(BTreeSet::new);
     ledger.lock().is_resumable = is_resumable;
     warnings::report_to(&ledger);
     let links = Mutex::new(Vec::new());
@@ -77,7 +79,8 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
 
     // Where a function recovers the work, clients give up early.
     for _ in 0..rng.u8(if setup.recovery.is_some() || is_sale { 1..5 } else { 3..12 }) {
-        tokio::spawn(timeout(Duration::from_millis(rng.u64(..8000)), call(live(rng.usize(..count)), ledger.clone())));
+        let patience = Duration::from_millis(rng.u64(..8000));
+        tokio::spawn(timeout(patience, call(live(rng.usize(..count)), Arc::clone(&setup), ledger.clone())));
         pause(rng.u64(..1200)).await;
     }
     if setup.recovery.is_some() || is_sale {
@@ -112,8 +115,8 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
     }
     let is_left = setup.recovery.is_some() && is_left_to_recovery(&setup, &store, &ledger).await;
     for number in 0..count {
-        let answer = call(live(number), ledger.clone()).await;
-        ledger.lock().close(answer, setup.program.has_mistake || is_left && !is_resumable);
+        let answer = call(live(number), Arc::clone(&setup), ledger.clone()).await;
+        ledger.lock().close(answer, &setup, is_left && !is_resumable);
     }
     (setup, ledger)
 }
@@ -169,7 +172,7 @@ fn generated_handlers_keep_every_promise_under_faults() {
 
 #[test]
 fn resumable_handlers_finish_every_key_once_the_faults_stop() {
-    judge(25_000, true, Vec::new());
+    judge(25_000, true, vec!["an outer layer".to_owned()]);
 }
 
 /// Runs a thousand histories, or so many in a thorough run. Each of the troubles has to occur.

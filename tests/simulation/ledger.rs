@@ -11,8 +11,11 @@ use tower_idempotency::StoredResponse;
 
 use super::{
     books::Books,
-    client::{Answer, Front, Setup},
+    calls::{Calls, RunCalls},
+    client::Answer,
     handler::Failure,
+    limits::Limit,
+    setup::{Front, Setup},
     world::Trouble,
 };
 
@@ -33,7 +36,8 @@ pub(crate) struct Entries {
     pub(crate) is_resumable: bool,
     /// Whether anything has happened outside of the transaction of a run.
     pub(crate) has_effect: bool,
-    /// Whether a process has died, the engine has failed a step, or a run has ended without saying that it did nothing.
+    /// Whether a process has died or a transaction has begun. In plain mode, also whether the engine has failed a step,
+    /// or a run has ended without saying that it did nothing.
     pub(super) may_be_unknown: bool,
     /// Whether a call that is a mistake has returned `Ok`.
     pub(super) has_passed_mistake: bool,
@@ -43,7 +47,12 @@ pub(crate) struct Entries {
     pub(super) has_begun_undo: bool,
     /// The receipts after whose failure a handler has gone on, and whether one of them was refused afterwards.
     pub(super) given_up: BTreeSet<String>,
-    pub(crate) is_held_up: bool,
+    pub(super) is_held_up: bool,
+    /// The limits that have excused this history.
+    pub(super) excuses: BTreeSet<Limit>,
+    /// How often an instance or a call of the store has met a trouble.
+    pub(super) troubles: usize,
+    pub(super) calls: Calls,
     /// Whether a sale has called a step or a receipt whose work has not begun.
     pub(crate) is_calling: bool,
     /// The steps that the engine has reported as finished, each with its key.
@@ -52,7 +61,7 @@ pub(crate) struct Entries {
     pub(crate) rows: Vec<Row>,
     /// The receipts in the simulated database, by their key and the hash of their name.
     pub(super) receipts: BTreeMap<String, BTreeMap<String, StoredResponse>>,
-    /// The runs whose response the store has failed to confirm. The client gets it all the same.
+    /// The runs whose response the store has failed to confirm. The client may get it all the same.
     pub(super) unconfirmed: BTreeSet<usize>,
     pub(crate) books: Books,
     /// A run's number is its position.
@@ -65,7 +74,7 @@ pub(crate) struct Entries {
     seed: u64,
     /// One for each place, so the order of joined futures does not change their luck.
     dice: BTreeMap<String, Rng>,
-    calls: usize,
+    store_calls: usize,
     /// The run whose response is final.
     pub(super) settled: Option<usize>,
     first_answer: Option<usize>,
@@ -100,6 +109,9 @@ pub(crate) struct RunEntry {
     pub(super) is_recovery: bool,
     /// The steps that it has begun, or whose result it has got.
     pub(crate) met: BTreeSet<String>,
+    /// The steps and receipts whose work is under way.
+    pub(super) at_work: BTreeSet<String>,
+    pub(super) calls: RunCalls,
     /// How many charges the gateway had made when it ended.
     pub(super) charges: usize,
     /// Whether the set-up says that its response is an interruption.
@@ -185,11 +197,18 @@ impl Entries {
         }
     }
 
+    /// The same for a promise that one of these limits excuses, if it applies.
+    pub(super) fn require_unless(&mut self, holds: bool, promise: &'static str, limits: &[(Limit, bool)]) {
+        let excuse = limits.iter().find(|(_, applies)| *applies && !holds);
+        self.excuses.extend(excuse.map(|(limit, _)| *limit));
+        self.require(holds || excuse.is_some(), promise);
+    }
+
     /// Counts a store call. Returns whether there were so many that the engine must be in a loop without a pause.
     pub(super) fn is_spinning(&mut self) -> bool {
-        self.calls += 1;
-        self.require(self.calls < 5000, "the engine never spins");
-        self.calls >= 5000
+        self.store_calls += 1;
+        self.require(self.store_calls < 5000, "the engine never spins");
+        self.store_calls >= 5000
     }
 
     /// Returns the number of the run.
@@ -197,7 +216,9 @@ impl Entries {
         let run = self.runs.len();
         self.runs.push(RunEntry { is_nested, ..RunEntry::default() });
         self.note(format!("run {run} begins as attempt {attempt} of the key {key}"));
+        (self.runs[run].calls.attempt, self.runs[run].calls.needs_no_consent) = (attempt, is_nested);
         if !is_nested {
+            self.check_free_key(attempt);
             self.require(!(self.has_effect && self.refuses_reruns), "Refuse never reruns");
             self.require(!(self.has_effect && attempt == 1), "a second run is always told");
             self.require(!self.has_begun_undo, "no handler begins once its work is being undone");
@@ -205,22 +226,28 @@ impl Entries {
         run
     }
 
-    /// Returns the number of the run.
-    pub(super) fn recovery_begins(&mut self, is_own_key: bool, attempt: u32) -> usize {
+    /// Returns the number of the run. `is_retry` is `true` for the function of `recover_from`.
+    pub(super) fn recovery_begins(&mut self, is_own_key: bool, attempt: u32, is_retry: bool) -> usize {
+        let run = self.runs.len();
         self.runs.push(RunEntry { is_recovery: true, ..RunEntry::default() });
-        self.note(format!("run {} begins to recover, as attempt {attempt}", self.runs.len() - 1));
+        self.note(format!("run {run} begins to recover, as attempt {attempt}"));
+        (self.runs[run].calls.attempt, self.runs[run].calls.needs_no_consent) = (attempt, !is_retry);
         self.require(is_own_key, "a recovery gets only the records of its own layer");
         self.require(!self.is_recovering, "a recovery never runs twice at once");
         self.require(attempt > 1, "a second run is always told");
+        self.check_free_key(attempt);
         (self.is_recovering, self.has_recovery, self.may_be_unknown) = (true, true, true);
-        self.runs.len() - 1
+        run
     }
 
-    pub(super) fn step_begins(&mut self, run: usize, name: &str) {
-        self.note(format!("run {run} begins step {name}"));
+    /// `is_sent` is `false` if the call is about to say that it has sent nothing.
+    pub(super) fn step_begins(&mut self, run: usize, name: &str, is_sent: bool) {
+        self.note(format!("run {run} begins step {name}{}", if is_sent { "" } else { ", which sends nothing" }));
         self.is_calling = false;
-        // Resumable work has no way to say that a failed step did nothing.
-        self.may_be_unknown |= self.is_resumable;
+        self.work_begins(run, name);
+        if is_sent {
+            self.sends(run, name);
+        }
         self.runs[run].met.insert(name.to_owned());
         self.require(!self.finished.contains_key(name), "a finished step never runs again");
     }
@@ -230,7 +257,7 @@ impl Entries {
     }
 
     /// Judges what a client gets. A response that looks final and was not stored shows when a retry gets another one.
-    pub(crate) fn answer(&mut self, answer: Answer) {
+    pub(crate) fn answer(&mut self, answer: Answer, setup: &Setup) {
         let rows: Vec<_> = self.rows.iter().map(|row| &row.name).collect();
         self.note(format!("a client gets {answer:?}, and the rows are {rows:?}"));
         if let Answer::ResponseOf(run) = answer {
@@ -239,12 +266,15 @@ impl Entries {
                 is_same || !self.refuses_reruns || self.has_recovery,
                 "without reruns, a key has one response",
             );
-            if self.unconfirmed.contains(&run) {
-                self.judge_response(run);
-            } else {
+            let is_success = matches!(self.runs[run].ending, Some(Ok(_)));
+            if !self.unconfirmed.contains(&run) {
                 self.settle(run);
-                let is_success = matches!(self.runs[run].ending, Some(Ok(_)));
                 *(if is_success { &mut self.books.was_sold } else { &mut self.books.was_refused }) = true;
+            } else {
+                self.judge_response(run);
+                // In plain mode, the result of a `Once` does not show that it is a refusal.
+                let is_seen = setup.keeps_debts() && (self.is_resumable || setup.front != Front::Once);
+                self.books.was_refused |= !is_success && is_seen && self.runs[run].has_step;
             }
         }
         // The key is free afterwards, so a duplicate that is still on its way may buy the ticket.
@@ -261,9 +291,10 @@ impl Entries {
     /// of this delivery has.
     pub(crate) fn reliable_answer(&mut self, answer: Answer, first_run: usize, setup: &Setup) {
         let settled = self.settled;
-        self.answer(answer);
+        self.answer(answer, setup);
         self.require(settled.is_none_or(|run| answer == Answer::ResponseOf(run)), ONE_RESPONSE);
-        let Some(run) = self.runs.get(first_run) else { return };
+        // `judge_untroubled` judges resumable work.
+        let Some(run) = self.runs.get(first_run).filter(|_| !self.is_resumable) else { return };
         let stores_errors = setup.front != Front::Once;
         let has_left_out = |earlier: &RunEntry| !earlier.is_nested && !earlier.met.is_subset(&run.met);
         let has_debt = setup.keeps_debts() && self.runs[..first_run].iter().any(has_left_out);
@@ -273,8 +304,6 @@ impl Entries {
             Some(Err(Failure::Declined)) => stores_errors && matches!(run.transaction, Fate::Sound | Fate::Doomed),
             _ => false,
         };
-        // An error of resumable work may be that of a call, and is not final then.
-        let is_due = is_due && (!self.is_resumable || matches!(run.ending, Some(Ok(_))));
         let is_sent = answer == Answer::ResponseOf(first_run);
         self.require(
             is_sent || !is_due || run.is_in_doubt || has_debt,
@@ -287,8 +316,7 @@ impl Entries {
         let is_same = *self.settled.get_or_insert(run) == run;
         self.require(is_same, ONE_RESPONSE);
         self.judge_response(run);
-        let is_open = |step: &String| step != "warm" && !self.finished.contains_key(step);
-        let has_open_step = self.is_resumable && self.runs.iter().flat_map(|run| &run.met).any(is_open);
+        let has_open_step = self.is_resumable && self.open_steps().next().is_some();
         self.require(!has_open_step, "no response of resumable work is final over an unfinished step");
         let is_denied = self.runs[run].denied.iter().any(|name| self.has_row(name));
         self.require(!is_denied, "a final response never denies a commit");
@@ -322,24 +350,25 @@ impl Entries {
     }
 
     /// Judges the end of a history, when nothing is on its way any more and the faults have stopped.
-    pub(crate) fn close(&mut self, last: Answer, may_stay_open: bool) {
+    pub(crate) fn close(&mut self, last: Answer, setup: &Setup, is_left_to_recovery: bool) {
         if let Some(run) = self.settled {
             self.settle(run);
-            self.require(last == Answer::ResponseOf(run), ONE_RESPONSE);
+            // An outer layer has stored the response that the inner one could not.
+            let is_unsaved =
+                setup.has_outer_layer && self.unconfirmed.iter().any(|run| last == Answer::ResponseOf(*run));
+            self.require_unless(last == Answer::ResponseOf(run), ONE_RESPONSE, &[(Limit::UnsavedResponse, is_unsaved)]);
         }
         self.judge_rows();
         let mut writers = self.rows.iter().filter_map(|row| row.run).filter(|run| !self.runs[*run].is_nested);
         let is_reported = writers.all(|run| last == Answer::ResponseOf(run));
         self.require(is_reported, NO_WRITES);
         self.require(!self.has_passed_mistake, NO_MISTAKE);
-        self.is_held_up &= last == Answer::TryAgain;
-        self.require(
-            last != Answer::TryAgain || may_stay_open || self.is_held_up,
-            "once faults stop, every key finishes",
-        );
-        // The write that announces a step may still arrive, so resumable work does not free its key after such a call.
-        let has_announced = self.is_resumable && ["step", "item"].iter().any(|call| self.occurred.contains(*call));
-        let has_reason = self.refuses_reruns && (self.has_effect || self.may_be_unknown || has_announced);
+        let limits = [(Limit::RefundBegun, is_left_to_recovery), (Limit::CommitAfterReaction, self.is_held_up)];
+        let has_finished = last != Answer::TryAgain || setup.program.has_mistake;
+        self.require_unless(has_finished, "once faults stop, every key finishes", &limits);
+        let is_refused = self.refuses_reruns || self.calls.consents.is_some();
+        let is_touched = if self.is_resumable { self.is_touched() } else { self.has_effect || self.may_be_unknown };
+        let has_reason = is_refused && is_touched;
         self.require(last != Answer::OutcomeUnknown || has_reason, "a key waits for an operator only with a reason");
     }
 }

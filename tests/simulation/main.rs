@@ -3,15 +3,18 @@
 #![cfg_attr(not(feature = "full"), expect(dead_code, reason = "the test on real databases uses the rest"))]
 
 pub(crate) mod books;
+mod calls;
 pub(crate) mod client;
 mod handler;
 mod histories;
 pub(crate) mod ledger;
+mod limits;
 mod network;
 pub(crate) mod program;
 pub(crate) mod recovery;
 pub(crate) mod report;
 mod sale;
+pub(crate) mod setup;
 mod transactions;
 pub(crate) mod warnings;
 pub(crate) mod world;

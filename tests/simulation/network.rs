@@ -53,6 +53,7 @@ impl Link {
 
     pub(super) fn kill(&self) {
         self.is_dead.store(true, SeqCst);
+        self.ledger.lock().troubles += 1;
     }
 
     pub(super) fn roll(&self, sides: u64) -> u64 {
@@ -61,7 +62,9 @@ impl Link {
 
     /// A moment at which the instance may crash or be cut off. A dead instance never gets past it.
     pub(super) async fn may_break(&self) {
-        match self.roll(100) {
+        let luck = self.roll(100);
+        self.ledger.lock().troubles += usize::from(luck >= 96);
+        match luck {
             _ if self.is_dead() => {}
             ..96 => {}
             96 => {
@@ -96,8 +99,10 @@ impl Link {
         }
         let delay = self.roll(3 * STORE_TIMEOUT);
         let luck = self.roll(100);
+        let is_cut_off = Instant::now() < *self.cut_until.lock().unwrap();
+        self.ledger.lock().troubles += usize::from(luck >= 82 || is_cut_off);
         let (before, after, has_reply) = match luck {
-            _ if Instant::now() < *self.cut_until.lock().unwrap() => return Err(StoreError::unavailable("cut off")),
+            _ if is_cut_off => return Err(StoreError::unavailable("cut off")),
             ..82 => (0, 0, true),
             82..85 => (delay, 0, false),
             85..88 => return Err(StoreError::unavailable("the call was lost")),
@@ -111,7 +116,7 @@ impl Link {
         let reply = tokio::spawn(async move {
             pause(before).await;
             let reply = call.await;
-            if !matches!(what, "lookup" | "renew") {
+            if !matches!(what, "lookup" | "renew") && !is_outer(&id) {
                 let key = id.key().as_str();
                 link.ledger.note(format!("instance {}: {what} for {key}, sent {before} ms ago", link.instance));
                 link.audit(&id).await;
@@ -145,11 +150,17 @@ impl Link {
         let is_freed = record.is_none() && ledger.receipts.get(key).is_some_and(|receipts| !receipts.is_empty());
         ledger.require(!is_freed, "a record with a receipt is never freed");
         let steps = record.map_or(Vec::new(), |record| record.decode_steps().unwrap());
+        ledger.calls.stored.extend(steps.iter().filter(|step| step.is_finished()).map(|step| step.name().to_owned()));
         let is_kept =
             |name: &String| ledger.has_row(name) || steps.iter().any(|step| step.name() == name && step.is_finished());
         let are_kept = ledger.finished.iter().all(|(name, owner)| owner != key || is_kept(name));
         ledger.require(are_kept, "finished steps only accumulate");
     }
+}
+
+/// Returns whether a record belongs to the plain layer around the one that is judged.
+fn is_outer(id: &RecordId) -> bool {
+    id.scope().as_str().is_empty()
 }
 
 /// Returns the run that has made a response, unless it is a nested one.
@@ -197,7 +208,7 @@ impl Store for Link {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        let (run, response) = (run_of(response), response.clone());
+        let (run, response) = (run_of(response).filter(|_| !is_outer(id)), response.clone());
         let is_first = run.is_some_and(|run| self.ledger.lock().unconfirmed.insert(run));
         let complete = async move |store: Arc<MemoryStore>, id| store.complete(&id, token, &response, retention).await;
         let fenced = self.send("complete", id, complete).await?;
@@ -237,7 +248,8 @@ impl Store for Link {
         let ledger = self.ledger.clone();
         let read = async move |store: Arc<MemoryStore>, id| {
             let is_owner = is_owner(&store, &id, token).await;
-            let receipts = ledger.lock().receipts.get(id.key().as_str()).cloned().unwrap_or_default();
+            let receipts = ledger.lock().receipts.get(id.key().as_str()).cloned();
+            let receipts = receipts.filter(|_| !is_outer(&id)).unwrap_or_default();
             Ok(is_owner.then(|| receipts.into_values().collect()))
         };
         self.send("lookup", id, read).await

@@ -42,10 +42,14 @@ pub(super) enum Node {
     Around(Enclosure, String, Box<Node>),
     /// A loop over the items that are still open, in any order.
     Items(String),
-    /// The same with a receipt for each item.
+    /// The same, and it goes on after an item has failed.
+    AllItems(String),
+    /// A loop with a receipt for each item.
     CommitItems(String),
     /// A step that is left out if it is known to be done.
     Skippable(String),
+    /// A decision that takes a while to read, and may refuse.
+    Decision(String),
     /// A step whose result chooses the path.
     Branch(String, Box<[Node; 2]>),
     /// The same with a decision.
@@ -83,6 +87,9 @@ pub(super) enum Reaction {
     /// Refunds, and responds with a final error.
     Compensate,
     PayAnotherWay,
+    /// Says before the call that the work can do without it.
+    SkipBefore,
+    SkipAfter,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -99,7 +106,7 @@ impl Program {
     pub(crate) fn generate(rng: &mut Rng, shape: Shape) -> Self {
         let is_resumable = shape.is_resumable;
         if rng.u8(..5) < 2 {
-            let sale = if is_resumable { Sale::generate(rng).into_resumable() } else { Sale::generate(rng) };
+            let sale = if is_resumable { Sale::generate(rng).into_resumable(rng) } else { Sale::generate(rng) };
             let has_transaction = sale.booking == Booking::Transaction;
             return Self {
                 has_transaction,
@@ -161,6 +168,7 @@ impl Generator<'_> {
                 let call = self.call(name.clone());
                 self.react(name, call)
             }
+            8 if is_resumable && self.rng.bool() => Node::AllItems(name),
             8 => Node::Items(name),
             9 => Node::CommitItems(name),
             10 if has_clock => Node::Timeout(Box::new(self.call(name))),
@@ -170,9 +178,9 @@ impl Generator<'_> {
             14 if has_clock => Node::TryJoin(pair(self)),
             14 | 15 => Node::Join(pair(self)),
             16 => Node::Sequence(Vec::from(*pair(self))),
-            _ if is_resumable => Node::Choice(name.clone(), pair(self)),
+            _ if is_resumable && self.rng.bool() => Node::Choice(name.clone(), pair(self)),
             _ => {
-                let has_transaction = self.rng.bool();
+                let has_transaction = self.rng.bool() && !is_resumable;
                 let (nodes, _) = Generator { rng: self.rng, shape: self.shape, has_transaction }.body(&name);
                 let program =
                     Program { has_transaction, has_mistake: false, is_resumable, root: Node::Sequence(nodes) };
@@ -186,6 +194,7 @@ impl Generator<'_> {
         match self.rng.u8(..6) {
             0 | 1 => Node::Step(name),
             2 => Node::Commit(name, 2),
+            3 if self.shape.is_resumable => Node::Decision(name),
             _ => Node::Commit(name, 1),
         }
     }
@@ -204,8 +213,8 @@ impl Generator<'_> {
     /// after later steps, which the engine takes for a renamed step.
     fn react(&mut self, name: String, node: Node) -> Node {
         let reactions = [Reaction::Ignore, Reaction::Retry, Reaction::Compensate, Reaction::PayAnotherWay];
-        match reactions.get(self.rng.usize(..6)) {
-            Some(_) if self.shape.is_resumable => Node::React(Reaction::Retry, name, Box::new(node)),
+        let resumable = [Reaction::SkipBefore, Reaction::Retry, Reaction::SkipAfter];
+        match if self.shape.is_resumable { &resumable[..] } else { &reactions }.get(self.rng.usize(..6)) {
             Some(reaction) => Node::React(*reaction, name, Box::new(node)),
             None => node,
         }
@@ -262,6 +271,8 @@ impl Node {
             }
             Self::Around(enclosure, name, _) => format!("within {enclosure:?} {name}:"),
             Self::Items(name) => format!("item for each of {name}a to {name}c that is open"),
+            Self::AllItems(name) => format!("item for each of {name}a to {name}c that is open, even after a failure"),
+            Self::Decision(name) => format!("decision {name}"),
             Self::CommitItems(name) => format!("commit_item for each of {name}a to {name}c that is open"),
             Self::Skippable(name) => format!("step {name}, skipped if it is done"),
             Self::Branch(name, _) => format!("step {name} chooses one of:"),

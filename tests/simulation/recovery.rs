@@ -6,9 +6,9 @@ use tower::BoxError;
 use tower_idempotency::Attempt;
 
 use super::{
-    client::Setup,
-    handler::{Failure, Run, Selling, Terms},
+    handler::{Failure, Run, Saved, Selling},
     ledger::Ledger,
+    setup::Setup,
     world::World,
 };
 
@@ -34,19 +34,22 @@ pub(super) async fn fulfil(
     setup: Arc<Setup>,
     world: Arc<dyn World>,
     attempt: Attempt,
-    terms: Terms,
+    saved: Saved,
 ) -> (usize, Result<(), Failure>) {
     let ledger = world.ledger().clone();
-    let number = ledger.lock().recovery_begins(attempt.key().as_str() == setup.key, attempt.number());
+    let number = ledger.lock().recovery_begins(attempt.key().as_str() == setup.key, attempt.number(), true);
     let (_running, run) = (Running(ledger.clone()), Run::numbered(number, world, attempt));
     ledger.occurs("a sale is recovered");
-    (number, run.end(&Selling::new(&run, setup.program.sale().unwrap()).fulfil(terms).await).await.map(drop))
+    let result = Selling::new(&run, setup.program.sale().unwrap()).fulfil(saved).await;
+    // The function may ask for another try without a failed call, as a handler may.
+    let result = result.and_then(|rows| if ledger.roll("end", 4) == 3 { Err(Failure::Interrupted) } else { Ok(rows) });
+    (number, run.end(&result).await.map(drop))
 }
 
 /// Returns the number of its run.
 pub(super) async fn recover(setup: Arc<Setup>, world: Arc<dyn World>, attempt: Attempt) -> Result<usize, BoxError> {
     let ledger = world.ledger().clone();
-    let number = ledger.lock().recovery_begins(attempt.key().as_str() == setup.key, attempt.number());
+    let number = ledger.lock().recovery_begins(attempt.key().as_str() == setup.key, attempt.number(), false);
     let _running = Running(ledger.clone());
     if let Some((sale, recovery)) = setup.program.sale().zip(setup.recovery) {
         let run = Run::numbered(number, world, attempt);
@@ -70,7 +73,7 @@ pub(super) async fn recover(setup: Arc<Setup>, world: Arc<dyn World>, attempt: A
     let are_seen = reported.iter().all(|(name, key)| *key != setup.key || is_seen(name));
     ledger.lock().require(are_seen, "a recovery sees every finished step");
     let undo = async |_| {
-        ledger.lock().step_begins(number, "undo");
+        ledger.lock().step_begins(number, "undo", true);
         ledger.lock().has_begun_undo = true;
         world.work().await;
         world.hazard().await;

@@ -9,31 +9,27 @@ use std::{
 
 use super::{
     books::EVENTS,
-    client::Setup,
     handler::{INGREDIENTS, RESUMABLE_INGREDIENTS},
     ledger::Ledger,
+    limits::Limit,
+    setup::Setup,
 };
 
 const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
 
 /// What happens only to handlers that are not resumable.
-const NEVER_RESUMABLE: [&str; 4] = [
-    "a one-time code is used twice",
-    "a deployment renames a step",
-    "the gateway refuses other parameters",
-    "the gateway forgets a key",
-];
+const NEVER_RESUMABLE: [&str; 3] =
+    ["a one-time code is used twice", "the gateway refuses other parameters", "the gateway forgets a key"];
 
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     is_resumable: bool,
     histories: usize,
-    /// How many of them are sales, and how many of those end half done or only with a warning.
+    /// How many of them are sales, and how many of those end half done.
     sales: usize,
     half_done: usize,
-    warned: usize,
-    /// How many other keys stay half done, because a receipt may not commit after the reaction to its failure.
-    held_up: usize,
+    /// How many histories each limit has excused.
+    excused: BTreeMap<Limit, usize>,
     /// For each broken promise, the length, seed and text of the histories that break it.
     broken: BTreeMap<&'static str, Vec<(usize, u64, String)>>,
     occurred: BTreeSet<String>,
@@ -48,11 +44,10 @@ impl Report {
     pub(crate) fn add(&mut self, seed: u64, setup: &Setup, ledger: &Ledger) {
         let mut ledger = ledger.lock();
         (self.histories, self.is_resumable) = (self.histories + 1, setup.program.is_resumable);
-        self.held_up += usize::from(ledger.is_held_up);
+        ledger.excuses.iter().for_each(|limit| *self.excused.entry(*limit).or_default() += 1);
         if setup.program.sale().is_some() {
             self.sales += 1;
             self.half_done += usize::from(ledger.books.is_half_done);
-            self.warned += usize::from(ledger.books.has_warning && !ledger.books.is_half_done);
         }
         let has_occurred = NEVER_RESUMABLE.iter().any(|event| ledger.occurred.contains(*event));
         ledger
@@ -67,11 +62,9 @@ impl Report {
 
     /// Fails if a promise was broken, or if an ingredient or one of these troubles has never occurred.
     pub(crate) fn conclude(mut self, troubles: impl IntoIterator<Item = String>) {
-        let Self { histories, sales, half_done, warned, held_up, .. } = self;
+        let Self { histories, sales, half_done, excused, .. } = &self;
         // Unlike `println!`, this shows when the test passes too.
-        let count = format!(
-            "{histories} histories, {sales} sales: {half_done} end half done, {warned} with a warning; {held_up} other keys end half done"
-        );
+        let count = format!("{histories} histories, {sales} sales: {half_done} end half done; excused: {excused:?}");
         io::stderr().write_all((count + "\n").as_bytes()).unwrap();
         for (promise, histories) in &mut self.broken {
             histories.sort();

@@ -8,6 +8,7 @@ pub(crate) struct Sale {
     /// What it checks before it takes money.
     pub(super) checks: Vec<Check>,
     pub(super) order: Order,
+    pub(super) prelude: Option<Prelude>,
     /// Whether it takes the money from the wallet if that has enough.
     pub(super) has_wallet: bool,
     /// Whether it warms a cold cache in a step whose failure it ignores.
@@ -39,6 +40,17 @@ pub(super) enum Order {
     Decided,
     /// `decide` does that, and a refusal is its error.
     Decision,
+}
+
+/// What a resumable shop does before the function that its recovery shares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Prelude {
+    /// It decides after a step.
+    Step,
+    /// The same, and it can do without that step.
+    OptionalStep,
+    /// It decides within a step.
+    StepAround,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +95,7 @@ impl Sale {
         Self {
             checks: all.into_iter().filter(|_| rng.u8(..3) == 0).collect(),
             order: rng.choice([Order::Unsaved, Order::Price, Order::Decided]).unwrap(),
+            prelude: None,
             has_wallet: rng.bool(),
             has_optional_step: rng.u8(..5) == 0,
             charge,
@@ -93,19 +106,20 @@ impl Sale {
     }
 
     /// Returns the same shop as a resumable handler. Using up a code is an effect, so it is no part of the decision.
-    pub(super) fn into_resumable(mut self) -> Self {
+    pub(super) fn into_resumable(mut self, rng: &mut Rng) -> Self {
         self.checks.retain(|check| *check != Check::OneTimeCode);
         let booking = if self.booking == Booking::Step { Booking::Step } else { Booking::Commit };
         let is_in_commit = |check| booking == Booking::Commit && check != SecondCheck::InStep;
         let second_check = self
             .second_check
             .map(|check| if is_in_commit(check) { SecondCheck::InReceipt } else { SecondCheck::InStep });
-        Self { order: Order::Decision, booking, second_check, renamed: None, ..self }
+        let prelude = [Prelude::Step, Prelude::OptionalStep, Prelude::StepAround].get(rng.usize(..8)).copied();
+        Self { order: Order::Decision, prelude, booking, second_check, ..self }
     }
 
     /// Returns whether every attempt takes the same path, as the guide advises.
     pub(super) fn is_repeatable(&self) -> bool {
-        self.order == Order::Decision
+        self.order == Order::Decision && self.renamed.is_none()
             || self.order == Order::Decided
                 && !self.has_optional_step
                 && self.renamed.is_none()

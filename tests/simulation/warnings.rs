@@ -36,11 +36,17 @@ impl Subscriber for Listener {
 
     fn event(&self, event: &Event<'_>) {
         let Some(ledger) = CURRENT.with_borrow(Clone::clone) else { return };
-        let mut text = String::new();
-        event.record(&mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| text += &format!(" {value:?}"));
+        let (mut text, mut step) = (String::new(), String::new());
+        event.record(&mut |field: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+            text += &format!(" {value:?}");
+            if field.name() == "step" {
+                step = format!("{value:?}").replace('"', "");
+            }
+        });
         ledger.note(format!("warning:{text}"));
         // This one says that the key is still open, so it excuses nothing.
-        ledger.lock().books.has_warning |= !text.contains("half done");
+        ledger.lock().books.warned_of.extend((!text.contains("half done")).then_some(step));
+        ledger.lock().books.has_old_step |= text.contains("repeats a step that began longer ago");
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

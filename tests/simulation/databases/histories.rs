@@ -19,11 +19,12 @@ use super::{
 use crate::{
     simulation::{
         books::HOUR,
-        client::{Answer, Instance, Setup},
+        client::{Answer, Instance},
         ledger::Ledger,
         program::Shape,
         recovery::Recovery,
         report::{Report, seeds},
+        setup::Setup,
         warnings,
         world::World,
     },
@@ -108,15 +109,14 @@ async fn history<DB: Dialect>(
         answers.push(deliver().await);
     }
     for answer in answers {
-        ledger.lock().close(answer, setup.program.has_mistake);
+        ledger.lock().close(answer, setup, false);
     }
 }
 
 async fn is_recoverable(instance: &Instance, setup: &Setup, ledger: &Ledger) -> bool {
     let status = instance.layer.status(&RecordId::new("shop".into(), IdempotencyKey::new(&setup.key).unwrap())).await;
     let ledger = ledger.lock();
-    let has_step = ledger.runs.iter().any(|run| !run.met.is_empty());
-    has_step
+    ledger.is_recoverable(&setup.key)
         && !ledger.books.has_stored_error
         && !ledger.books.is_late()
         && !matches!(status, Ok(KeyStatus::Completed(_)))

@@ -1,6 +1,6 @@
 //! The single calls of a generated handler: steps, items, receipts and writes.
 
-use std::slice;
+use std::{fmt::Debug, slice};
 
 use serde::{Serialize, de::DeserializeOwned};
 use tower_idempotency::{Receipt, StepError};
@@ -17,10 +17,11 @@ impl Run {
     ) -> Rows {
         let Some(enclosure) = enclosure else { return inner.await };
         let work = |_| {
-            self.ledger.lock().step_begins(self.number, name);
+            self.ledger.lock().step_begins(self.number, name, true);
             self.ledger.lock().may_be_unknown = true;
             inner
         };
+        self.ledger.lock().call_begins(self.number, name, matches!(enclosure, Enclosure::Item));
         let result = match enclosure {
             Enclosure::Step => self.attempt.step(name, work).await,
             Enclosure::Item => self.attempt.item(name, work).await,
@@ -29,6 +30,7 @@ impl Run {
             // It counts only with the commit.
             Ok(rows) if may_write => {
                 self.ledger.occurs(format!("write within {enclosure:?}"));
+                self.ledger.lock().call_ends(self.number, name, true);
                 Ok(rows)
             }
             result => self.reported(name, result),
@@ -59,6 +61,7 @@ impl Run {
     /// The closure of a receipt.
     pub(super) async fn transact(&self, row: &str, tries: u8, receipt: Receipt<()>) -> Result<(), Failure> {
         self.ledger.lock().may_be_unknown = true;
+        self.ledger.lock().work_begins(self.number, row);
         for index in 0..tries {
             if index > 0 {
                 self.ledger.occurs("retry within a receipt");
@@ -75,9 +78,11 @@ impl Run {
     pub(super) async fn committed(
         &self,
         name: &str,
+        is_item: bool,
         call: impl Future<Output = Result<(), StepError<Failure>>>,
     ) -> Rows {
         self.ledger.lock().runs[self.number].denied.remove(name);
+        self.ledger.lock().call_begins(self.number, name, is_item);
         let result = call.await;
         if matches!(result, Err(StepError::Failed(_))) {
             self.ledger.lock().runs[self.number].denied.insert(name.to_owned());
@@ -87,34 +92,75 @@ impl Run {
 
     pub(super) async fn decide<T>(&self, name: &str, read: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure>
     where
-        T: Serialize + DeserializeOwned,
+        T: Serialize + DeserializeOwned + Debug,
     {
         self.ledger.occurs("decision");
-        match self.attempt.decide(name, async || read()).await {
-            Ok(value) => Ok(value),
+        self.ledger.lock().decision_begins(self.number, name);
+        let mut is_new = false;
+        let read = async || {
+            is_new = true;
+            self.world.work().await;
+            read()
+        };
+        match self.attempt.decide(name, read).await {
+            Ok(value) => {
+                self.ledger.note(format!("run {}, decision {name}: {value:?}", self.number));
+                self.ledger.lock().decides(self.number, name, format!("{value:?}"), is_new);
+                Ok(value)
+            }
             failed => self.reported(name, failed),
         }
     }
 
+    /// Decides on 0 or 1, or refuses.
+    pub(super) async fn choose(&self, name: &str) -> Result<usize, Failure> {
+        let choose = || match self.ledger.roll(name, 5) {
+            4 => Err(Failure::Declined),
+            luck => Ok(luck as usize % 2),
+        };
+        self.decide(name, choose).await
+    }
+
     /// Books a row, and returns `false` if the show is sold out.
     pub(super) async fn book(&self, row: &str, is_sold_out: impl Fn() -> bool + Sync) -> Result<bool, Failure> {
+        self.ledger.lock().may_be_unknown = true;
+        self.ledger.lock().call_begins(self.number, "book", false);
         match self.world.book(self.number, &self.attempt, row, &is_sold_out).await {
             Ok(Err(SoldOut)) => {
                 self.ledger.occurs("a commit refuses");
+                self.ledger.lock().call_ends(self.number, "book", true);
                 Ok(false)
             }
-            booked => self.committed("book", async { booked.map(drop) }).await.map(|_| true),
+            booked => self.committed("book", false, async { booked.map(drop) }).await.map(|_| true),
         }
     }
 
     pub(super) async fn step(&self, name: &str) -> Result<usize, Failure> {
         self.ledger.occurs("step");
+        self.ledger.lock().call_begins(self.number, name, false);
         self.reported(name, self.attempt.step(name, |_| self.gateway(name)).await)
     }
 
     pub(super) async fn item(&self, name: &str) -> Result<(), Failure> {
         self.ledger.occurs("item");
+        self.ledger.lock().call_begins(self.number, name, true);
         self.reported(name, self.attempt.item(name, |_| self.gateway(name)).await).map(drop)
+    }
+
+    pub(super) fn skip(&self, name: &str) {
+        self.attempt.skip_step(name);
+        self.ledger.lock().skips(self.number, name);
+    }
+
+    /// Begins the work of a step. If its call is about to fail, resumable work may know that it has sent nothing.
+    pub(super) fn send(&self, name: &str, is_lost: bool) {
+        let is_resumable = self.ledger.lock().is_resumable;
+        let is_unsent = is_lost && is_resumable && self.ledger.roll("connection", 2) == 1;
+        self.ledger.lock().step_begins(self.number, name, !is_unsent);
+        if is_unsent {
+            self.ledger.occurs("a call sends nothing");
+            self.attempt.retract_step(name);
+        }
     }
 
     pub(super) fn open_items(&self, name: &str) -> Vec<String> {
@@ -126,8 +172,9 @@ impl Run {
     /// Returns 0 or 1, which may differ from call to call.
     pub(super) async fn gateway(&self, name: &str) -> Result<usize, Failure> {
         self.world.hazard().await;
-        self.ledger.lock().step_begins(self.number, name);
-        if self.ledger.roll(name, 8) == 7 {
+        let is_lost = self.ledger.roll(name, 8) == 7;
+        self.send(name, is_lost);
+        if is_lost {
             return Err(self.failure(name));
         }
         self.ledger.lock().has_effect = true;
@@ -149,6 +196,7 @@ impl Run {
         self.ledger.note(format!("run {}, step {name}: {:?}", self.number, result.as_ref().map(drop)));
         let mut ledger = self.ledger.lock();
         ledger.is_calling = false;
+        ledger.call_ends(self.number, name, result.is_ok());
         match result {
             Ok(value) => {
                 ledger.finished.insert(name.to_owned(), self.attempt.key().as_str().to_owned());
@@ -160,19 +208,11 @@ impl Run {
             Err(error) => {
                 // It would commit beside the refund or the other payment that has replaced it.
                 let is_replaced = matches!(&error, StepError::Changed(why) if why.contains("can no longer commit"));
-                // An item of another branch looks like such a refund, if this attempt has no item left to call.
-                let follows_item = matches!(&error, StepError::Changed(why) if names_an_item(why));
-                ledger.is_held_up |=
-                    is_replaced && (ledger.given_up.contains(name) || follows_item && !ledger.is_resumable);
-                (ledger.may_be_unknown, ledger.runs[self.number].is_in_doubt) = (true, true);
+                ledger.is_held_up |= is_replaced && ledger.given_up.contains(name) && !ledger.is_resumable;
+                ledger.may_be_unknown |= !ledger.is_resumable;
+                ledger.runs[self.number].is_in_doubt = true;
                 Err(Failure::Ours)
             }
         }
     }
-}
-
-/// Returns whether the first step that a message names is an item, whose name ends in a letter after digits.
-fn names_an_item(message: &str) -> bool {
-    let name = message.split('"').nth(1).unwrap_or_default();
-    name.starts_with(|first: char| first.is_ascii_digit()) && name.ends_with(['a', 'b', 'c'])
 }

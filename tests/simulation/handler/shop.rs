@@ -3,17 +3,17 @@
 use tower_idempotency::StepError;
 
 use super::super::{
-    books::{CANCELLED, Facts, Request, booking},
+    books::{CANCELLED, Facts, LOST, Request, booking},
     recovery::Recovery,
-    sale::{Booking, Charge, Check, Order, Sale, SecondCheck},
+    sale::{Booking, Charge, Check, Order, Prelude, Sale, SecondCheck},
 };
 use super::{Failure, Line, Rows, Run};
 
 /// The price, and whether the wallet pays if that is decided already.
-pub(in super::super) type Terms = (u32, Option<bool>);
+type Terms = (u32, Option<bool>);
 
 /// The terms, or the status of a refusal.
-type Saved = Result<Terms, u16>;
+pub(in super::super) type Saved = Result<Terms, u16>;
 
 /// One run of a sale, in the version of the program that was deployed when it began.
 pub(in super::super) struct Selling<'a> {
@@ -39,14 +39,7 @@ impl<'a> Selling<'a> {
                 let terms = self.check().map_err(Failure::Refused)?;
                 self.step(&order, |_| async { Ok(Saved::Ok(terms)) }).await?
             }
-            Order::Decision => {
-                let decide = |(cents, _)| (cents, Some(self.has_wallet()));
-                let terms = self
-                    .run
-                    .decide(self.run.attempt.key().as_str(), || self.check().map(decide).map_err(Failure::Refused))
-                    .await?;
-                return self.fulfil(terms).await;
-            }
+            Order::Decision => return self.fulfil(self.decide().await?).await,
             Order::Decided => {
                 let decide = |(cents, _)| (cents, Some(self.has_wallet()));
                 self.step(&order, |_| async { Ok(self.check().map(decide)) }).await?
@@ -57,18 +50,43 @@ impl<'a> Selling<'a> {
         self.finish(terms).await
     }
 
+    /// Once a step has begun, a refusal has to be a value.
+    async fn decide(&self) -> Result<Saved, Failure> {
+        let (run, prelude) = (self.run, self.sale.prelude);
+        let read = || match self.check().map(|(cents, _)| (cents, Some(self.has_wallet()))) {
+            Err(status) if prelude.is_none() => Err(Failure::Refused(status)),
+            saved => Ok(saved),
+        };
+        let decide = run.decide(run.attempt.key().as_str(), read);
+        match prelude {
+            None => {}
+            Some(Prelude::Step) => self.call("customer", 4).await?,
+            Some(Prelude::OptionalStep) => self.call("customer", 2).await.unwrap_or_else(|_| run.skip("customer")),
+            Some(Prelude::StepAround) => return self.step("customer", |_| decide).await,
+        }
+        decide.await
+    }
+
     /// What a resumable shop does after its decision, in the handler and in the recovery.
-    pub(in super::super) async fn fulfil(&self, terms: Terms) -> Rows {
-        self.run.attempt.skip_step("warm");
+    pub(in super::super) async fn fulfil(&self, saved: Saved) -> Rows {
+        let terms = saved.map_err(|_| Failure::DeclinedAndDone)?;
+        self.run.skip("warm");
         self.warm().await;
         self.finish(terms).await
     }
 
+    /// Calls another service, which fails in one of so many calls.
+    async fn call(&self, name: &str, calls: u64) -> Result<(), Failure> {
+        self.step(
+            name,
+            async |_| if self.run.ledger.roll(name, calls) == 1 { Err(Failure::Unexpected) } else { Ok(()) },
+        )
+        .await
+    }
+
     async fn warm(&self) {
         if self.sale.has_optional_step && !self.facts().is_cache_warm {
-            let warm =
-                |_| async { if self.run.ledger.roll("cache", 2) == 0 { Ok(()) } else { Err(Failure::Unexpected) } };
-            let _ = self.step("warm", warm).await;
+            let _ = self.call("warm", 2).await;
         }
     }
 
@@ -182,7 +200,7 @@ impl<'a> Selling<'a> {
                     }
                     run.transact(&row, 1, receipt).await.map_err(|_| Failure::Unexpected)
                 };
-                match run.committed("book", run.attempt.commit_once("book", book)).await {
+                match run.committed("book", false, run.attempt.commit_once("book", book)).await {
                     Err(Failure::Declined) => self.refund(charge).await,
                     booked => booked,
                 }
@@ -196,11 +214,8 @@ impl<'a> Selling<'a> {
             if has_wallet.unwrap_or_else(|| self.has_wallet()) {
                 return Ok(Ok(None));
             }
-            let (name, charge) = (self.name("charge"), |key| self.gateway(key, Request::Charge { cents }));
-            let charge = match self.sale.charge {
-                Charge::Item => self.run.reported(&name, self.run.attempt.item(&name, charge).await),
-                Charge::Step | Charge::Nested => self.step(&name, charge).await,
-            };
+            let (name, is_item) = (self.name("charge"), self.sale.charge == Charge::Item);
+            let charge = self.call_gateway(&name, is_item, Request::Charge { cents }).await;
             charge.map(|charge| charge.map(Some).ok_or("declined".to_owned()))
         };
         let paid = if self.sale.charge == Charge::Nested { self.step("pay", |_| choose).await } else { choose.await };
@@ -209,15 +224,27 @@ impl<'a> Selling<'a> {
 
     async fn refund(&self, charge: Option<usize>) -> Rows {
         if let Some(charge) = charge {
-            self.step(&self.name("refund"), |key| self.gateway(key, Request::Refund { charge })).await?;
+            self.call_gateway(&self.name("refund"), false, Request::Refund { charge }).await?;
             self.run.ledger.occurs("a sale is refunded");
         }
         Err(Failure::DeclinedAndDone)
     }
 
-    async fn gateway(&self, key: String, request: Request) -> Result<Option<usize>, Failure> {
+    async fn call_gateway(&self, name: &str, is_item: bool, request: Request) -> Result<Option<usize>, Failure> {
+        let (run, work) = (self.run, |key| self.gateway(name, key, request));
+        run.ledger.lock().call_begins(run.number, name, is_item);
+        run.ledger.lock().is_calling = !is_item && !self.sale.is_repeatable();
+        run.reported(
+            name,
+            if is_item { run.attempt.item(name, work).await } else { run.attempt.step(name, work).await },
+        )
+    }
+
+    async fn gateway(&self, name: &str, key: String, request: Request) -> Result<Option<usize>, Failure> {
+        let luck = self.run.ledger.roll("gateway", 16);
+        self.run.send(name, luck == LOST);
         self.run.world.hazard().await;
-        let reply = self.run.ledger.call_gateway(key, request);
+        let reply = self.run.ledger.call_gateway(key, request, luck);
         self.run.world.work().await;
         // The process is more likely to die at the worst moment.
         for _ in 0..8 {
@@ -234,9 +261,10 @@ impl<'a> Selling<'a> {
         F: Future<Output = Result<T, Failure>>,
     {
         let work = |key| {
-            self.run.ledger.lock().step_begins(self.run.number, name);
+            self.run.ledger.lock().step_begins(self.run.number, name, true);
             work(key)
         };
+        self.run.ledger.lock().call_begins(self.run.number, name, false);
         self.run.ledger.lock().is_calling = !self.sale.is_repeatable();
         let result: Result<T, StepError<Failure>> = self.run.attempt.step(name, work).await;
         self.run.reported(name, result)

@@ -1,0 +1,65 @@
+//! The limits for which the ledger excuses a history. Each quotes the words in which docs/guarantees.md states it.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Limit {
+    /// The response was sent, and the store has failed to confirm it.
+    UnsavedResponse,
+    /// A recovery or the engine has to stop, so the key needs a retry or a person.
+    StepTooOld,
+    RerunRefused,
+    StepRenamed,
+    NoDecision,
+    RefundBegun,
+    /// The gateway repeats its 500, so the step never finishes.
+    CallKeepsFailing,
+    /// In plain mode, the engine cannot tell these from a correct handler, so it logs the step.
+    SuccessOverStep,
+    StatedOverStep,
+    LateRepeat,
+    RecoveryChoosesAnew,
+    CommitAfterReaction,
+}
+
+impl Limit {
+    const ALL: [Self; 12] = [
+        Self::UnsavedResponse,
+        Self::StepTooOld,
+        Self::RerunRefused,
+        Self::StepRenamed,
+        Self::NoDecision,
+        Self::RefundBegun,
+        Self::CallKeepsFailing,
+        Self::SuccessOverStep,
+        Self::StatedOverStep,
+        Self::LateRepeat,
+        Self::RecoveryChoosesAnew,
+        Self::CommitAfterReaction,
+    ];
+
+    fn words(self) -> &'static str {
+        match self {
+            Self::UnsavedResponse => "If the process dies before that succeeds, the retry runs as the next attempt.",
+            Self::StepTooOld => "an unfinished step is older than `repeat_steps_for`",
+            Self::RerunRefused => "you have chosen to refuse reruns",
+            Self::StepRenamed => "a deployment has renamed a step",
+            Self::NoDecision => "the run was interrupted before its decision was saved",
+            Self::RefundBegun => "the function of `recover` has begun a step of its own",
+            Self::CallKeepsFailing => "a call keeps failing",
+            Self::SuccessOverStep => {
+                "A success is stored over an item that the attempt has left out, and over any step"
+            }
+            Self::StatedOverStep => "So is an error with `Outcome::Done`, and any result of `Once`.",
+            Self::LateRepeat => "Without a recovery, a retry repeats an unfinished step of any age.",
+            Self::RecoveryChoosesAnew => "The function of `recover` may leave out a finished step",
+            Self::CommitAfterReaction => "A failed commit can no longer succeed once its attempt has gone on",
+        }
+    }
+}
+
+#[test]
+fn each_excuse_is_a_limit_that_the_guarantees_state() {
+    let page = include_str!("../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
+    for limit in Limit::ALL {
+        assert!(page.contains(limit.words()), "{limit:?}");
+    }
+}
