@@ -22,6 +22,8 @@ impl<S> IdempotencyLayer<S> {
     ///   `migrate_receipts` creates both of its tables.
     ///
     /// An effect outside of these calls happens again in each retry, so give handlers that have one a layer of their own.
+    /// If another layer [around this one](crate::guide::layers#two-idempotency-layers) has the same store and scope, it has
+    /// to be resumable too.
     ///
     /// ```
     /// # #[cfg(all(feature = "axum", feature = "memory"))] {

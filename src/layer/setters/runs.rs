@@ -40,7 +40,8 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.run.lease, checked::lease(term))
     }
 
-    /// Stops work that runs for longer than this, for example because it waits on a dead socket. Default: no limit.
+    /// Stops work that runs for longer than this, for example because it waits on a dead socket. Default: no limit,
+    /// or 30 minutes with [`resumable`](Self::resumable).
     ///
     /// The future of the work is dropped, the run counts as interrupted, and the caller gets
     /// [`TimedOut`](crate::Rejection::TimedOut). The time includes a streamed response. Tasks that the work has spawned
@@ -92,6 +93,9 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets what happens to a retry whose key is abandoned, because its last run was interrupted. Default:
     /// [`OnAbandoned::Rerun`].
+    ///
+    /// A recovery with `recover_from` needs the same consent to repeat an unfinished step. It goes on after finished
+    /// steps without it.
     #[must_use]
     pub fn on_abandoned(self, decision: OnAbandoned) -> Self {
         self.set(|options| &mut options.run.on_abandoned, decision)
