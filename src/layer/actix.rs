@@ -91,7 +91,10 @@ where
 
     fn call(&self, request: ServiceRequest) -> Self::Future {
         let (rules, method, path) = (&self.shared.rules, request.method().as_str(), request.path());
-        if !rules.guards(method, path, |name| request.headers().contains_key(name.as_str())) {
+        let is_overridden = |outer: &Attempt| self.shared.is_overridden_without_key(method, path, outer);
+        if !rules.guards(method, path, |name| request.headers().contains_key(name.as_str()))
+            && !request.extensions().get().is_some_and(is_overridden)
+        {
             // With an attempt, a layer around this one guards the request.
             if !rules.exempts(path) && !request.extensions().contains::<Attempt>() {
                 self.shared.warnings.of_bypassed(rules, method, request.headers().keys().map(|name| name.as_str()));

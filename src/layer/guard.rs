@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request};
+use http::{HeaderMap, HeaderValue, Request, Response, header, request};
 use http_body::Body as HttpBody;
 use tower::{BoxError, Service};
 
@@ -29,12 +29,6 @@ use crate::{
     response::REPLAYED,
     run::{Attempt, Claimant, Ended, Reply, Start},
     task::MustFinish,
-};
-
-/// The refusal of a resumable layer whose options would not hold, because a layer around it has its record.
-const OVERRIDDEN: Rejection = Rejection::Custom {
-    status: StatusCode::INTERNAL_SERVER_ERROR,
-    detail: "Two idempotency layers with different options guard this route, so the request was not executed.",
 };
 
 /// The response of a guarded service.
@@ -95,10 +89,10 @@ where
         let attempt = match start {
             Start::Run(run) => break 'ours run,
             Start::Unprotected => Some(claimant.unprotected()),
-            Start::Nested if request.outer_attempt().is_some_and(|outer| claimant.is_overridden_by(outer)) => {
-                return Ok(refuse(&shared, &OVERRIDDEN, asker));
-            }
-            Start::Nested => None,
+            Start::Nested => match shared.check_outer(request.outer_attempt()) {
+                Ok(()) => None,
+                Err(rejection) => return Ok(refuse(&shared, &rejection, asker)),
+            },
             Start::Asked(response) => {
                 let (mut head, data) = response.into_parts();
                 let data = frame(&mut head, data, asker.is_head);
@@ -214,6 +208,9 @@ where
             None => keyless::identify(rules, head)?
                 .map(|id| Claimant::new(&keyless::runs(shared.engine.started()), id, fingerprint(), must_finish)),
         };
+        if claimant.is_none() {
+            shared.check_outer(head.extensions.get())?;
+        }
         return Ok((claimant, data, trailers));
     };
     if rejection != Rejection::BodyIncomplete {

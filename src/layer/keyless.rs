@@ -33,7 +33,7 @@ pub(super) fn identify(rules: &Rules, head: &request::Parts) -> Result<Option<Re
 /// Returns an engine whose records expire soon, unless they may be half done. It shares everything else.
 pub(super) fn runs(keyed: &Runs) -> Arc<Runs> {
     keyed.without_retries(|policy| {
-        policy.retention = policy.retention.min(RETENTION);
+        (policy.retention, policy.is_keyless) = (policy.retention.min(RETENTION), true);
         // Its client has probably sent the request again, so finishing this one would charge twice.
         policy.recovered.retain(|kind| kind.decision.is_none());
     })

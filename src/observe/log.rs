@@ -195,7 +195,7 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         Event::LayerOverridden(option) => error!(
             target: TARGET,
             { option },
-            "a resumable layer refuses its requests, because another layer around it has claimed the same record, and would \
+            "a resumable layer refuses its requests, because another layer around it has the record of each, and would \
              run the handler without one of its options. Add the route after the outer layer, or give that layer the option"
         ),
         Event::StepTooOld { id, name, is_refused: true } => error!(

@@ -54,6 +54,11 @@ impl Attempt {
         Self { id: id.clone(), number: 1, transaction: Extensions::new(), fingerprint, run: None, refuses_steps }
     }
 
+    /// Returns an option of an inner engine that would not hold if this run did its work.
+    pub(crate) fn overrides(&self, inner: &Engine) -> Option<&'static str> {
+        inner.policy.overridden_by(&self.run.as_ref()?.engine.policy)
+    }
+
     /// Returns the key that the client sent, or the random one of
     /// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
     #[must_use]

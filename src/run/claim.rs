@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     fingerprint::Fingerprint,
-    observe::{self, Event, Outcome},
+    observe::{self, Outcome},
     reject::Rejection,
     response::StoredResponse,
     store::{Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token},
@@ -105,12 +105,6 @@ impl Claimant {
         }
         let _ = Box::pin(run.end(Report::nothing_done())).await;
         refusal(Rejection::StoreUnavailable)
-    }
-
-    /// Logs and returns whether an outer run that has claimed this record would override an option of this claimant.
-    pub(crate) fn is_overridden_by(&self, outer: &Attempt) -> bool {
-        let option = outer.run.as_ref().and_then(|outer| self.runs.policy.overridden_by(&outer.engine.policy));
-        option.inspect(|option| self.runs.warnings.emit(&Event::LayerOverridden(option))).is_some()
     }
 
     /// Returns what work without a record sees.

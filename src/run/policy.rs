@@ -59,6 +59,8 @@ pub(crate) struct Policy {
     pub(crate) record_age: Option<Duration>,
     /// Whether an unfinished step of an earlier attempt may be called again. Only a completer runs without that consent.
     pub(crate) repeats_steps: bool,
+    /// Whether the keys are random, so no retry can find a record.
+    pub(crate) is_keyless: bool,
     /// How long a half-done record is kept, if that does not follow from the other options.
     pub(crate) unsettled: Option<Duration>,
 }
@@ -101,6 +103,7 @@ impl Default for Policy {
             refuses_old_steps: false,
             record_age: None,
             repeats_steps: true,
+            is_keyless: false,
             unsettled: None,
         }
     }
@@ -129,6 +132,9 @@ impl Policy {
 
     /// Returns the option of a resumable layer that would not hold if a run under the `outer` policy did its work.
     pub(super) fn overridden_by(&self, outer: &Self) -> Option<&'static str> {
+        if self.mode != Mode::Resumable || outer.is_keyless {
+            return None;
+        }
         let is_recovered = |own: &Kind| outer.recovered.iter().any(|kind| kind.mark == own.mark);
         let reruns = |policy: &Self| matches!(policy.abandoned, OnAbandoned::Rerun);
         let options = [
@@ -137,7 +143,7 @@ impl Policy {
             ("repeat_steps_for", outer.repeat_steps_for <= self.repeat_steps_for),
             ("recover_from or recover", self.recovered.iter().all(is_recovered)),
         ];
-        options.into_iter().find(|(_, holds)| self.mode == Mode::Resumable && !holds).map(|(option, _)| option)
+        options.into_iter().find(|(_, holds)| !holds).map(|(option, _)| option)
     }
 
     /// Returns the lease of a claim. It allows for a crash after a receipt, which changes no lease.

@@ -30,7 +30,8 @@ fn same_scope(layer: Layer) -> Layer {
 async fn a_layer_refuses_to_run_within_one_that_would_override_its_options() {
     type Change = fn(Layer) -> Layer;
     let alike: Change = |layer| same_scope(layer).resumable();
-    let cases: [(Change, Change, &str); 5] = [
+    let cases: [(Change, Change, &str); 6] = [
+        (|layer| layer, |layer| layer.key_headers([http::header::ETAG]), "resumable"),
         (same_scope, |layer| layer, "resumable"),
         (|layer| same_scope(layer).recommended(), |layer| layer, "resumable"),
         (alike, |layer| layer.on_abandoned(OnAbandoned::Refuse), "on_abandoned"),
