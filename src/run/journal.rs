@@ -306,8 +306,7 @@ impl Journal {
         match self.mode {
             Mode::Plain => return,
             Mode::Tracked => self.reactions.end(index, has_failed),
-            // The work may say before a call that it can do without it.
-            Mode::Resumable if has_failed && self.calls.skipped.contains(name) => self.skip(name),
+            Mode::Resumable if has_failed => self.skip_again(name),
             Mode::Resumable => {}
         }
         self.calls.open.extend(has_failed.then_some(index));
@@ -359,6 +358,7 @@ impl Journal {
     pub(super) fn set_failed(&mut self, name: &str, has_failed: bool) {
         if has_failed {
             self.calls.failed.insert(name.to_owned());
+            self.skip_again(name);
         } else {
             self.calls.failed.remove(name);
         }

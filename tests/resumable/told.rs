@@ -108,6 +108,24 @@ async fn a_retracted_call_is_announced_again_before_it_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_that_was_never_sent_does_not_begin_after_another_attempt_has_taken_another_path() {
+    for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
+        let bookings = Runs::default();
+        let own = bookings.clone();
+        let handler = async move |attempt: Attempt| {
+            step(&attempt, "charge", &Runs::default()).await?;
+            match attempt.number() {
+                1 => failing(&attempt, "book", 503).await.inspect_err(|_| attempt.retract_step("book")).and(CREATED),
+                2 => failing(&attempt, "refund", 504).await.and(CREATED),
+                _ => step(&attempt, "book", &own).await.and(CREATED),
+            }
+        };
+        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
+        assert_eq!((send(&layer, handler).await, bookings.total()), ([503, 504, 500], 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_response_is_not_sent_as_final_if_a_recovery_could_contradict_it() {
     // What the response rests on, and what the client gets in a resumable and in a recommended layer.
     for (reason, code, expected) in [

@@ -9,7 +9,7 @@ use super::{
     handler::Failure,
     ledger::{Entries, Ledger},
     limits::Limit,
-    sale::{Booking, Order},
+    sale::{Booking, Charge, Order},
     setup::{Front, Setup},
 };
 
@@ -68,7 +68,9 @@ pub(crate) struct Books {
     pub(crate) was_refused: bool,
     /// The steps that warnings of the engine have named, although a response was stored or a step began.
     pub(super) warned_of: BTreeSet<String>,
+    /// Whether one has said that a step is too old, or that one has overtaken another.
     pub(super) has_old_step: bool,
+    pub(super) has_overtaken: bool,
     /// Whether the key is still half done at the end.
     pub(super) is_half_done: bool,
 }
@@ -215,11 +217,11 @@ impl Entries {
         // A retry may debit the wallet behind our back, before its response is stored and logged.
         let is_still_open = sale.is_ambiguous() && sale.has_wallet && is_half_done && !setup.program.is_resumable;
         let not_yet_logged = (Limit::SuccessOverStep, is_still_open && payments == 2);
-        let [over_step, _, late_repeat, anew] = limits;
+        let [over_step, _, late_repeat, anew, item] = limits;
         self.require_unless(
             payments <= 1,
             "a customer never pays twice",
-            &[over_step, late_repeat, anew, not_yet_logged],
+            &[over_step, late_repeat, anew, item, not_yet_logged],
         );
         self.require(bookings.len() <= 1, "an order is booked once");
         let is_bare = (over_step.0, over_step.1 && sale.booking == Booking::Bare);
@@ -237,7 +239,7 @@ impl Entries {
 
     /// Returns the limits under which a charge can be left over, and whether each applies. None does without its
     /// warning.
-    fn limits_of_plain_mode(&self, setup: &Setup) -> [(Limit, bool); 4] {
+    fn limits_of_plain_mode(&self, setup: &Setup) -> [(Limit, bool); 5] {
         let sale = setup.program.sale().unwrap();
         let is_payment = |step: &String| ["charge", "pay", "refund", "book"].contains(&step.trim_start_matches("new "));
         let is_logged = !self.is_resumable && self.books.warned_of.iter().any(is_payment);
@@ -252,6 +254,7 @@ impl Entries {
             (Limit::StatedOverStep, is_logged && is_stated),
             (Limit::LateRepeat, !self.is_resumable && is_late_repeat),
             (Limit::RecoveryChoosesAnew, is_logged && chooses_anew),
+            (Limit::ItemOvertakes, !self.is_resumable && self.books.has_overtaken && sale.charge == Charge::Item),
         ]
     }
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{client::Answer, handler::Failure, ledger::Entries};
+use super::{client::Answer, handler::Failure, ledger::Entries, limits::Limit};
+
+const DECISION_HOLDS: &str = "a decision on which a call depends never changes";
 
 /// What the calls of all runs have done.
 #[derive(Debug, Default)]
@@ -81,7 +83,10 @@ impl Entries {
         let has_consent = self.calls.consents.as_ref().map_or(!self.refuses_reruns, |all| all.contains(&own.attempt));
         let is_allowed = has_consent || own.needs_no_consent || earlier.iter().all(|other| *other == run);
         earlier.push(run);
+        let is_kept =
+            own.decided.iter().all(|(name, value)| self.calls.saved.get(name).is_none_or(|saved| saved == value));
         self.calls.saved.extend(own.decided.clone());
+        self.require(is_kept, DECISION_HOLDS);
         self.require(is_allowed || !self.is_resumable, "no unfinished step is repeated without consent");
     }
 
@@ -99,7 +104,9 @@ impl Entries {
     /// Judges the value of a decision. `is_new` says whether this run has read it.
     pub(super) fn decides(&mut self, run: usize, name: &str, value: String, is_new: bool) {
         let (entry, all) = (&mut self.runs[run], &mut self.calls);
-        let is_kept = all.saved.get(name).is_none_or(|saved| *saved == value);
+        // A run that was replaced may still read another value, as long as it does not act on it.
+        let is_in_step = entry.calls.running.keys().any(|outer| name.starts_with(outer));
+        let is_kept = is_new && !is_in_step || all.saved.get(name).is_none_or(|saved| *saved == value);
         let is_made_anew = is_new || all.may_be_saved.contains(name);
         entry.calls.open.remove(name);
         // The decision of a sale is named after its key. Its recovery depends on it once a step has begun.
@@ -107,11 +114,11 @@ impl Entries {
             all.may_be_saved.insert(name.to_owned());
         }
         // The rest of a step around it may act on it.
-        if entry.calls.running.keys().any(|outer| name.starts_with(outer)) {
+        if is_in_step {
             all.saved.insert(name.to_owned(), value.clone());
         }
         entry.calls.decided.insert(name.to_owned(), value);
-        self.require(is_kept, "a decision on which a call depends never changes");
+        self.require(is_kept, DECISION_HOLDS);
         self.require(is_made_anew, "a decision on which nothing depends is made anew");
     }
 
@@ -127,11 +134,18 @@ impl Entries {
         is_saved && is_half_done && !self.occurred.contains("a deployment renames a step")
     }
 
-    /// Returns the steps that may have taken effect, and that no attempt has finished or skipped.
-    pub(super) fn open_steps(&self) -> impl Iterator<Item = &String> {
-        let has_finished = |step: &String| self.finished.contains_key(step) || self.calls.stored.contains(step);
-        let is_open = move |step: &&String| !has_finished(step) && !self.calls.optional.contains(*step);
-        self.calls.sent.keys().filter(is_open)
+    /// Judges a final response by the steps that may have taken effect, and that no attempt has finished or skipped.
+    pub(super) fn judge_open_steps(&mut self) {
+        let finished = Vec::from_iter(self.finished.keys().chain(&self.calls.stored));
+        let is_open = |step: &&String| !finished.contains(step) && !self.calls.optional.contains(*step);
+        let open = Vec::from_iter(self.calls.sent.keys().filter(is_open));
+        let are_enclosed = open.iter().all(|step| finished.iter().any(|outer| step.starts_with(*outer)));
+        let promise = "no response of resumable work is final over an unfinished step";
+        self.require_unless(
+            open.is_empty() || !self.is_resumable,
+            promise,
+            &[(Limit::FailureWithinStep, are_enclosed)],
+        );
     }
 
     pub(super) fn check_free_key(&mut self, attempt: u32) {

@@ -200,6 +200,10 @@ impl Instance {
                 let head = Response::builder();
                 let head = match run.handle(&setup.program).await {
                     result if is_resumable && result != Err(Failure::Error) => {
+                        // The `outcome` function says that this run may have taken effect.
+                        let is_stated =
+                            setup.protocol == Protocol::OutcomeFunction && result == Err(Failure::Interrupted);
+                        world.ledger().lock().may_be_unknown |= is_stated;
                         return Ok(setup.respond(run.number, result));
                     }
                     Ok(()) => head,

@@ -229,7 +229,7 @@ impl Entries {
     /// Returns the number of the run. `is_retry` is `true` for the function of `recover_from`.
     pub(super) fn recovery_begins(&mut self, is_own_key: bool, attempt: u32, is_retry: bool) -> usize {
         let run = self.runs.len();
-        self.runs.push(RunEntry { is_recovery: true, ..RunEntry::default() });
+        self.runs.push(RunEntry { is_recovery: true, has_step: is_retry, ..RunEntry::default() });
         self.note(format!("run {run} begins to recover, as attempt {attempt}"));
         (self.runs[run].calls.attempt, self.runs[run].calls.needs_no_consent) = (attempt, !is_retry);
         self.require(is_own_key, "a recovery gets only the records of its own layer");
@@ -316,8 +316,7 @@ impl Entries {
         let is_same = *self.settled.get_or_insert(run) == run;
         self.require(is_same, ONE_RESPONSE);
         self.judge_response(run);
-        let has_open_step = self.is_resumable && self.open_steps().next().is_some();
-        self.require(!has_open_step, "no response of resumable work is final over an unfinished step");
+        self.judge_open_steps();
         let is_denied = self.runs[run].denied.iter().any(|name| self.has_row(name));
         self.require(!is_denied, "a final response never denies a commit");
     }

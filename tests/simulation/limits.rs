@@ -4,6 +4,7 @@
 pub(crate) enum Limit {
     /// The response was sent, and the store has failed to confirm it.
     UnsavedResponse,
+    FailureWithinStep,
     /// A recovery or the engine has to stop, so the key needs a retry or a person.
     StepTooOld,
     RerunRefused,
@@ -16,12 +17,14 @@ pub(crate) enum Limit {
     SuccessOverStep,
     StatedOverStep,
     LateRepeat,
+    ItemOvertakes,
     RecoveryChoosesAnew,
     CommitAfterReaction,
 }
 
 impl Limit {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
+        Self::FailureWithinStep,
         Self::UnsavedResponse,
         Self::StepTooOld,
         Self::RerunRefused,
@@ -32,6 +35,7 @@ impl Limit {
         Self::SuccessOverStep,
         Self::StatedOverStep,
         Self::LateRepeat,
+        Self::ItemOvertakes,
         Self::RecoveryChoosesAnew,
         Self::CommitAfterReaction,
     ];
@@ -39,6 +43,7 @@ impl Limit {
     fn words(self) -> &'static str {
         match self {
             Self::UnsavedResponse => "If the process dies before that succeeds, the retry runs as the next attempt.",
+            Self::FailureWithinStep => "a step around it returns `Ok` after it has failed",
             Self::StepTooOld => "an unfinished step is older than `repeat_steps_for`",
             Self::RerunRefused => "you have chosen to refuse reruns",
             Self::StepRenamed => "a deployment has renamed a step",
@@ -50,6 +55,7 @@ impl Limit {
             }
             Self::StatedOverStep => "So is an error with `Outcome::Done`, and any result of `Once`.",
             Self::LateRepeat => "Without a recovery, a retry repeats an unfinished step of any age.",
+            Self::ItemOvertakes => "A new item does not wait for the steps of an earlier attempt.",
             Self::RecoveryChoosesAnew => "The function of `recover` may leave out a finished step",
             Self::CommitAfterReaction => "A failed commit can no longer succeed once its attempt has gone on",
         }

@@ -46,6 +46,7 @@ impl Subscriber for Listener {
         ledger.note(format!("warning:{text}"));
         // This one says that the key is still open, so it excuses nothing.
         ledger.lock().books.warned_of.extend((!text.contains("half done")).then_some(step));
+        ledger.lock().books.has_overtaken |= text.contains("begins before this attempt has come back");
         ledger.lock().books.has_old_step |= text.contains("repeats a step that began longer ago");
     }
 

@@ -107,7 +107,9 @@ impl Journal {
             _ if call.effect == Effect::Never => None,
             _ if !commits && call.is_item => None,
             None => self.first_awaited(usize::MAX),
-            Some(own) if self.begins_anew(&self.steps[own]) => self.first_awaited(usize::MAX),
+            Some(own) if self.steps[own].is_unsent() || self.commits_anew(&self.steps[own]) => {
+                self.first_awaited(usize::MAX)
+            }
             Some(own) if commits && !self.steps[own].stored.is_finished() => self.first_awaited(own),
             _ => None,
         }
@@ -172,7 +174,9 @@ impl Journal {
     /// Keeps the debts within a step that is about to finish, because no later attempt will enter it.
     pub(super) fn keep_debts_within(&mut self, outer: usize) {
         let is_left = |index: &usize| {
-            let is_owed = !self.steps[*index].is_open() && self.debt_of(*index) >= Debt::Errors;
+            // The step around it has seen this call fail, whether in its work or before that.
+            let is_called = self.mode == Mode::Resumable && self.steps[*index].visit == Visit::Called;
+            let is_owed = !is_called && !self.steps[*index].is_open() && self.debt_of(*index) >= Debt::Errors;
             is_owed && self.enclosing(*index).any(|at| at == outer)
         };
         let has_earlier = self.steps[outer].origin == Origin::AnotherRun;

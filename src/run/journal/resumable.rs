@@ -2,7 +2,7 @@
 
 use super::{
     Called, Effect, Journal,
-    state::{Commit, Origin, Sent, Step, Visit, Work},
+    state::{Commit, Origin, Step, Visit, Work},
 };
 use crate::{
     run::{
@@ -60,17 +60,14 @@ impl Journal {
         self.mode == Mode::Resumable && self.steps.position(name).is_some_and(|index| self.steps[index].is_open())
     }
 
-    /// Returns whether a step that an earlier attempt has named has to wait for all others, as a new one does. It has had
-    /// no effect, so the steps after it may be another way to do the same.
-    pub(super) fn begins_anew(&self, step: &Step) -> bool {
-        // `reaction_to` guards a transaction that was skipped.
-        let is_unguarded = step.sent == Sent::Nothing || !step.stored.marks.has(Mark::Tolerated);
-        (self.mode, step.origin, step.work) == (Mode::Resumable, Origin::AnotherRun, Work::NotBegun)
-            && self.role != Role::Recovery
-            && !step.stored.is_finished()
-            && !step.may_have_taken_effect()
-            && !step.stored.marks.has(Mark::Concurrent)
-            && is_unguarded
+    /// Returns whether a transaction that has failed in an earlier attempt has to wait for all other steps, as a new one
+    /// does. Those after it may be another way to do the same, unless they ran beside it.
+    pub(super) fn commits_anew(&self, step: &Step) -> bool {
+        // `reaction_to` guards one that was skipped.
+        let is_alone = !step.stored.marks.has(Mark::Concurrent) && !step.stored.marks.has(Mark::Tolerated);
+        let has_failed = !step.stored.is_finished() && !step.may_have_taken_effect();
+        let is_new_here = (step.origin, step.work) == (Origin::AnotherRun, Work::NotBegun);
+        self.mode == Mode::Resumable && self.role != Role::Recovery && is_new_here && has_failed && is_alone
     }
 
     /// Returns whether the work can do without this call, so it need not wait long for anything.
@@ -87,11 +84,17 @@ impl Journal {
         }
     }
 
+    /// Follows a call that has failed. The work may have said before that it can do without it.
+    pub(super) fn skip_again(&mut self, name: &str) {
+        if self.mode == Mode::Resumable && self.calls.skipped.contains(name) {
+            self.skip(name);
+        }
+    }
+
     /// Tells later attempts that the work has done without a call that has no result.
     pub(super) fn tolerate(&mut self, index: usize) {
-        let step = &self.steps[index];
-        let has_begun = step.origin == Origin::AnotherRun || step.work != Work::NotBegun;
-        if has_begun && !step.stored.is_finished() && !step.stored.marks.has(Mark::Tolerated) {
+        let stored = &self.steps[index].stored;
+        if !stored.is_finished() && !stored.marks.has(Mark::Tolerated) {
             self.steps[index].stored.marks.add(Mark::Tolerated);
             self.steps.unnamed.insert(index);
         }

@@ -165,6 +165,11 @@ impl Step {
         self.sent != Sent::Nothing && self.stored.may_have_taken_effect()
     }
 
+    /// Returns whether an earlier attempt has only named this step, so it is as good as new.
+    pub(super) fn is_unsent(&self) -> bool {
+        (self.origin, self.work, self.sent) == (Origin::AnotherRun, Work::NotBegun, Sent::Nothing)
+    }
+
     /// Takes back the latest call. While that is running, this counts only if it ends with an error.
     pub(super) fn retract(&mut self) {
         self.is_retracted = true;
