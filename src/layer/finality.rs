@@ -6,8 +6,6 @@ use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 use crate::{
     deprecated::names::marked_outcome,
     layer::{
-        capture::{is_short, record_of},
-        framing::unmark,
         grpc,
         outcome::{LayerDefault, Outcome, StatusOnly},
         rules::Rules,
@@ -42,28 +40,6 @@ impl Rules {
     fn unstored(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
         let ending = self.outcome_of(head, progress).unstored()?;
         Some(Report::new(ending, meaning(head, None)))
-    }
-
-    /// Returns the report for a response that is complete.
-    pub(super) async fn judge(
-        &self,
-        run: &Run,
-        mut head: response::Parts,
-        data: &[u8],
-        sent: Option<HeaderMap>,
-    ) -> Report {
-        unmark(&mut head.headers);
-        let progress = run.progress().await;
-        let unstored = self.unstored_by_head(&mut head, progress);
-        if let Some(report) = unstored.or_else(|| self.unstored_by_code(&mut head, data, progress)) {
-            return report;
-        }
-        if is_short(&head, data) {
-            return Report::interrupted();
-        }
-        let (stored, trailers) = record_of(self, run.engine(), &head, data, sent);
-        let unstored = self.unstored_by_trailers(&head, trailers.as_deref(), run).await;
-        unstored.unwrap_or_else(|| self.report(run.engine(), &head, trailers.as_deref(), stored))
     }
 
     /// Returns the HTTP status that says what a response says.

@@ -3,8 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-#[cfg(any(feature = "actix-web", feature = "axum"))]
-use http::HeaderMap;
 use http::{Response, StatusCode};
 use tower::BoxError;
 
@@ -13,11 +11,6 @@ use crate::{
     options::checked,
     response::StoredResponse,
     run::{Attempt, Function, Meaning, Recovery},
-};
-#[cfg(any(feature = "actix-web", feature = "axum"))]
-use crate::{
-    layer::{capture::asked, grpc},
-    run::{Ending, Report, Run},
 };
 
 /// What happens to half-done requests that nobody retries.
@@ -82,31 +75,7 @@ impl<S> IdempotencyLayer<S> {
         })
     }
 
-    /// Does the work of `recover_from` for any framework. The function returns its response and the trailers.
-    #[cfg(any(feature = "actix-web", feature = "axum"))]
-    #[track_caller]
-    pub(super) fn recover_from_decision<D, F>(
-        self,
-        decision: &str,
-        function: impl FnOnce(Attempt, D) -> F + Clone + Send + Sync + 'static,
-    ) -> Self
-    where
-        D: serde_core::de::DeserializeOwned + Send,
-        F: Future<Output = Result<(Response<Bytes>, Option<HeaderMap>), BoxError>> + Send + 'static,
-    {
-        let name = checked::recover_from(decision).to_owned();
-        self.add_recovery(move |rules| {
-            // The run is resumable, whatever the layer is.
-            let (function, rules) = (function.clone(), Arc::new(Rules { is_resumable: true, ..Rules::clone(&rules) }));
-            let own = Arc::clone(&rules);
-            let encode = move |response: &mut Response<Bytes>| asked(&own, response);
-            Recovery::from_decision("layer", &name, encode, move |run, decision| {
-                Box::pin(judged(rules, run, function(run.attempt(), decision)))
-            })
-        })
-    }
-
-    fn add_recovery(self, create: impl Fn(Arc<Rules>) -> Recovery + Send + Sync + 'static) -> Self {
+    pub(super) fn add_recovery(self, create: impl Fn(Arc<Rules>) -> Recovery + Send + Sync + 'static) -> Self {
         self.change(|options| options.recover.push(Function(Arc::new(move |rules| create(Arc::new(rules))))))
     }
 
@@ -148,24 +117,7 @@ impl<S> IdempotencyLayer<S> {
     }
 }
 
-/// Judges the response of `recover_from` as that of a handler.
-#[cfg(any(feature = "actix-web", feature = "axum"))]
-async fn judged(
-    rules: Arc<Rules>,
-    run: &Run,
-    response: impl Future<Output = Result<(Response<Bytes>, Option<HeaderMap>), BoxError>>,
-) -> (Report, Option<BoxError>) {
-    let ((head, data), trailers) = match response.await {
-        Ok((response, trailers)) => (response.into_parts(), trailers),
-        Err(error) => return (Report::interrupted(), Some(error)),
-    };
-    let status = grpc::status(&head, trailers.as_ref());
-    let report = rules.judge(run, head, &data, trailers).await;
-    let error = (!matches!(report.ending, Ending::Complete(_))).then(|| not_final(status));
-    (report, error)
-}
-
-fn not_final(status: StatusCode) -> BoxError {
+pub(super) fn not_final(status: StatusCode) -> BoxError {
     format!("its response with the status {status} is not final").into()
 }
 

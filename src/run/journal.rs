@@ -1,9 +1,6 @@
 //! What a run knows about its steps, and whether a step may begin. Uses no clock and no store.
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    sync::Arc,
-};
+use std::collections::{BTreeSet, HashSet};
 
 use self::state::{Commit, Origin, Saved, Sent, Step, Visit, Work};
 use super::{
@@ -16,6 +13,7 @@ use crate::store::{
     steps::{Mark, Owner, name_hash},
 };
 
+mod announcing;
 mod debts;
 mod decisions;
 mod lenient;
@@ -183,78 +181,6 @@ impl Journal {
         }
         self.rely_on_decisions();
         Ok(Next::Announce)
-    }
-
-    /// Notes what later attempts have to know of a step that is about to begin.
-    fn prepare(&mut self, index: usize, call: &Called<'_>, now: u64) {
-        if self.mode == Mode::Plain {
-            return;
-        }
-        let Step { stored, origin, work, sent, .. } = &mut self.steps[index];
-        if call.effect == Effect::WithCommit {
-            if (*origin, *work) == (Origin::ThisRun, Work::NotBegun) {
-                stored.marks.add(Mark::Receipt);
-            }
-        } else if stored.marks.take(Mark::Receipt) {
-            (*sent, stored.begun_at) = (Sent::Nothing, Some(now));
-            self.steps.unnamed.insert(index);
-        } else if *sent == Sent::Nothing {
-            stored.begun_at.get_or_insert(now);
-        }
-        self.note_concurrency(index);
-        if self.mode == Mode::Resumable { self.note_fallback(index) } else { self.note_reaction(index) }
-    }
-
-    /// Marks a step that is no item, and the others that are running beside it.
-    fn note_concurrency(&mut self, index: usize) {
-        for other in if self.steps[index].stored.is_item { Vec::new() } else { self.running_beside(index) } {
-            [index, other].into_iter().for_each(|at| self.steps[at].stored.marks.add(Mark::Concurrent));
-        }
-    }
-
-    fn running_beside(&self, index: usize) -> Vec<usize> {
-        self.calls.running.iter().copied().filter(|other| !self.enclosing(index).any(|outer| outer == *other)).collect()
-    }
-
-    fn must_announce(&self, call: &Called<'_>, around: Circumstances) -> bool {
-        let is_receipt = call.effect == Effect::WithCommit;
-        match self.mode {
-            // What the work has decided has to be in the record before it acts on that. A receipt carries a few decisions.
-            _ if self.unsaved_decisions().nth(if is_receipt { receipts::MOST_NAMES } else { 0 }).is_some() => true,
-            // Retries have to be refused before a new step of a recovery can take effect.
-            _ if self.role == Role::Recovery => self.is_unnamed(call.name),
-            _ if is_receipt => self.has_many_unnamed_before(call.name),
-            Mode::Plain => false,
-            Mode::Tracked | Mode::Resumable if around.has_snapshot => !self.is_in_record(),
-            Mode::Tracked | Mode::Resumable => self.is_unnamed(call.name),
-        }
-    }
-
-    /// Makes the next write say that the recovery function with this mark gets the record.
-    pub(super) fn give_to(&mut self, mark: &Arc<str>) {
-        let is_recovering = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
-        self.owner = Some(Owner { name: Arc::clone(mark), is_recovering });
-    }
-
-    pub(super) fn mark_of_owner(&self) -> Option<&str> {
-        self.owner.as_ref().map(|owner| &*owner.name)
-    }
-
-    /// If this attempt runs the function of `recover`, makes its next write say that no handler may continue the work.
-    pub(super) fn keep_from_retries(&mut self) {
-        if let Some(owner) = &mut self.owner {
-            owner.is_recovering = self.role == Role::Recovery;
-        }
-    }
-
-    /// Returns whether the record lacks this step, or a decision on which it may depend.
-    pub(super) fn is_unannounced(&self, name: &str) -> bool {
-        self.is_unnamed(name) || self.unsaved_decisions().any(|index| self.steps[index].saved == Saved::NotYet)
-    }
-
-    /// Returns whether neither the record nor a receipt names this step yet.
-    fn is_unnamed(&self, name: &str) -> bool {
-        self.steps.position(name).is_some_and(|index| self.steps.unnamed.contains(&index))
     }
 
     /// Notes that the work has called a step, whatever becomes of that call.

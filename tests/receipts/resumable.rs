@@ -87,7 +87,8 @@ async fn a_commit_that_fails_beside_a_loop_succeeds_in_the_retry() {
                     let is_booking = Notify::new();
                     let fail = async |_: Receipt<String>| {
                         is_booking.notify_one();
-                        Err(has_mailed.notified().await)
+                        has_mailed.notified().await;
+                        Err(())
                     };
                     let book =
                         async { attempt.commit_once("book", fail).await.inspect_err(|_| has_failed.notify_one()) };
@@ -95,7 +96,8 @@ async fn a_commit_that_fails_beside_a_loop_succeeds_in_the_retry() {
                         is_booking.notified().await;
                         let mail = async |_| {
                             has_mailed.notify_one();
-                            Ok::<_, ()>(has_failed.notified().await)
+                            has_failed.notified().await;
+                            Ok::<_, ()>(())
                         };
                         attempt.item("mail anna", mail).await.unwrap();
                         // Resumable work refuses this one after a while, because the commit has failed.
