@@ -32,6 +32,8 @@ mod faults {
     mod deployment;
     mod failover;
     mod fault;
+    mod fleet;
+    mod gateway;
     mod instance;
     mod messages;
     mod recovery;

@@ -1,37 +1,30 @@
 //! Clients that never retry, and instances that are killed: is every charge booked or refunded exactly once?
 //!
 //! Each instance of the [shop] has three routes on one table. One finishes half-done work, one refunds it, and one has
-//! no `recover`, so it must lose charges. The [gateway] kills its callers at chosen points, and other kills come at random.
+//! no `recover`, so it must lose charges. The gateway kills its callers at chosen points, and other kills come at random.
 //! `scripts/faults` adds all other faults, and the SQL stores without transactions.
 
-mod gateway;
 mod shop;
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use fastrand::Rng;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use self::{
-    gateway::{Gateway, Order, Point},
-    shop::Route,
-};
+use self::shop::Route;
 use crate::{
     faults::{
         campaign::{INSTANCES, duration, is_long, seed, take_turn},
         deployment::{Deployment, Mode},
-        fault::Fault,
-        instance::{Address, Instance, Shared, with},
+        fleet::Fleet,
+        gateway::{self, Point},
     },
-    support::{calls::until, servers::PATIENCE},
+    support::calls::until,
 };
 
 /// Clients that pay all the time, beside those whose instance is killed on purpose.
@@ -69,11 +62,11 @@ fn modes() -> impl Iterator<Item = Mode> {
 
 async fn run(deployment: Deployment) {
     let _turn = take_turn().await;
-    let (seed, campaign) = (seed(), Campaign::start(deployment).await);
+    let (seed, campaign) = (seed(), Campaign::start(deployment, shop::TEST, &[]).await);
     let is_over = AtomicBool::new(false);
     let clients = join_all((0..CLIENTS).map(|number| campaign.pay_until(&is_over, seed ^ (number + 1))));
     let faults = async {
-        let faults = campaign.break_things(Rng::with_seed(seed)).await;
+        let faults = campaign.break_things(Rng::with_seed(seed), duration()).await;
         campaign.kill_at_each_point().await;
         is_over.store(true, Ordering::Relaxed);
         faults
@@ -83,45 +76,28 @@ async fn run(deployment: Deployment) {
     assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
 }
 
-struct Campaign {
-    // Before the store, so that they end first.
-    instances: Vec<Shared>,
-    addresses: Vec<Address>,
-    gateway: Gateway,
-    deployment: Arc<Deployment>,
-    http: reqwest::Client,
+type Campaign = Fleet<Client>;
+type Order = gateway::Order<Client>;
+
+#[derive(Debug, Clone, Default)]
+struct Client {
+    route: Route,
+    has_key: bool,
+    /// Whether it got 201.
+    is_confirmed: bool,
 }
 
 impl Campaign {
-    async fn start(deployment: Deployment) -> Self {
-        let mut gateway = Gateway::bind().await;
-        let mut instances = Vec::new();
-        for number in 0..INSTANCES {
-            let instance = Arc::new(Mutex::new(shop::instance(&deployment, number, &gateway.url)));
-            with(&instance, Instance::start).await;
-            instances.push(instance);
-        }
-        gateway.serve(&instances);
-        let addresses = instances.iter().map(|instance| instance.lock().unwrap().address()).collect();
-        let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().unwrap();
-        Self { instances, addresses, gateway, deployment: Arc::new(deployment), http }
-    }
-
-    async fn url(&self, instance: usize) -> String {
-        let address = until("the instance listens", async || self.addresses[instance].lock().unwrap().clone()).await;
-        format!("http://{address}")
-    }
-
     /// Sends a new order once, whatever comes of it, and returns its number.
     async fn pay(&self, instance: usize, route: Route, has_key: bool, kills: &[Point]) -> usize {
         let url = format!("{}/{}", self.url(instance).await, route.name());
-        let number = self.gateway.expect(route, has_key, kills);
+        let number = self.gateway.expect(Order::new(Client { route, has_key, is_confirmed: false }, kills));
         let mut request = self.http.post(url).header("content-type", "application/json").body(number.to_string());
         if has_key {
             request = request.header("idempotency-key", format!("order-{number}"));
         }
         let is_confirmed = request.send().await.is_ok_and(|response| response.status() == 201);
-        self.gateway.orders()[number].is_confirmed = is_confirmed;
+        self.gateway.orders()[number].client.is_confirmed = is_confirmed;
         number
     }
 
@@ -131,21 +107,6 @@ impl Campaign {
             self.pay(random.usize(..INSTANCES), random.choice(Route::ALL).unwrap(), random.bool(), &[]).await;
             sleep(Duration::from_millis(random.u64(..60))).await;
         }
-    }
-
-    /// Applies one random fault after the other, and returns how many.
-    async fn break_things(&self, mut random: Rng) -> usize {
-        let end = Instant::now() + if is_long() { duration() } else { Duration::from_secs(1) };
-        let mut faults = 0;
-        while Instant::now() < end {
-            sleep(Duration::from_millis(random.u64(100..800))).await;
-            let kill = Fault::Kill(random.usize(..INSTANCES));
-            let fault = if is_long() { Fault::draw(&mut random, &self.deployment) } else { kill };
-            fault.apply(Arc::clone(&self.deployment), self.instances.clone()).await;
-            faults += 1;
-        }
-        (0..INSTANCES).filter_map(|number| self.deployment.network(number)).for_each(|network| network.heal());
-        faults
     }
 
     /// Has a handler killed at each point, on each route, with and without a key. A second kill is for the recovery.
@@ -186,7 +147,7 @@ impl Campaign {
         loop {
             let orders = self.gateway.orders().clone();
             let is_open = |(number, order): &(usize, &Order)| {
-                order.key.is_some() && order.route != Route::Control && !closed.contains(number)
+                order.key.is_some() && order.client.route != Route::Control && !closed.contains(number)
             };
             let open: Vec<_> = orders.iter().enumerate().filter(is_open).collect();
             if open.is_empty() {
@@ -215,18 +176,19 @@ impl Campaign {
                 booked.partition_point(|other| other <= charge) - booked.partition_point(|other| other < charge)
             });
             let (charges, bookings) = (order.charges.len(), bookings.sum::<usize>());
-            let is_right = match (order.route, charges, bookings, order.refunds.len()) {
+            let is_right = match (order.client.route, charges, bookings, order.refunds.len()) {
                 (_, 1, 1, 0) => true,
-                (Route::Refund, 1, 0, 1) | (Route::Control, 0 | 1, 0, 0) => !order.is_confirmed,
+                (Route::Refund, 1, 0, 1) | (Route::Control, 0 | 1, 0, 0) => !order.client.is_confirmed,
                 _ => false,
             };
             if !is_right {
                 breaches.push(format!("order {number} has {bookings} bookings: {order:?}"));
             }
-            if order.route != Route::Control && !order.kills.is_empty() {
+            if order.client.route != Route::Control && !order.kills.is_empty() {
                 breaches.push(format!("the recovery of order {number} was not killed: {order:?}"));
             }
-            lost[usize::from(order.has_key)] += usize::from(order.route == Route::Control && charges > bookings);
+            lost[usize::from(order.client.has_key)] +=
+                usize::from(order.client.route == Route::Control && charges > bookings);
             refunds += order.refunds.len();
         }
         if lost.contains(&0) {

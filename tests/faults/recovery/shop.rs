@@ -1,6 +1,6 @@
 //! An instance of the shop, which follows `docs/recovery.md`. It runs in a process of its own.
 
-use std::{env, process, sync::Arc, time::Duration};
+use std::{env, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use axum::{
@@ -18,12 +18,12 @@ use tower_idempotency::{
     store::{RecordId, TransactionalStore},
 };
 
-use super::gateway::{Action, Call};
-use crate::faults::{deployment::Deployment, instance::Instance};
+use crate::faults::{
+    fleet::ARGUMENTS,
+    gateway::{Action, Caller, Point},
+};
 
-/// The arguments of the payments example for the store, one on each line, and where the gateway is.
-const ARGUMENTS: &str = "TEST_ARGUMENTS";
-const GATEWAY: &str = "TEST_GATEWAY";
+pub(super) const TEST: &str = "faults::recovery::shop::open";
 
 /// What becomes of half-done work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -41,11 +41,6 @@ impl Route {
     pub(super) fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
-}
-
-pub(super) fn instance(deployment: &Deployment, number: usize, gateway: &str) -> Instance {
-    let environment = [(ARGUMENTS, deployment.arguments(number).join("\n")), (GATEWAY, format!("{gateway}{number}"))];
-    Instance::of_test("faults::recovery::shop::open", environment.map(|(name, value)| (name.to_owned(), value)).into())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,8 +71,7 @@ async fn serve_in_database(store: impl TransactionalStore, payments: Option<Arc<
 }
 
 async fn serve<S: Store>(layer: IdempotencyLayer<S>, payments: Option<Arc<dyn Payments>>) {
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    let shop: &'static Shop = Box::leak(Box::new(Shop { http, gateway: env::var(GATEWAY).unwrap(), payments }));
+    let shop: &'static Shop = Box::leak(Box::new(Shop { gateway: Caller::of_this_instance(), payments }));
     let layer = layer.recommended().scope(|_| Some("shop".into())).guard_keyless();
     let layer = layer.lease(Duration::from_secs(1)).recover_after(Duration::from_millis(100));
     let mut app = Router::new();
@@ -110,8 +104,7 @@ fn respond(status: u16, text: String) -> Result<Response<Bytes>, BoxError> {
 }
 
 struct Shop {
-    http: reqwest::Client,
-    gateway: String,
+    gateway: Caller,
     /// The books, if they are written in the transaction of the run.
     payments: Option<Arc<dyn Payments>>,
 }
@@ -132,13 +125,13 @@ impl Shop {
     }
 
     async fn charge_and_book(&self, attempt: &Attempt, order: usize) -> Result<Response<Bytes>, BoxError> {
-        let charge = attempt.step("charge", |key| self.call(attempt, order, Action::Charge(key))).await?;
+        let charge = attempt.step("charge", |key| self.gateway.call(attempt, order, Action::Charge(key))).await?;
         if let Some(payments) = &self.payments {
             payments.insert(attempt, &charge).await?;
-            self.call(attempt, order, Action::Inserted).await?;
+            self.gateway.call(attempt, order, Action::Reach(Point::Booked)).await?;
         } else {
             let book = Action::Write { charge: charge.clone(), state: "booked".to_owned() };
-            if attempt.step("book", |_| self.call(attempt, order, book)).await? != "booked" {
+            if attempt.step("book", |_| self.gateway.call(attempt, order, book)).await? != "booked" {
                 return respond(410, "refunded".to_owned());
             }
         }
@@ -146,24 +139,17 @@ impl Shop {
     }
 
     async fn refund(&self, attempt: &Attempt, order: usize) -> Result<Response<Bytes>, BoxError> {
-        let charge = attempt.step("charge", |key| self.call(attempt, order, Action::Charge(key))).await?;
+        let charge = attempt.step("charge", |key| self.gateway.call(attempt, order, Action::Charge(key))).await?;
         if self.payments.is_none() {
             // The record does not show a booking that was made just before the crash, so the books decide.
             attempt.skip_step("book");
             let cancel = Action::Write { charge: charge.clone(), state: "cancelled".to_owned() };
-            if attempt.step("cancel", |_| self.call(attempt, order, cancel)).await? == "booked" {
+            if attempt.step("cancel", |_| self.gateway.call(attempt, order, cancel)).await? == "booked" {
                 return respond(201, charge);
             }
         }
-        attempt.step("refund", |key| self.call(attempt, order, Action::Refund(key))).await?;
+        attempt.step("refund", |key| self.gateway.call(attempt, order, Action::Refund { key, charge })).await?;
         respond(410, "refunded".to_owned())
-    }
-
-    async fn call(&self, attempt: &Attempt, order: usize, action: Action) -> reqwest::Result<String> {
-        let record = attempt.key().as_str().to_owned();
-        let call = Call { order, action, record, attempt: attempt.number(), process: process::id() };
-        let request = self.http.post(&self.gateway).body(serde_json::to_string(&call).unwrap());
-        request.send().await?.error_for_status()?.text().await
     }
 }
 

@@ -1,22 +1,26 @@
-//! A payment gateway that takes keys, remembers everything, and kills its callers at chosen points.
+//! A payment gateway that remembers everything, and kills its callers at chosen points.
 //!
 //! It also keeps the books of shops without transactions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    env, process,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use axum::{Router, body::Bytes, routing::post};
+use axum::{Router, body::Bytes, http::StatusCode, routing::post};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, task::JoinSet, time::sleep};
+use tower_idempotency::Attempt;
 
-use super::shop::Route;
 use crate::faults::instance::{Shared, with};
 
+/// The variable that tells an instance where the gateway is.
+pub(super) const GATEWAY: &str = "TEST_GATEWAY";
+
 /// Where an instance is killed. It gets no reply to its call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Point {
     /// Within the step `charge`, before the gateway acts.
     Charging,
@@ -29,12 +33,12 @@ pub(super) enum Point {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Call {
-    pub(super) order: usize,
-    pub(super) action: Action,
-    pub(super) record: String,
-    pub(super) attempt: u32,
-    pub(super) process: u32,
+struct Call {
+    order: usize,
+    action: Action,
+    record: String,
+    attempt: u32,
+    process: u32,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,38 +46,43 @@ pub(super) enum Action {
     /// Returns the charge for this key.
     Charge(String),
     /// Makes one refund for each key.
-    Refund(String),
+    Refund { key: String, charge: String },
     /// Writes the row of this charge unless it has one, as a unique index does. Returns the state in the row.
     Write { charge: String, state: String },
-    /// Only tells that the booking is in the open transaction.
-    Inserted,
+    /// Only tells how far the shop has come.
+    Reach(Point),
 }
 
 /// All that is known of one request.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Order {
-    pub(super) route: Route,
-    pub(super) has_key: bool,
+pub(super) struct Order<T> {
+    /// What its client has sent and got.
+    pub(super) client: T,
     /// The kills that are still to come.
     pub(super) kills: VecDeque<Point>,
     pub(super) killed_attempts: Vec<u32>,
     /// The key of its record, once it has called.
     pub(super) key: Option<String>,
     pub(super) charges: BTreeSet<String>,
-    pub(super) refunds: BTreeSet<String>,
+    /// The charge that each key has refunded.
+    pub(super) refunds: BTreeMap<String, String>,
     rows: BTreeMap<String, String>,
-    /// Whether the client got 201.
-    pub(super) is_confirmed: bool,
 }
 
-pub(super) struct Gateway {
+pub(super) struct Gateway<T> {
     pub(super) url: String,
     listener: Option<TcpListener>,
-    orders: Arc<Mutex<Vec<Order>>>,
+    orders: Arc<Mutex<Vec<Order<T>>>>,
     server: JoinSet<()>,
 }
 
-impl Gateway {
+/// The gateway as an instance calls it.
+pub(super) struct Caller {
+    http: reqwest::Client,
+    url: String,
+}
+
+impl<T: Send + 'static> Gateway<T> {
     pub(super) async fn bind() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -92,25 +101,31 @@ impl Gateway {
                 (None, Some(instance)) => with(&instance, move |instance| instance.kill_if_it_is(process)).await,
                 _ => sleep(latency).await,
             }
-            reply.ok_or(http::StatusCode::GONE)
+            reply.ok_or(StatusCode::GONE)
         };
         let (listener, app) = (self.listener.take().unwrap(), Router::new().route("/{instance}", post(respond)));
         self.server.spawn(async { axum::serve(listener, app).await.unwrap() });
     }
 
     /// Returns the number of a new order.
-    pub(super) fn expect(&self, route: Route, has_key: bool, kills: &[Point]) -> usize {
+    pub(super) fn expect(&self, order: Order<T>) -> usize {
         let mut orders = self.orders();
-        orders.push(Order { route, has_key, kills: kills.iter().copied().collect(), ..Order::default() });
+        orders.push(order);
         orders.len() - 1
     }
 
-    pub(super) fn orders(&self) -> MutexGuard<'_, Vec<Order>> {
+    pub(super) fn orders(&self) -> MutexGuard<'_, Vec<Order<T>>> {
         self.orders.lock().unwrap()
     }
 }
 
-impl Order {
+impl<T: Default> Order<T> {
+    pub(super) fn new(client: T, kills: &[Point]) -> Self {
+        Self { client, kills: kills.iter().copied().collect(), ..Self::default() }
+    }
+}
+
+impl<T> Order<T> {
     pub(super) fn bookings(&self) -> impl Iterator<Item = String> {
         self.rows.iter().filter(|(_, state)| *state == "booked").map(|(charge, _)| charge.clone())
     }
@@ -124,12 +139,12 @@ impl Order {
                 self.charges.insert(format!("ch_{key}"));
                 (Point::Charged, format!("ch_{key}"))
             }
-            Action::Refund(key) => {
-                self.refunds.insert(key);
+            Action::Refund { key, charge } => {
+                self.refunds.insert(key, charge);
                 (Point::Refunded, String::new())
             }
             Action::Write { charge, state } => (Point::Booked, self.rows.entry(charge).or_insert(state).clone()),
-            Action::Inserted => (Point::Booked, String::new()),
+            Action::Reach(point) => (point, String::new()),
         };
         self.pass(point, call.attempt).map(|()| reply)
     }
@@ -141,5 +156,18 @@ impl Order {
         self.kills.pop_front();
         self.killed_attempts.push(attempt);
         None
+    }
+}
+
+impl Caller {
+    pub(super) fn of_this_instance() -> Self {
+        Self { http: reqwest::Client::builder().no_proxy().build().unwrap(), url: env::var(GATEWAY).unwrap() }
+    }
+
+    pub(super) async fn call(&self, attempt: &Attempt, order: usize, action: Action) -> reqwest::Result<String> {
+        let record = attempt.key().as_str().to_owned();
+        let call = Call { order, action, record, attempt: attempt.number(), process: process::id() };
+        let request = self.http.post(&self.url).body(serde_json::to_string(&call).unwrap());
+        request.send().await?.error_for_status()?.text().await
     }
 }
