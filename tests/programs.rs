@@ -5,7 +5,7 @@ mod cli {
     mod commands;
     mod forgetting;
     mod half_done;
-    mod program;
+    pub(crate) mod program;
     mod safeguards;
     mod usage;
 }
@@ -38,6 +38,7 @@ mod faults {
     mod messages;
     mod recovery;
     mod report;
+    mod tickets;
 }
 
 /// What released versions stored still works.

@@ -99,14 +99,18 @@ impl Deployment {
     }
 
     pub(crate) fn name(&self) -> String {
-        let store = match &self.store {
+        let replica = if self.replica.is_some() { " with a failover" } else { "" };
+        let mode = if self.mode == Mode::Plain { "plain" } else { "one transaction" };
+        format!("{}{replica}, {mode}", self.store_name())
+    }
+
+    pub(crate) fn store_name(&self) -> &'static str {
+        match &self.store {
             Store::Sqlite => "SQLite",
             Store::Postgres(..) => "PostgreSQL",
             Store::MySql(..) => "MariaDB",
             Store::Redis(_) => "Redis",
-        };
-        let replica = if self.replica.is_some() { " with a failover" } else { "" };
-        format!("{store}{replica}, {}", if self.mode == Mode::Plain { "plain" } else { "one transaction" })
+        }
     }
 
     /// The arguments by which an instance gets to the store.
@@ -189,12 +193,27 @@ impl Deployment {
         let replica = self.replica();
         replica.link.cut();
         replica.link.silence(false);
-        replica.promote().await;
-        self.has_failed_over.store(true, Ordering::SeqCst);
-        self.proxies.iter().for_each(|proxy| proxy.lead_to(([127, 0, 0, 1], replica.port()).into()));
+        self.promote().await;
         if let Store::Postgres(_, server) = &self.store {
             server.order("clean_up").await;
         }
+    }
+
+    /// Makes the primary read-only, promotes the replica, and leads new connections there. Open ones stay where they are.
+    pub(crate) async fn switch_over(&self) {
+        match &self.store {
+            Store::Postgres(_, server) => server.demote().await,
+            Store::MySql(_, server) => server.demote().await,
+            _ => unreachable!("it has no replica"),
+        }
+        self.promote().await;
+    }
+
+    async fn promote(&self) {
+        let replica = self.replica();
+        replica.promote().await;
+        self.has_failed_over.store(true, Ordering::SeqCst);
+        self.proxies.iter().for_each(|proxy| proxy.lead_to(([127, 0, 0, 1], replica.port()).into()));
     }
 
     fn port(&self) -> Option<u16> {

@@ -1,4 +1,4 @@
-//! A payment gateway that remembers everything, and kills its callers at chosen points.
+//! A payment gateway that remembers everything. At chosen points it kills its callers, holds them up or loses its reply.
 //!
 //! It also keeps the books of shops without transactions.
 
@@ -19,15 +19,19 @@ use crate::faults::instance::{Shared, with};
 /// The variable that tells an instance where the gateway is.
 pub(super) const GATEWAY: &str = "TEST_GATEWAY";
 
-/// Where an instance is killed. It gets no reply to its call.
+/// Where a fault hits an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Point {
     /// Within the step `charge`, before the gateway acts.
     Charging,
     /// Within the step `charge`, after the gateway has acted.
     Charged,
+    /// Between the step `charge` and the booking.
+    Paid,
     /// After the booking was written, and before its transaction or step has ended.
     Booked,
+    /// After the booking was committed or refused.
+    Decided,
     /// Within the step `refund`, after the gateway has acted.
     Refunded,
 }
@@ -43,7 +47,7 @@ struct Call {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Action {
-    /// Returns the charge for this key.
+    /// Returns the charge for this key, or nothing if the card is declined.
     Charge(String),
     /// Makes one refund for each key.
     Refund { key: String, charge: String },
@@ -61,12 +65,29 @@ pub(super) struct Order<T> {
     /// The kills that are still to come.
     pub(super) kills: VecDeque<Point>,
     pub(super) killed_attempts: Vec<u32>,
+    /// The replies that are still to be lost.
+    pub(super) losses: VecDeque<Point>,
+    /// Calls that begin at this point wait until it is removed.
+    pub(super) hold: Option<Point>,
+    pub(super) has_waited: bool,
+    /// Whether the gateway acts on each call anew, as one without keys does.
+    pub(super) ignores_keys: bool,
+    pub(super) is_declined: bool,
+    /// The points that each attempt has come to.
+    pub(super) passed: Vec<(Point, u32)>,
     /// The key of its record, once it has called.
     pub(super) key: Option<String>,
     pub(super) charges: BTreeSet<String>,
     /// The charge that each key has refunded.
     pub(super) refunds: BTreeMap<String, String>,
-    rows: BTreeMap<String, String>,
+    /// The state of each charge in the books of a shop without transactions.
+    pub(super) rows: BTreeMap<String, String>,
+}
+
+/// Why a caller gets no reply.
+enum Fate {
+    Killed,
+    ReplyLost,
 }
 
 pub(super) struct Gateway<T> {
@@ -96,12 +117,17 @@ impl<T: Send + 'static> Gateway<T> {
         let respond = async move |axum::extract::Path(instance): axum::extract::Path<usize>, call: Bytes| {
             let call: Call = serde_json::from_slice(&call).unwrap();
             let (process, latency) = (call.process, Duration::from_millis(call.order as u64 % 20));
+            while orders.lock().unwrap()[call.order].holds(&call.action) {
+                sleep(Duration::from_millis(10)).await;
+            }
             let reply = orders.lock().unwrap()[call.order].take(call);
             match (&reply, instances[instance].upgrade()) {
-                (None, Some(instance)) => with(&instance, move |instance| instance.kill_if_it_is(process)).await,
+                (Err(Fate::Killed), Some(instance)) => {
+                    with(&instance, move |instance| instance.kill_if_it_is(process)).await;
+                }
                 _ => sleep(latency).await,
             }
-            reply.ok_or(StatusCode::GONE)
+            reply.map_err(|_| StatusCode::GATEWAY_TIMEOUT)
         };
         let (listener, app) = (self.listener.take().unwrap(), Router::new().route("/{instance}", post(respond)));
         self.server.spawn(async { axum::serve(listener, app).await.unwrap() });
@@ -130,17 +156,29 @@ impl<T> Order<T> {
         self.rows.iter().filter(|(_, state)| *state == "booked").map(|(charge, _)| charge.clone())
     }
 
-    /// Acts on a call. Returns the reply, or `None` if the caller is to be killed.
-    fn take(&mut self, call: Call) -> Option<String> {
+    fn holds(&mut self, action: &Action) -> bool {
+        let is_held = match action {
+            Action::Charge(_) => self.hold == Some(Point::Charging),
+            Action::Reach(point) => self.hold == Some(*point),
+            Action::Refund { .. } | Action::Write { .. } => false,
+        };
+        self.has_waited |= is_held;
+        is_held
+    }
+
+    /// Acts on a call, and returns the reply.
+    fn take(&mut self, call: Call) -> Result<String, Fate> {
         self.key = Some(call.record);
+        let suffix = if self.ignores_keys { format!("_{}", self.passed.len()) } else { String::new() };
         let (point, reply) = match call.action {
             Action::Charge(key) => {
                 self.pass(Point::Charging, call.attempt)?;
-                self.charges.insert(format!("ch_{key}"));
-                (Point::Charged, format!("ch_{key}"))
+                let charge = (!self.is_declined).then(|| format!("ch_{key}{suffix}"));
+                self.charges.extend(charge.clone());
+                (Point::Charged, charge.unwrap_or_default())
             }
             Action::Refund { key, charge } => {
-                self.refunds.insert(key, charge);
+                self.refunds.insert(key + &suffix, charge);
                 (Point::Refunded, String::new())
             }
             Action::Write { charge, state } => (Point::Booked, self.rows.entry(charge).or_insert(state).clone()),
@@ -149,13 +187,13 @@ impl<T> Order<T> {
         self.pass(point, call.attempt).map(|()| reply)
     }
 
-    fn pass(&mut self, point: Point, attempt: u32) -> Option<()> {
-        if self.kills.front() != Some(&point) {
-            return Some(());
+    fn pass(&mut self, point: Point, attempt: u32) -> Result<(), Fate> {
+        self.passed.push((point, attempt));
+        if self.kills.pop_front_if(|next| *next == point).is_some() {
+            self.killed_attempts.push(attempt);
+            return Err(Fate::Killed);
         }
-        self.kills.pop_front();
-        self.killed_attempts.push(attempt);
-        None
+        self.losses.pop_front_if(|next| *next == point).map_or(Ok(()), |_| Err(Fate::ReplyLost))
     }
 }
 

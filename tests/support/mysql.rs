@@ -101,6 +101,11 @@ impl Server {
         }))
     }
 
+    /// Makes the server read-only for all but `root`, after the commits that are under way. Sessions stay open.
+    pub(crate) async fn demote(&self) {
+        MySql::send(&self.url(), "set global read_only = 1".to_owned()).await.unwrap();
+    }
+
     pub(crate) fn is_mysql() -> bool {
         env::var_os(MYSQL).is_some()
     }

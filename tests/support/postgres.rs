@@ -62,6 +62,27 @@ impl Server {
     pub(crate) async fn stop_immediate(&self) {
         self.stop().await;
     }
+
+    /// Makes the server read-only, and waits until its standby has all that it has written. Idle sessions stay open.
+    pub(crate) async fn demote(&self) {
+        let ask = async |statement: &str| {
+            let mut admin = PgConnection::connect(&self.url()).await.unwrap();
+            sqlx::raw_sql(AssertSqlSafe(statement)).fetch_all(&mut admin).await.unwrap()
+        };
+        ask("alter system set default_transaction_read_only = on").await;
+        ask("select pg_reload_conf()").await;
+        let now = "select now()::text where current_setting('default_transaction_read_only')::bool";
+        let since: String = until("the server is read-only", async || Some(ask(now).await.pop()?.get(0))).await;
+        // Those could still write, and their commits would wait for a standby that has gone.
+        let end = format!(
+            "select pg_terminate_backend(pid) from pg_stat_activity \
+             where backend_type = 'client backend' and xact_start < '{since}'"
+        );
+        until("earlier transactions have ended", async || ask(&end).await.is_empty().then_some(())).await;
+        let written: String = ask("select pg_current_wal_flush_lsn()::text").await[0].get(0);
+        let has_all = format!("select from pg_stat_replication where flush_lsn >= '{written}'");
+        until("the standby has everything", async || ask(&has_all).await.pop()).await;
+    }
 }
 
 /// Creates an empty schema on the shared server, and returns its database with that schema as the search path. This is
