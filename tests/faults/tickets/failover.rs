@@ -33,8 +33,12 @@ pub(super) enum Failover {
 pub(super) async fn fail_over(deployment: impl AsyncFn() -> Deployment, failover: Failover) {
     let _turn = take_turn().await;
     let end = Instant::now() + duration();
-    for seed in seed().. {
-        let campaign = Campaign::start(deployment().await, Setup::Readme, seed).await;
+    let setups: &[Setup] = match failover {
+        Failover::Crash => &[Setup::Readme],
+        Failover::Planned => &[Setup::TwoPools, Setup::Readme],
+    };
+    for (seed, setup) in (seed()..).zip(setups.iter().cycle()) {
+        let campaign = Campaign::start(deployment().await, *setup, seed).await;
         let breaches = campaign.beside_the_crowd(campaign.fail_over(failover)).await;
         campaign.judge(&format!("{failover:?} failover").to_lowercase(), breaches).await;
         if !is_long() || Instant::now() > end {

@@ -33,6 +33,9 @@ const CONNECTIONS: u32 = 5;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Setup {
     Readme,
+    /// The store has a pool of its own. It closes the idle connections of its pool if it borrows a read-only one, as it
+    /// does by chance on a busy machine. That would hide a `commit` that cannot leave an old primary by itself.
+    TwoPools,
     /// The gateway takes no keys, so the layer has `OnAbandoned::Refuse`.
     Refuse,
     /// A plain layer on the same store guards all routes.
@@ -51,19 +54,21 @@ impl Setup {
 async fn open() {
     // MariaDB lets `root` write to a read-only server.
     let url = env::var(ARGUMENTS).unwrap().lines().nth(1).unwrap().replace("//root@", "//shop@");
+    let setup = serde_json::from_str(&env::var(SETUP).unwrap()).unwrap();
     macro_rules! serve_on {
         ($store:ident) => {{
             let options = PoolOptions::new().min_connections(CONNECTIONS).max_connections(CONNECTIONS);
-            let pool = options.connect_with($store::options(&url).unwrap()).await.unwrap();
-            let store = $store::new(pool.clone());
+            let connect = async || options.clone().connect_with($store::options(&url).unwrap()).await.unwrap();
+            let pool = connect().await;
+            let store = $store::new(if setup == Setup::TwoPools { connect().await } else { pool.clone() });
             store.migrate_receipts().await.unwrap();
-            serve(Arc::new(store), Box::new(pool)).await
+            serve(setup, Arc::new(store), Box::new(pool)).await
         }};
     }
     if url.starts_with("postgres") { serve_on!(PostgresStore) } else { serve_on!(MySqlStore) }
 }
 
-async fn serve(store: Arc<dyn Store>, seats: Box<dyn Seats>) {
+async fn serve(setup: Setup, store: Arc<dyn Store>, seats: Box<dyn Seats>) {
     let shop: &'static Shop = Box::leak(Box::new(Shop { gateway: Caller::of_this_instance(), seats }));
     let plain = || IdempotencyLayer::new(Arc::clone(&store)).lease(Duration::from_secs(1));
     let layer = plain()
@@ -73,8 +78,8 @@ async fn serve(store: Arc<dyn Store>, seats: Box<dyn Seats>) {
         .recover_from("order", move |attempt, order| fulfil(attempt, shop, order))
         .recover_after(Duration::from_millis(100));
     let app = Router::new().route("/tickets", post(buy));
-    let app = match serde_json::from_str(&env::var(SETUP).unwrap()).unwrap() {
-        Setup::Readme => app.route_layer(layer),
+    let app = match setup {
+        Setup::Readme | Setup::TwoPools => app.route_layer(layer),
         Setup::Refuse => app.route_layer(layer.on_abandoned(OnAbandoned::Refuse)),
         Setup::BehindSameScope => app.route_layer(layer).route_layer(plain().scope_from((), |User(id)| id)),
         Setup::BehindNoScope => app.route_layer(layer).route_layer(plain()),
