@@ -38,8 +38,9 @@ pub(super) enum Setup {
     TwoPools,
     /// The gateway takes no keys, so the layer has `OnAbandoned::Refuse`.
     Refuse,
-    /// A plain layer on the same store guards all routes.
+    /// A plain layer around it claims the same record, so the options of the resumable one could not hold.
     BehindSameScope,
+    /// A plain layer around it has a record of its own in the same store.
     BehindNoScope,
 }
 
