@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FutureExt, select};
 use tokio::time::timeout;
 use tower_idempotency::OnAbandoned;
 
@@ -146,7 +146,7 @@ async fn a_race_of_two_steps_has_the_same_winner_in_each_attempt() {
     for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
         let handler = async |attempt: Attempt| {
             let reserve = async |name, code, minutes| {
-                attempt.step(name, async |_| Ok::<_, ()>(sleep(minutes * MINUTE).await)).await.map(|()| code).unwrap()
+                attempt.step(name, |_| sleep(minutes * MINUTE).map(Ok::<_, ()>)).await.map(|()| code).unwrap()
             };
             let (north, south) = (Box::pin(reserve("north", 201, 3)), Box::pin(reserve("south", 202, 1)));
             let (Either::Left((winner, loser)) | Either::Right((winner, loser))) = select(north, south).await;

@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use futures_util::future::{join, try_join};
+use futures_util::future::{FutureExt, join, try_join};
 use tokio::time::timeout;
 use tower_idempotency::{
     OnAbandoned,
@@ -169,8 +169,8 @@ async fn a_decision_on_which_nothing_depends_is_made_anew() {
     for ending in ["a 503", "the time limit", "a step that finishes beside it"] {
         let polls = Runs::default();
         let handler = async move |attempt: Attempt| {
-            let charge = attempt.step("charge", async |_| Ok::<_, StatusCode>(sleep(MINUTE / 60).await));
-            let settled = attempt.decide("settled", async || Ok(sleep(MINUTE / 120).await).map(|()| polls.count() > 1));
+            let charge = attempt.step("charge", |_| sleep(MINUTE / 60).map(Ok::<_, StatusCode>));
+            let settled = attempt.decide("settled", || sleep(MINUTE / 120).map(|()| Ok(polls.count() > 1)));
             let (charged, is_settled) = match ending {
                 "a step that finishes beside it" => join(charge, settled).await,
                 _ => (charge.await, settled.await),
