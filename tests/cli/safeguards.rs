@@ -38,6 +38,17 @@ async fn a_release_names_finished_steps_and_erases_them_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_decision_does_not_keep_a_key_from_being_released() {
+    let (program, store, _folder) = on_sqlite().await;
+    let work = Once::new(store).resumable().key("payouts", "k").run(async |attempt| {
+        attempt.decide("amount", async || Ok(1999)).await?;
+        attempt.step("bank", async |_| Err::<(), _>("timeout")).await
+    });
+    work.await.unwrap_err();
+    assert!(program.says(&["release", "k", "--scope", "payouts", "--yes"]).contains("attempt 1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_result_that_once_cannot_read_is_not_stored() {
     let (program, store, _folder) = on_sqlite().await;
     let once = Once::from(IdempotencyLayer::new(store).on_abandoned(OnAbandoned::Refuse));
