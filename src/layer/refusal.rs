@@ -94,7 +94,7 @@ impl Shared {
             response.headers_mut().insert(header::RETRY_AFTER, seconds.min(other.lease_secs.unwrap_or(seconds)).into());
         }
         if let Some(seconds) = other.recovery_secs {
-            response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+            ask_for_retry(seconds, &mut response);
         }
         rules.deprecated.rejection_edits.iter().for_each(|edit| (edit.0)(rejection, &mut response));
         match (format, rejection) {
@@ -123,7 +123,11 @@ fn ask_for_redelivery(rejection: &Rejection, response: &mut Response<Bytes>) {
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     problem["status"] = response.status().as_u16().into();
     *response.body_mut() = problem.to_string().into();
-    response.headers_mut().insert(header::RETRY_AFTER, DELIVERY_PAUSE.into());
+    ask_for_retry(DELIVERY_PAUSE, response);
+}
+
+fn ask_for_retry(seconds: u64, response: &mut Response<Bytes>) {
+    response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     if let Some(should_retry) = response.headers_mut().get_mut(STRIPE_SHOULD_RETRY) {
         *should_retry = HeaderValue::from_static("true");
     }

@@ -183,8 +183,8 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         Event::Unrecoverable(id, name) => warn!(
             target: TARGET,
             { idempotency.key_hash = id.key_hash(), step = name },
-            "a run begins its first step without a decision that `recover_from` can read, so no recovery could finish it. \
-             Call `decide` before that step, with the name and the type that `recover_from` takes"
+            "a run begins its first step without a decision that `recover_from` can read, so no recovery can finish it \
+             if it is interrupted before that decision is saved. Call `decide` before that step, with the name and the type that `recover_from` takes"
         ),
         Event::RepeatRefused(id, name) => error!(
             target: TARGET,
@@ -258,19 +258,19 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             target: TARGET,
             { records = found.records, oldest_seconds = found.oldest.as_secs() },
             "work was interrupted after it had begun a step, and nothing has finished it, so a customer may be charged \
-             without an order. `idempotency list --half-done` shows the keys. Settle them, or let a `recover` function \
-             finish such work"
+             without an order. `idempotency list --half-done` shows the keys. Settle them, or let a recovery finish \
+             such work"
         ),
         Event::ReceiptsOverdue(found) => warn!(
             target: TARGET,
             { records = found.records, oldest_seconds = found.oldest.as_secs() },
             "work was interrupted after it had committed a transaction, and nothing has finished the rest. \
-             `idempotency list --half-done` shows the keys. Settle them, or let a `recover` function finish such work"
+             `idempotency list --half-done` shows the keys. Settle them, or let a recovery finish such work"
         ),
         Event::NotRecovered(id, error) => warn!(
             target: TARGET,
             { idempotency.key_hash = id.key_hash(), error = error.to_string() },
-            "the `recover` function has left half-done work for another try"
+            "a recovery has not finished its work, and leaves it for another try"
         ),
         Event::UnlistedStore => warn!(
             target: TARGET,

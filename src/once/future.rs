@@ -259,6 +259,9 @@ fn is_for_good<E>(error: &OnceError<E>) -> bool {
 fn explain<E>(error: OnceError<E>, claimant: Option<&Claimant>, cause: Option<StoreError>) -> DetailedError<E> {
     let retry_after = match &error {
         OnceError::Refused(Rejection::InFlight) => claimant.map(Claimant::owner_lease),
+        OnceError::Refused(_) if claimant.is_some_and(|claimant| claimant.awaits_recovery) => {
+            claimant.map(Claimant::owner_lease)
+        }
         OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),
         OnceError::Failed(_) | OnceError::Unreadable { .. } => None,
     };

@@ -194,9 +194,9 @@ impl Claimant {
             Decision::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
             Decision::Refuse(rejection) => return Ok(refusal(rejection)),
             Decision::Contend(contender) => return Err(contender),
-            Decision::AwaitRecovery(wait) => {
+            Decision::AwaitRecovery(rejection, wait) => {
                 (self.owner_lease_secs, self.awaits_recovery) = (whole_secs(wait), true);
-                return Ok(refusal(Rejection::InFlight));
+                return Ok(refusal(rejection));
             }
         };
         self.hold(sent).await

@@ -19,7 +19,7 @@ pub(super) enum Decision {
     Refuse(Rejection),
     Contend(Contender),
     /// Only a recovery may continue the work, and the next one begins within this time.
-    AwaitRecovery(Duration),
+    AwaitRecovery(Rejection, Duration),
 }
 
 /// The other run that has the record.
@@ -54,6 +54,8 @@ pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision
         Claimed::Existing(record) => record,
     };
     let is_own = token == own.token;
+    let next_search = policy.recover_after.min(LONGEST_SEARCH_PAUSE);
+    let until_recovery = |since| policy.recovery_pause(token).saturating_sub(since) + next_search;
     match state {
         _ if fingerprint != own.fingerprint => Decision::Refuse(Rejection::Mismatch),
         // The claim succeeded, but its reply was lost.
@@ -61,11 +63,13 @@ pub(super) fn decide(claimed: Claimed, own: &Claim, policy: &Policy) -> Decision
         State::InFlight { .. } => Decision::Contend(Contender::Owner(token)),
         // The handler could book what the recovery has begun to refund.
         State::Abandoned { since } if policy.is_left_to_recovery(steps.as_ref()) => {
-            let next_search = policy.recover_after.min(LONGEST_SEARCH_PAUSE);
-            Decision::AwaitRecovery(policy.recovery_pause(token).saturating_sub(since) + next_search)
+            Decision::AwaitRecovery(Rejection::InFlight, until_recovery(since))
         }
-        State::Abandoned { .. } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
-            Decision::Refuse(Rejection::OutcomeUnknown)
+        State::Abandoned { since } if !is_own && matches!(policy.abandoned, OnAbandoned::Refuse) => {
+            match policy.is_recovered_anyway(steps.as_ref()) {
+                true => Decision::AwaitRecovery(Rejection::OutcomeUnknown, until_recovery(since)),
+                false => Decision::Refuse(Rejection::OutcomeUnknown),
+            }
         }
         State::Abandoned { .. } => Decision::Contend(Contender::Abandoned(token)),
         // The wrapper that decrypts it is missing.

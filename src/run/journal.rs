@@ -58,6 +58,8 @@ struct Calls {
     skipped: HashSet<String>,
     /// The names whose latest call has reported a failure of the engine.
     failed: HashSet<String>,
+    /// The failed calls for whose repeat another call has waited in vain. Further ones need not wait again.
+    given_up: HashSet<String>,
     /// The steps that failed because those of earlier attempts could not be read. The journal does not have them yet.
     unread: Vec<String>,
     /// The hashes of the transactions within which a step was refused.
@@ -211,7 +213,9 @@ impl Journal {
 
     pub(super) fn begin(&mut self, name: &str, effect: Effect) {
         let index = self.steps.add(name);
-        self.calls.open.remove(&index);
+        if self.calls.open.remove(&index) {
+            self.calls.given_up.remove(name);
+        }
         let step = &mut self.steps[index];
         // A clash in an earlier attempt concerned a result that was never saved.
         step.stored.is_void &= step.work != Work::NotBegun;

@@ -10,7 +10,11 @@ use super::mode::{Mode, Role};
 use crate::{
     key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{Lease, RecordId, Token, search::UNTIL_FINISHED, steps::Owner},
+    store::{
+        Lease, RecordId, StoredStep, Token,
+        search::UNTIL_FINISHED,
+        steps::{Owner, decode},
+    },
 };
 
 /// The longest pause between two searches for half-done work.
@@ -128,6 +132,16 @@ impl Policy {
         let is_completed_by =
             |owner: &Owner| self.recovered.iter().any(|kind| kind.decision.is_some() && kind.mark == owner.name);
         steps.and_then(Owner::of).is_some_and(|owner| owner.is_recovering && !is_completed_by(&owner))
+    }
+
+    /// Returns whether a recovery can go on from these steps although no retry may.
+    pub(super) fn is_recovered_anyway(&self, steps: Option<&StoredResponse>) -> bool {
+        let Some((owner, Ok(steps))) = steps.and_then(|steps| Some((Owner::of(steps)?, decode(steps)))) else {
+            return false;
+        };
+        let effects = || steps.iter().filter(|step| step.may_have_taken_effect());
+        let goes_on = |kind: &Kind| kind.decision.is_none() || effects().all(StoredStep::is_finished);
+        effects().next().is_some() && self.recovered.iter().any(|kind| kind.mark == owner.name && goes_on(kind))
     }
 
     /// Returns the option of a resumable layer that would not hold if a run under the `outer` policy did its work.

@@ -131,7 +131,7 @@ impl Ownership {
             Decision::Run { .. } | Decision::Refuse(Rejection::Mismatch) => return None,
             Decision::Replay(response) => Reply::Stored(response),
             Decision::Refuse(rejection) => rejection.into(),
-            Decision::Contend(_) | Decision::AwaitRecovery(_) => Rejection::InFlight.into(),
+            Decision::Contend(_) | Decision::AwaitRecovery(..) => Rejection::InFlight.into(),
         };
         observe::set_outcome(Outcome::Superseded);
         Some(reply)

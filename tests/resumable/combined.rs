@@ -142,6 +142,18 @@ async fn a_loop_comes_back_to_an_unfinished_item_if_its_list_is_a_decision_and_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_failed_step_only_the_first_item_of_a_loop_waits_for_its_repeat() {
+    let handler = async |attempt: Attempt| {
+        failing(&attempt, "charge", 502).await.unwrap_err();
+        for line in 0..100 {
+            attempt.item(&format!("mail {line}"), async |_| Ok::<_, ()>(())).await.unwrap_err();
+        }
+        FAILED
+    };
+    assert_eq!(timeout(MINUTE / 6, send(&in_memory(), handler)).await, Ok([500]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_race_of_two_steps_has_the_same_winner_in_each_attempt() {
     for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
         let handler = async |attempt: Attempt| {

@@ -90,6 +90,24 @@ async fn it_goes_on_after_finished_steps_and_unsent_calls_without_consent() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn under_refuse_a_retry_is_told_to_come_back_if_a_recovery_will_finish_the_work() {
+    for (is_finished, is_grpc) in [(true, false), (false, false), (true, true)] {
+        let layer = in_memory().on_abandoned(OnAbandoned::Refuse);
+        let app = shop(if is_grpc { layer.grpc() } else { layer }, async move |attempt| {
+            attempt.step("payout", async |_| is_finished.then_some(()).ok_or(StatusCode::BAD_GATEWAY)).await?;
+            if attempt.is_rerun() { CREATED } else { FAILED }
+        });
+        response_of(&app).await;
+        let refused = response_of(&app).await;
+        let number = |name| refused.headers().get(name).map(|value| value.to_str().unwrap().parse::<u64>().unwrap());
+        let wait = if is_grpc { number("grpc-retry-pushback-ms").map(|ms| ms / 1000) } else { number("retry-after") };
+        assert_eq!((wait.is_some(), number("grpc-status")), (is_finished, is_grpc.then_some(14)), "{refused:?}");
+        sleep(Duration::from_secs(wait.unwrap_or(3600))).await;
+        assert_eq!(request(&app, "/", Some("k")).await, if is_finished { 201 } else { 409 });
+    }
+}
+
 fn grpc(code: u16) -> Response {
     let trailers = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), code.into())]);
     Body::new(Body::from("message").with_trailers(async { Some(Ok(trailers)) })).into_response()

@@ -247,7 +247,9 @@ impl Instance {
         let body = String::from_utf8(body.to_bytes().into()).unwrap();
         ledger.lock().require(!is_grpc || header(MEANT).is_none() || has_trailers, "a response keeps its trailers");
         match status {
-            _ if body.contains("outcome-unknown") || header("grpc-status").is_some_and(|code| code == "9") => {
+            _ if body.contains("outcome-unknown")
+                || header("grpc-message").is_some_and(|text| text.to_str().unwrap().contains("unknown.")) =>
+            {
                 Answer::OutcomeUnknown
             }
             _ if header("grpc-status").is_some() => Answer::TryAgain,

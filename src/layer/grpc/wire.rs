@@ -60,6 +60,7 @@ impl Wire {
         let code = match rejection {
             // Retry policies repeat a call after this code, and seldom after another.
             Rejection::InFlight | Rejection::BodyIncomplete => UNAVAILABLE,
+            Rejection::OutcomeUnknown if response.headers().contains_key(header::RETRY_AFTER) => UNAVAILABLE,
             _ => code(rejection.status()),
         };
         self.write(code, format!("{rejection}. {detail}").trim(), response);

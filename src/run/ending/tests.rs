@@ -51,7 +51,7 @@ fn a_response_is_stored_or_asks_for_a_retry() {
 fn over_a_debt_no_error_is_final_and_no_write_commits() {
     for (meaning, known) in all().filter(|(_, known)| known.effects <= Effects::Finished) {
         let least = match meaning {
-            Meaning::Refusal | Meaning::Failure => Debt::Errors,
+            Meaning::Refusal | Meaning::Failure | Meaning::Missing => Debt::Errors,
             Meaning::Success if known.has_writes => Debt::Commits,
             Meaning::Success | Meaning::Verdict => Debt::Everything,
         };

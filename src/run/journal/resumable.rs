@@ -76,6 +76,14 @@ impl Journal {
         self.mode == Mode::Resumable && (self.calls.skipped.contains(name) || is_tolerated())
     }
 
+    pub(in crate::run) fn give_up(&mut self, failed: &str) {
+        self.calls.given_up.insert(failed.to_owned());
+    }
+
+    pub(in crate::run) fn is_given_up(&self, failed: &str) -> bool {
+        self.calls.given_up.contains(failed)
+    }
+
     /// Marks an item that begins after another has failed.
     pub(super) fn note_fallback(&mut self, index: usize) {
         let own = &self.steps[index].stored;

@@ -212,7 +212,9 @@ impl<'a> Call<'a> {
                     self.save(|_, _| true).await?;
                     is_synced = true;
                 }
-                Ok(Next::WaitFor(_) | Next::WaitForRepeat(_)) if begun.elapsed() < patience => {
+                Ok(Next::WaitFor(other) | Next::WaitForRepeat(other))
+                    if begun.elapsed() < patience && !run.journal().is_given_up(&other) =>
+                {
                     sleep((begun.elapsed() / 4).max(Duration::from_millis(2))).await;
                     is_synced = false;
                 }
@@ -225,10 +227,13 @@ impl<'a> Call<'a> {
                     )));
                 }
                 Ok(Next::WaitForRepeat(failed)) => {
+                    if patience == MISSING_STEP_TIMEOUT {
+                        run.journal().give_up(&failed);
+                    }
                     return Err(Failure::Changed(format!(
                         "{failed:?} has failed, and {name:?} would begin without it, but the next attempt may see it succeed \
                          and take another path; pass its error on with `?`, or return a refusal as a value, such as \
-                         `Ok(Err(SoldOut))`; if the work can do without it, call `Attempt::skip_step`"
+                         `Ok(Err(SoldOut))`; only if the work can do without {failed:?}, pass that name to `Attempt::skip_step`"
                     )));
                 }
                 Err(failure) => {
