@@ -40,7 +40,7 @@ async fn a_release_names_finished_steps_and_erases_them_only_on_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_decision_does_not_keep_a_key_from_being_released() {
     let (program, store, _folder) = on_sqlite().await;
-    let work = Once::new(store).resumable().key("payouts", "k").run(async |attempt| {
+    let work = Once::new(store).recommended().key("payouts", "k").run(async |attempt| {
         attempt.decide("amount", async || Ok(1999)).await?;
         attempt.step("bank", async |_| Err::<(), _>("timeout")).await
     });

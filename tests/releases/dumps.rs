@@ -178,11 +178,16 @@ pub(super) fn as_in_0_1_3(bytes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Removes the times at which steps began, and keeps their marks.
-pub(super) fn without_times(bytes: &[u8]) -> Vec<u8> {
+/// Removes the times at which steps began, and the mark with which `recover_from` of 0.1.4 kept retries out.
+pub(super) fn as_in_0_1_4(bytes: &[u8]) -> Vec<u8> {
+    let is_from_decision = bytes.windows(8).any(|line| line == br#" "order""#);
     with_headers(bytes, |name, value| {
-        let kept = value.as_bytes().iter().filter(|byte| name != "steps-notes" || !byte.is_ascii_digit());
-        Some(Vec::from_iter(kept.copied()).try_into().unwrap())
+        let is_removed = |byte: &u8| match name {
+            "steps-notes" => byte.is_ascii_digit(),
+            "steps-owner" => *byte == b'!' && is_from_decision,
+            _ => false,
+        };
+        Some(Vec::from_iter(value.as_bytes().iter().copied().filter(|byte| !is_removed(byte))).try_into().unwrap())
     })
 }
 

@@ -6,11 +6,15 @@ use futures_util::future::join_all;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
 use super::{
-    dumps::{Database, STORES, as_in_0_1_3, without_new_headers, without_times},
+    dumps::{Database, STORES, as_in_0_1_3, as_in_0_1_4, without_new_headers},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
 };
-use crate::support::{calls::until, sockets::PATIENCE, sql::SqlPool};
+use crate::support::{
+    calls::until,
+    sockets::{Answer, PATIENCE},
+    sql::SqlPool,
+};
 
 #[tokio::test]
 async fn records_of_0_1_0_work_with_and_without_migrate() {
@@ -48,7 +52,7 @@ async fn new_records_have_the_bytes_that_0_1_3_wrote() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_4_wrote() {
-    compare_new_records("0.1.4", 87, without_times).await;
+    compare_new_records("0.1.4", 87, as_in_0_1_4).await;
 }
 
 #[tokio::test]
@@ -69,7 +73,7 @@ async fn a_recovery_that_0_1_3_began_is_finished_by_its_function_and_not_by_a_re
     )
     .await;
     let order = Order::new("recovering steps", "interrupted");
-    assert_eq!(order.retry(&shop, &[("x-options", "steps")]).await.problem(), "in-flight");
+    assert_awaits_recovery(order.retry(&shop, &[("x-options", "steps")]).await);
 
     let layer = IdempotencyLayer::new(SqliteStore::new(pool)).store_timeout(PATIENCE);
     let layer = layer.recover_after(Duration::from_millis(100)).recover("refunds", async |attempt| {
@@ -90,7 +94,7 @@ async fn a_retry_continues_what_a_recovery_of_0_1_4_began_from_a_decision() {
     let end_lease = "update idempotency_keys set lease_until = 0 where idempotency_key like 'finishing%'";
     folder.pool().await.run(end_lease).await;
     let order = Order::new("finishing steps", "after-decision");
-    assert_eq!(order.retry(&shop, &[("x-options", "steps")]).await.problem(), "in-flight");
+    assert_awaits_recovery(order.retry(&shop, &[("x-options", "steps")]).await);
     let retry = report(&order.retry(&shop, &[("x-options", "unsearched finishing steps")]).await);
     assert!(retry.starts_with("retry run 3, charge first "), "{retry}");
 }
@@ -258,6 +262,13 @@ async fn share_stores_with(release: &str) {
             assert_eq!(race.iter().filter(|response| !response.is_replay()).count(), 1);
         }
     }
+}
+
+/// The recovery is overdue, so the wait is that for the next search.
+#[track_caller]
+fn assert_awaits_recovery(mut refused: Answer) {
+    assert_eq!(refused.headers.insert("retry-after", 1.into()), Some(61.into()), "{refused:?}");
+    assert_eq!(refused.problem(), "in-flight");
 }
 
 async fn assert_booked_once(release: &str, database: &Database) {
