@@ -236,6 +236,10 @@ impl Ownership {
         let is_logged = is_logged && (!is_resumable || known.is_half_done || known.has_writes);
         let has_failed = owed.is_some_and(|(_, step)| journal.is_some_and(|journal| journal.has_failed(step.name())));
         let logged = owed.filter(|_| is_logged).map(|(_, step)| (step.name().to_owned(), step.is_finished()));
+        // A harmless step that was left out must not hide a charge that may have arrived.
+        let hidden =
+            journal.filter(|_| is_stored && matches!(logged, Some((_, true)))).and_then(Journal::unfinished_debt);
+        let hidden = hidden.map(|step| step.name().to_owned());
         match ending {
             // A stream may last for as long as its client listens.
             Ending::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
@@ -252,6 +256,9 @@ impl Ownership {
             Some((name, true)) => self.engine.warnings.emit(&Event::StepLeftOut(&self.id, name)),
             Some((name, false)) => self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name)),
             None => {}
+        }
+        if let Some(name) = &hidden {
+            self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name));
         }
         (ending, gets)
     }

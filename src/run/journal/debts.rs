@@ -25,6 +25,12 @@ impl Journal {
         Some((if self.denies(debt, is_error) { Debt::Everything } else { debt }, &self.steps[index].stored))
     }
 
+    /// Returns the first step that is owed and has not finished.
+    pub(in crate::run) fn unfinished_debt(&self) -> Option<&StoredStep> {
+        let is_owed = |index: &usize| !self.steps[*index].stored.is_finished() && self.debt_of(*index) != Debt::None;
+        (0..self.steps.len()).find(is_owed).map(|index| &self.steps[index].stored)
+    }
+
     /// Returns whether a step or a commit of any attempt may have taken effect, and the record has to show that.
     pub(in crate::run) fn is_half_done(&self) -> bool {
         self.mode.tracks_half_done() && self.steps.iter().any(Step::may_have_taken_effect)
