@@ -12,31 +12,12 @@ use axum::{
     routing::post,
 };
 use tower::ServiceExt;
-use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome, Store};
+use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome};
 
-// Its lines are short enough for the page that prints it.
-#[rustfmt::skip]
-/// `old` is your layer as it is. `new` is not transactional yet, and has
-/// `recommended` and the scope.
-fn during_migration(
-    routes: Router,
-    old: IdempotencyLayer<impl Store>,
-    new: IdempotencyLayer<impl Store>,
-) -> Router {
-    // The steps belong to the old layer, so it decides about a failure.
-    let new = new.outcome(|response| match response.status.as_u16() {
-        408 | 500.. => Outcome::Interrupted,
-        _ => Outcome::of(response),
-    });
-    routes.route_layer(old).route_layer(new)
-}
+use super::new_store::during_migration;
 
 #[tokio::test]
 async fn a_first_scope_forgets_neither_a_response_nor_a_finished_step() {
-    let function = include_str!("new_scope.rs").split("#[rustfmt::skip]\n").nth(1).unwrap();
-    let function = function.split("\n\n").next().unwrap();
-    assert!(crate::docs::readme::read("docs/migrating.md").contains(function));
-
     let (store, charges) = (Arc::new(MemoryStore::new()), Arc::new(AtomicU32::new(0)));
     let counted = Arc::clone(&charges);
     // Charges, and then fails in its first two attempts.
