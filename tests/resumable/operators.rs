@@ -4,8 +4,8 @@ use std::sync::Mutex;
 
 use tokio::sync::Notify;
 use tower_idempotency::{
-    OnAbandoned, Settled, Verdict,
-    store::StoreError,
+    OnAbandoned, Settled, StoredResponse, Verdict,
+    store::{Fenced, Lease, StoreError},
     testing::{Fault, Faulty, Operation},
 };
 
@@ -336,4 +336,19 @@ async fn on_each_store_a_call_after_a_retracted_result_is_announced() {
         assert_eq!((bank.send(&layer).await, bank.calls(), bank.booked()), (201, 2, vec!["po_2".into()]));
     }))
     .await;
+}
+
+/// A recovery of 0.1.4 gives each unfinished step the age of its record.
+#[tokio::test(start_paused = true)]
+async fn a_retracted_step_is_called_although_an_earlier_release_has_dated_it() {
+    let (bank, store) = (Bank::losing(1), Arc::new(MemoryStore::new()));
+    let layer = resumable(store.clone());
+    assert_eq!(bank.send(&layer).await, 504);
+    done(layer.retract_step(&id("k"), "payout").await);
+    let record = store.lookup(&id("k")).await.unwrap().unwrap();
+    let mut steps = record.steps.unwrap().to_response().unwrap();
+    assert_eq!(steps.headers_mut().insert("steps-notes", "dr,nrw1".try_into().unwrap()).unwrap(), "dr,nrw");
+    let ended = Lease { term: Duration::ZERO, unsettled: HOUR };
+    let dated = store.renew(&id("k"), record.token, ended, Some(&StoredResponse::of(&steps))).await;
+    assert_eq!((dated.unwrap(), bank.send(&layer).await, bank.calls()), (Fenced::Applied, 201, 2));
 }

@@ -171,6 +171,8 @@ impl Journal {
             let index = self.steps.add(&other.name);
             // An earlier release keeps the flag `Unsent` when it sends the call, and removes the other.
             let is_unsent = other.flags.take(Flag::Unsent) && other.flags.take(Flag::Receipt);
+            // It also dates such a call, which has not begun.
+            other.begun_at.take_if(|_| is_unsent);
             let step = &mut self.steps[index];
             // Resumable work shares its record with no other run, so a step that it knows is one of its own.
             if !is_unsent && (is_new || self.mode != Mode::Resumable && other.may_have_taken_effect()) {
