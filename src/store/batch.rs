@@ -5,6 +5,8 @@
 
 use std::{future::Future, slice, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
+
 use super::{Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token, error::Retry, home::Home};
 use crate::response::StoredResponse;
 
@@ -202,14 +204,15 @@ impl<B: Backend> Batcher<B> {
     /// # Cancel safety
     ///
     /// If this is dropped before its batch is sent, the call is left out. Otherwise it runs to its end.
-    async fn write(&self, id: &RecordId, write: Write) -> WriteResult {
+    // Boxed, or the compiler would prove for each caller anew that all the database's code behind it is `Send`.
+    fn write(&self, id: &RecordId, write: Write) -> BoxFuture<'_, WriteResult> {
         let call = Call::new(id, write);
         match self.first.backend.home().and_then(Home::thread) {
             Some(thread) => {
                 let lanes = Arc::clone(&self.moved);
-                thread.run(async move { lanes.write(call).await }).await
+                Box::pin(thread.run(async move { lanes.write(call).await }))
             }
-            None => self.first.write(call).await,
+            None => Box::pin(self.first.write(call)),
         }
     }
 }

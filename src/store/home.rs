@@ -18,6 +18,7 @@ use std::{
     thread,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     runtime::{Builder, Handle},
     task::{JoinHandle, JoinSet},
@@ -74,14 +75,17 @@ impl Home {
     }
 
     /// Awaits work where the store works. If this is dropped, so is the work.
-    pub(crate) async fn run<T: Send + 'static>(
+    // Boxed, or the compiler would prove for each caller anew that the work is `Send`.
+    pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        match self.thread() {
-            Some(thread) => thread.run(work).await,
-            None => work.await,
-        }
+    ) -> BoxFuture<'_, Result<T, StoreError>> {
+        Box::pin(async move {
+            match self.thread() {
+                Some(thread) => thread.run(work).await,
+                None => work.await,
+            }
+        })
     }
 }
 
