@@ -122,18 +122,19 @@ async fn is_recoverable(instance: &Instance, setup: &Setup, ledger: &Ledger) -> 
         && !matches!(status, Ok(KeyStatus::Completed(_)))
 }
 
-async fn judge<DB: Dialect>(pool: Pool<DB>) {
+async fn judge<DB: Dialect>(pool: Pool<DB>, is_resumable: bool) {
     DB::migrate_receipts(&pool).await;
     DB::send(&mut pool.acquire().await.unwrap(), &tables(DB::KIND)).await.unwrap();
     let store: Arc<dyn TransactionalStore> = DB::store(pool.clone());
     let _listening = warnings::listen();
+    if is_resumable {
+        // The long run repeats the seeds of the short one, because the others lack a rare event.
+        return report(&pool, &store, if is_thorough() { 0..400 } else { 0..200 }, true).await.conclude([]);
+    }
     let troubles = run_troubles(DB::KIND).iter().map(|trouble| trouble.in_run());
     let troubles = troubles.chain(receipt_troubles(DB::KIND).iter().map(|trouble| trouble.in_receipt()));
-    // The long run of resumable handlers repeats the seeds of the short one, because the others lack a rare event.
-    let (plain, resumable) = if is_thorough() { (200..1000, 0..400) } else { (0..200, 0..200) };
-    let report = report(&pool, &store, plain, false).await;
+    let report = report(&pool, &store, if is_thorough() { 200..1000 } else { 0..200 }, false).await;
     report.conclude(troubles.chain((DB::KIND == Kind::Postgres).then(|| FAILED_SAVEPOINT.to_owned())));
-    self::report(&pool, &store, resumable, true).await.conclude([]);
 }
 
 async fn report<DB: Dialect>(
@@ -164,20 +165,40 @@ async fn report<DB: Dialect>(
     report
 }
 
+// A history mostly waits, so both kinds of handlers run side by side, each in a database of its own.
+
 #[tokio::test]
 async fn what_the_client_is_told_is_what_happened_on_postgres() {
     let database = postgres::Server::shared().database().await;
-    judge(database.pool(16).await).await;
+    judge(database.pool(16).await, false).await;
 }
 
 #[tokio::test]
 async fn what_the_client_is_told_is_what_happened_on_mysql() {
     let database = mysql::Server::shared().database().await;
-    judge(database.pool(16).await).await;
+    judge(database.pool(16).await, false).await;
 }
 
 #[tokio::test]
 async fn what_the_client_is_told_is_what_happened_on_sqlite() {
     let folder = Folder::new();
-    judge(folder.pool().await).await;
+    judge(folder.pool().await, false).await;
+}
+
+#[tokio::test]
+async fn what_a_resumable_handler_tells_is_what_happened_on_postgres() {
+    let database = postgres::Server::shared().database().await;
+    judge(database.pool(16).await, true).await;
+}
+
+#[tokio::test]
+async fn what_a_resumable_handler_tells_is_what_happened_on_mysql() {
+    let database = mysql::Server::shared().database().await;
+    judge(database.pool(16).await, true).await;
+}
+
+#[tokio::test]
+async fn what_a_resumable_handler_tells_is_what_happened_on_sqlite() {
+    let folder = Folder::new();
+    judge(folder.pool().await, true).await;
 }
