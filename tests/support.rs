@@ -37,7 +37,7 @@ pub(crate) mod sql;
 #[cfg(feature = "full")]
 pub(crate) mod sqlite;
 
-/// How often something random is tried: so often in `scripts/check`, and a tenth of it in `scripts/test`.
+/// How often something random is tried: so often in `scripts/check long`, and a tenth of it in `scripts/test`.
 pub(crate) fn rounds(all: usize) -> usize {
     if is_thorough() { all } else { all.div_ceil(10) }
 }

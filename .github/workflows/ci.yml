@@ -59,7 +59,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, licences, features, docs, newest, oldest, models, releases, servers, stores, libraries]
+        group: [lint, licences, features, docs, oldest, models, releases, servers, stores, libraries, long, newest]
     steps:
       - uses: actions/checkout@v4
         with:
