@@ -1,7 +1,9 @@
 //! Follows the tutorial block by block, with cargo and curl, in an empty folder. Only the port and the URL differ.
+//!
+//! `TOWER_IDEMPOTENCY_SOURCE` replaces the arguments that tell `cargo add` where the crate is.
 
 use std::{
-    fs, iter,
+    env, fs, iter,
     os::unix::fs::symlink,
     path::PathBuf,
     process::{Command, Output, Stdio},
@@ -10,6 +12,7 @@ use std::{
 use crate::support::{example::Running, postgres::Server, root, sqlite::Folder};
 
 const ADDRESS: &str = "127.0.0.1:3000";
+const SOURCE: &str = "--path ../tower-idempotency";
 const URL: &str = "postgres://USER:PASSWORD@HOST/shop";
 
 struct Reader {
@@ -91,8 +94,11 @@ fn text(output: &Output) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds a project of its own; `scripts/check servers` runs it"]
 async fn the_tutorial_works_as_it_is_printed() {
-    let (page, parent) = (fs::read_to_string(root().join("docs/tutorial.md")).unwrap(), Folder::new());
-    symlink(root(), parent.path().join("tower-idempotency")).unwrap();
+    let (mut page, parent) = (fs::read_to_string(root().join("docs/tutorial.md")).unwrap(), Folder::new());
+    match env::var("TOWER_IDEMPOTENCY_SOURCE") {
+        Ok(source) => page = page.replace(SOURCE, &source),
+        Err(_) => symlink(root(), parent.path().join("tower-idempotency")).unwrap(),
+    }
     let database = Server::shared().database().await;
     let (mut reader, mut tests) = (Reader { folder: parent.path().into(), shop: None }, 0);
     let parts = Vec::from_iter(page.split("```"));
