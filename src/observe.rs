@@ -105,7 +105,8 @@ impl Outcome {
         Some(match self {
             Self::Abandoned => {
                 "without a final response, because its handler failed, panicked or asked for a retry. It may have taken \
-                 effect, so its key is kept for a retry or a recovery. Nothing is to be done unless this keeps happening"
+                 effect, so its key is kept for a retry or a recovery. Nothing is to be done unless this keeps \
+                 happening, or an error is logged for the key"
             }
             Self::Interrupted => {
                 "together with the runtime, while its handler was running. It may have taken effect, and a retry or a \

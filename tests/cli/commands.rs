@@ -210,7 +210,7 @@ async fn settles(program: &Program, store: impl Store) {
     let show = ["show", "pay-1", "--scope", SCOPE];
     let shown = program.says(&show);
     assert!(shown.contains("reserve: finished") && !shown.contains("seat"), "{shown}");
-    assert!(shown.contains("others may have begun later"), "{shown}");
+    assert!(shown.contains("other steps may have begun later"), "{shown}");
     let show = [&show[..], &["--body"]].concat();
     program.refuses(&show, 3, "the record has no response");
     let step = json!({ "name": "reserve", "is_finished": true, "result": "seat 7" });

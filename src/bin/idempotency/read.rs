@@ -194,7 +194,7 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
         None => {}
         // There, a step that begins is written only with the next one that finishes.
         Some(_) if entries.is_some() => {
-            line("note", "unless the layer is resumable or recommended, others may have begun later")?
+            line("note", "unless the layer is resumable or recommended, other steps may have begun later")?
         }
         Some(steps) if steps.is_sealed() || stored.iter().any(StoredResponse::is_sealed) => {
             line("steps", "encrypted (the right --encryption-key decrypts them)")?;
