@@ -15,6 +15,9 @@ mod release_0_1_3;
 #[rustfmt::skip]
 #[path = "../../../tests/api/release_0_1_4_actix.rs"]
 mod release_0_1_4;
+#[rustfmt::skip]
+#[path = "../../../tests/api/release_0_1_5_actix.rs"]
+mod release_0_1_5;
 mod outer;
 mod recommended;
 mod resumable;
