@@ -50,6 +50,7 @@ mod releases {
     mod program;
 
     mod features;
+    mod half_done;
     mod payments;
     mod records;
     mod rollback;

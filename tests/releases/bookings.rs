@@ -8,9 +8,9 @@ use tower_idempotency::{Attempt, Receipt, SqliteStore};
 
 use super::text;
 
-static POOL: OnceLock<Pool> = OnceLock::new();
+pub(super) static POOL: OnceLock<Pool> = OnceLock::new();
 
-enum Pool {
+pub(super) enum Pool {
     MySql(MySqlPool),
     Postgres(PgPool),
     Sqlite(SqlitePool),

@@ -137,7 +137,7 @@ impl Database {
         Some(entries)
     }
 
-    async fn pool(&self) -> Box<dyn SqlPool> {
+    pub(super) async fn pool(&self) -> Box<dyn SqlPool> {
         match self {
             Self::MySql(database) => Box::new(database.pool(1).await),
             Self::Postgres(database) => Box::new(database.pool(1).await),
@@ -188,6 +188,14 @@ pub(super) fn as_in_0_1_4(bytes: &[u8]) -> Vec<u8> {
             _ => false,
         };
         Some(Vec::from_iter(value.as_bytes().iter().copied().filter(|byte| !is_removed(byte))).try_into().unwrap())
+    })
+}
+
+/// Removes the times at which steps began.
+pub(super) fn as_in_0_1_5(bytes: &[u8]) -> Vec<u8> {
+    with_headers(bytes, |name, value| {
+        let is_kept = |byte: &u8| name != "steps-notes" || !byte.is_ascii_digit();
+        Some(Vec::from_iter(value.as_bytes().iter().copied().filter(is_kept)).try_into().unwrap())
     })
 }
 

@@ -1,4 +1,4 @@
-//! The part of the shop that came with 0.1.3 and 0.1.4, and changes what is stored.
+//! The part of the shop that came with 0.1.3 or later, and changes what is stored.
 
 use std::{future, mem, panic::resume_unwind, time::Duration};
 
@@ -31,6 +31,8 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
             layer
         }
         #[cfg(not(feature = "before-0.1.4"))]
+        "tickets" => super::tickets::configure(layer),
+        #[cfg(not(feature = "before-0.1.4"))]
         "unsearched" => layer.without_search(),
         #[cfg(not(feature = "before-0.1.4"))]
         "finishing" => {
@@ -42,12 +44,23 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
     })
 }
 
-/// Erases or forgets the key of a request that has `x-operation`.
+/// Does what an operator asks for in `x-operation`, to the key of the request.
 pub(super) async fn operate(layer: &IdempotencyLayer<impl Store>, headers: &HeaderMap) -> Option<Response> {
     let id = || RecordId::new(tenant(headers).into(), IdempotencyKey::new(text(headers, "idempotency-key")).unwrap());
     let settled = match text(headers, "x-operation") {
         "erase" => layer.erase(&id()).await,
         "forget" => layer.forget(&id()).await,
+        #[cfg(not(feature = "before-0.1.5"))]
+        "settle-step" => layer.settle_step(&id(), "charge", &("operator", text(headers, "x-gateway-key"))).await,
+        #[cfg(not(feature = "before-0.1.5"))]
+        "retract-step" => layer.retract_step(&id(), "charge").await,
+        #[cfg(not(feature = "before-0.1.5"))]
+        "resume" => layer.resume(&id()).await,
+        "status" => return Some(format!("{:?}", layer.status(&id()).await.unwrap()).into_response()),
+        "search" => {
+            mem::forget(tower::Layer::layer(layer, ()));
+            return Some(().into_response());
+        }
         _ => return None,
     };
     Some(format!("{:?}", settled.unwrap()).into_response())

@@ -71,7 +71,7 @@ impl Order {
         orders
     }
 
-    fn key(&self) -> String {
+    pub(super) fn key(&self) -> String {
         let width = if self.options == "long-key" { 300 } else { 0 };
         format!("{:x<width$}", format!("{}-{}", self.options.replace(' ', "-"), self.ending))
     }

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
 use super::{
-    dumps::{Database, STORES, as_in_0_1_3, as_in_0_1_4, without_new_headers},
+    dumps::{Database, STORES, as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
 };
@@ -53,6 +53,11 @@ async fn new_records_have_the_bytes_that_0_1_3_wrote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_4_wrote() {
     compare_new_records("0.1.4", 87, as_in_0_1_4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_records_have_the_bytes_that_0_1_5_wrote() {
+    compare_new_records("0.1.5", 87, as_in_0_1_5).await;
 }
 
 #[tokio::test]

@@ -9,6 +9,8 @@
 mod bookings;
 #[cfg(not(feature = "before-0.1.3"))]
 mod new_options;
+#[cfg(not(feature = "before-0.1.4"))]
+mod tickets;
 
 use std::{env, future, panic::resume_unwind, sync::Arc, time::Duration};
 
@@ -158,6 +160,10 @@ async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String
 
 /// Returns a report of the run. An interrupted run panics with it.
 async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
+    #[cfg(not(feature = "before-0.1.4"))]
+    if text(headers, "x-options").contains("tickets") {
+        return tickets::buy(attempt, headers).await;
+    }
     let note = text(headers, "x-note");
     let report = format!("{note} run {}", attempt.number());
     #[cfg(not(feature = "before-0.1.3"))]

@@ -1,0 +1,165 @@
+//! The README's handler is killed at each of its stages, and another version finishes the work.
+
+use std::collections::BTreeMap;
+
+use super::{
+    dumps::{Database, STORES},
+    orders::{Order, assert_replays, describe, report},
+    program::{Instance, SHOP, add_golden, read_golden, released, releases_since},
+};
+use crate::support::calls::until;
+
+/// Where the first attempt hangs, what an operator then does, and who has made which result in the end.
+type Case = (&'static str, &'static str, &'static str);
+
+/// The key for the gateway that each first attempt has printed, by the key of its order.
+type Keys = BTreeMap<String, String>;
+
+const INTERRUPTED: [Case; 5] = [
+    ("in-charge", "", "charge later, seat later, mail later, sms later"),
+    // Only the receipt knows of the booking.
+    ("after-book", "", "charge first, seat first, mail later, sms later"),
+    ("in-refund", "", "charge first, refusal first, refund later"),
+    ("mail-failed", "", "charge first, seat first, mail later, sms first"),
+    ("mail-unsent", "", "charge first, seat first, mail later, sms first"),
+];
+
+/// These run under `Refuse`, so only the operator lets them go on.
+const STUCK: [Case; 3] = [
+    ("in-charge", "settle-step", "charge operator, seat later, mail later, sms later"),
+    ("in-charge", "retract-step", "charge later, seat later, mail later, sms later"),
+    ("after-book", "resume", "charge first, seat first, mail later, sms later"),
+];
+
+/// Notes how each receipt was added on PostgreSQL.
+const SPY: &str = "
+    create table ways (way text);
+    create function spy() returns trigger language plpgsql as $$ begin
+        insert into ways values (case when current_query() ~ '_receipt_1' then 'function' else 'statement' end);
+        return new;
+    end $$;
+    create trigger spy before insert on idempotency_keys_receipts for each row execute function spy()";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn half_done_work_of_0_1_5_and_later_is_finished_from_its_dumps() {
+    for release in releases_since("0.1.5") {
+        let keys = serde_json::from_str(&read_golden(release, "tickets.json")).unwrap();
+        for store in STORES {
+            let database = Database::load(store, &read_golden(release, &format!("tickets-{store}.dump"))).await;
+            assert_finished(&start(SHOP, &database), &database, &all_cases(), &keys, "retry").await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_4_or_later_leaves_half_done_work_that_this_version_finishes() {
+    for release in releases_since("0.1.4") {
+        for (store, finisher) in STORES.into_iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+            let database = Database::empty(store).await;
+            let new = start(SHOP, &database);
+            let keys = kill(start(&released(release, "shop"), &database), &all_cases()).await;
+            operate(&new, &keys).await;
+            assert_finished(&new, &database, &all_cases(), &keys, finisher).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_4_or_later_finishes_the_half_done_work_of_this_version() {
+    for release in releases_since("0.1.4") {
+        for (store, finisher) in STORES.into_iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+            let database = Database::empty(store).await;
+            let keys = kill(start(SHOP, &database), &INTERRUPTED).await;
+            let old = start(&released(release, "shop"), &database);
+            assert_finished(&old, &database, &INTERRUPTED, &keys, finisher).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_4_ignores_the_function_for_receipts_and_leaves_it_in_place() {
+    let (database, old) = (Database::empty("postgres").await, released("0.1.4", "shop"));
+    let shops = [&old, SHOP, &old].map(|program| start(program, &database));
+    let pool = database.pool().await;
+    pool.run(SPY).await;
+    for (number, way) in ["statement", "function", "statement"].into_iter().enumerate() {
+        let order = Order::new(&format!("scoped tickets unsearched {number}"), "paid");
+        let first = order.first(&shops[number]).await;
+        assert_eq!(pool.column("delete from ways returning way", 0).await, [way]);
+        assert_replays(order.retry(&shops[(number + 1) % 3], &[]).await, &describe(first));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases --dump"]
+async fn add_missing_dumps() {
+    for release in releases_since("0.1.5") {
+        for store in STORES {
+            let (database, program) = (Database::empty(store).await, released(release, "shop"));
+            let keys = kill(start(&program, &database), &all_cases()).await;
+            operate(&start(&program, &database), &keys).await;
+            let keys = serde_json::to_string_pretty(&keys).unwrap() + "\n";
+            add_golden(release, &format!("tickets-{store}.dump"), &database.dump());
+            add_golden(release, "tickets.json", &keys);
+            assert_eq!(keys, read_golden(release, "tickets.json"), "all stores give the gateway the same keys");
+        }
+    }
+}
+
+fn all_cases() -> Vec<Case> {
+    [&INTERRUPTED[..], &STUCK].concat()
+}
+
+fn order((ending, operation, _): Case) -> Order {
+    let policy = if operation.is_empty() { String::new() } else { format!("refuse {operation} ") };
+    Order::new(&format!("{policy}scoped tickets unsearched short-lease wait"), ending)
+}
+
+/// Today's shop adds the function for receipts, and a release must cope with it.
+fn start(program: &str, database: &Database) -> Instance {
+    Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check"])
+}
+
+/// Lets the first attempt of each case hang, and then kills the shop.
+async fn kill(shop: Instance, cases: &[Case]) -> Keys {
+    let mut keys = Keys::new();
+    for &case in cases {
+        let key = order(case).leave_running(&shop, &[("x-note", "first"), ("x-ending", case.0)]).await;
+        keys.insert(order(case).key(), key);
+    }
+    keys
+}
+
+async fn operate(shop: &Instance, keys: &Keys) {
+    for case in STUCK {
+        let order = order(case);
+        let headers = [("x-operation", case.1), ("x-gateway-key", &keys[&order.key()])];
+        let is_done = || async { (order.retry(shop, &headers).await.text() == "Done").then_some(()) };
+        until("the lease has ended", is_done).await;
+    }
+}
+
+/// Each result comes from the attempt that made it first, the gateway gets the same keys, and no seat is booked twice.
+async fn assert_finished(shop: &Instance, database: &Database, cases: &[Case], keys: &Keys, finisher: &str) {
+    if finisher == "recovery" {
+        Order::new("scoped tickets", "searching").retry(shop, &[("x-operation", "search")]).await;
+        for &case in cases {
+            let status = async || order(case).retry(shop, &[("x-operation", "status")]).await.text().to_owned();
+            until("the recovery has ended", || async { status().await.starts_with("Completed").then_some(()) }).await;
+        }
+    }
+    let mut booked = Vec::new();
+    for &case in cases {
+        let (order, results) = (order(case), case.2.replace("later", finisher));
+        let retry = order.retry(shop, &[]).await;
+        assert_eq!(report(&retry), format!("ticket first, {results}, key {}", keys[&order.key()]), "{case:?}");
+        booked.extend(results.contains("seat").then(|| order.key()));
+    }
+    booked.sort();
+    if let Some(entries) = database.bookings().await {
+        assert_eq!(entries, booked);
+    }
+}
