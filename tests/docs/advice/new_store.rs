@@ -62,7 +62,8 @@ async fn a_new_store_around_the_old_one_learns_its_responses() {
 #[tokio::test]
 async fn after_the_move_a_retry_runs_only_if_the_old_layer_would_have_run_it() {
     type Layer = IdempotencyLayer<MemoryStore>;
-    let modes: [(&str, fn(Layer) -> Layer); 3] =
+    type Mode = fn(Layer) -> Layer;
+    let modes: [(&str, Mode); 3] =
         [("new", |layer| layer), ("recommended", Layer::recommended), ("resumable", Layer::resumable)];
     let layer = |mode: fn(Layer) -> Layer| mode(Layer::new(MemoryStore::new()).scope(|_| Some("anna".into())));
     let pairs = modes.into_iter().flat_map(|old| modes.map(|new| (old, new)));
