@@ -14,7 +14,7 @@ pub(super) struct Instance {
 
 impl Instance {
     pub(super) fn start(program: &str, arguments: &[&str]) -> Self {
-        let running = Running::start(Command::new(program).args(arguments));
+        let running = Running::start_quietly(Command::new(program).args(arguments));
         let line = running.next_line().expect("the program starts");
         Self { running, url: line.strip_prefix("listening on ").unwrap().to_owned() }
     }
