@@ -1,8 +1,9 @@
 //! Records of each release work in every state, on every durable store.
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
 use futures_util::future::join_all;
+use tokio::runtime::Builder;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
 use super::{
@@ -27,11 +28,16 @@ async fn records_of_0_1_1_work_with_and_without_migrate() {
 }
 
 /// Their interrupted runs have items and receipts, which must not run again.
-#[tokio::test]
-async fn records_of_0_1_2_and_later_work_with_and_without_migrate() {
-    for release in releases_since("0.1.2") {
-        retry_from_dumps(release).await;
-    }
+#[test]
+fn records_of_0_1_2_and_later_work_with_and_without_migrate() {
+    // Side by side, or all other tests would end long before this one.
+    thread::scope(|scope| {
+        for release in releases_since("0.1.2") {
+            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+            let thread = thread::Builder::new().name(format!("records of {release}"));
+            thread.spawn_scoped(scope, move || runtime.block_on(retry_from_dumps(release))).unwrap();
+        }
+    });
 }
 
 /// So 0.1.1 can read them. This test needs no build of the release.
