@@ -59,7 +59,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, licences, features, docs, oldest, models, releases, servers, stores, libraries, long, newest]
+        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, stores, lowest, newest]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -92,7 +92,7 @@ fn text(output: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds a project of its own; `scripts/check servers` runs it"]
+#[ignore = "builds a project of its own; `scripts/check package` runs it"]
 async fn the_tutorial_works_as_it_is_printed() {
     let (mut page, parent) = (fs::read_to_string(root().join("docs/tutorial.md")).unwrap(), Folder::new());
     match env::var("TOWER_IDEMPOTENCY_SOURCE") {
