@@ -12,6 +12,9 @@ use tower_idempotency::{
 use super::{tenant, text};
 
 pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &str) -> IdempotencyLayer<S> {
+    // Golden files keep the time at which a step began, also within encrypted records, and must work in any year.
+    #[cfg(not(feature = "before-0.1.4"))]
+    let layer = layer.repeat_steps_for(Duration::from_secs(100 * 365 * 24 * 3600));
     options.split(' ').fold(layer, |layer, option| match option {
         "recommended" => layer.recommended(),
         #[cfg(feature = "before-0.1.4")]

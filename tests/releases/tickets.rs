@@ -10,9 +10,6 @@ use super::{
     text,
 };
 
-/// Golden files keep the time at which a step began.
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
 /// One attempt. Each result contains its note, and it hangs at the place that its ending names.
 struct Sale<'a> {
     attempt: Attempt,
@@ -22,8 +19,7 @@ struct Sale<'a> {
 
 pub(super) fn configure<S: Store>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
     let recover = async |attempt, ticket| Sale { attempt, note: "recovery", ending: "" }.fulfil(ticket).await;
-    let layer = layer.resumable().repeat_steps_for(CENTURY);
-    layer.recover_from("ticket", recover).recover_after(Duration::from_millis(100))
+    layer.resumable().recover_from("ticket", recover).recover_after(Duration::from_millis(100))
 }
 
 pub(super) async fn buy(attempt: Attempt, headers: &HeaderMap) -> String {
