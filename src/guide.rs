@@ -16,135 +16,105 @@
 //!
 //! The examples and recipes that these pages name are in the folder `examples` of the crate's source.
 
+#![cfg_attr(not(doc), allow(missing_docs, reason = "only rustdoc reads the pages, so editing one recompiles nothing"))]
+
 // The first definition of a link wins. So `links.md`, which points into rustdoc, overrides the definitions at the end of
 // each page, which point to files in the repository.
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/actix.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/actix.md"))]
 pub mod actix {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/behaviour.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/behaviour.md"))]
 pub mod behaviour {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/clients.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/clients.md"))]
 pub mod clients {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/concepts.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/concepts.md"))]
 pub mod concepts {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/costs.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/costs.md"))]
 pub mod costs {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/existing.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/existing.md"))]
 pub mod existing {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/forms.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/forms.md"))]
 pub mod forms {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/gateways.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/gateways.md"))]
 pub mod gateways {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/grpc.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/grpc.md"))]
 pub mod grpc {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/guarantees.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/guarantees.md"))]
 pub mod guarantees {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/handlers.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/handlers.md"))]
 pub mod handlers {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/keys.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/keys.md"))]
 pub mod keys {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/layers.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/layers.md"))]
 pub mod layers {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/migrating.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/migrating.md"))]
 pub mod migrating {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/observability.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/observability.md"))]
 pub mod observability {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/operating.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/operating.md"))]
 pub mod operating {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/payments.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/payments.md"))]
 pub mod payments {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/plain.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/plain.md"))]
 pub mod plain {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/production.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/production.md"))]
 pub mod production {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/questions.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/questions.md"))]
 pub mod questions {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/receipts.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/receipts.md"))]
 pub mod receipts {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/recipes.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/recipes.md"))]
 pub mod recipes {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/recovery.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/recovery.md"))]
 pub mod recovery {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/redis.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/redis.md"))]
 pub mod redis {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/sql.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/sql.md"))]
 pub mod sql {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/stores.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/stores.md"))]
 pub mod stores {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/tenants.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/tenants.md"))]
 pub mod tenants {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/transactions.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/transactions.md"))]
 pub mod transactions {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/tutorial.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/tutorial.md"))]
 pub mod tutorial {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/upgrading.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/upgrading.md"))]
 pub mod upgrading {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/webhooks.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/webhooks.md"))]
 pub mod webhooks {}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("../docs/work.md")]
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/work.md"))]
 pub mod work {}
 
 /// See [Design and alternatives](questions#when-is-something-else-better).

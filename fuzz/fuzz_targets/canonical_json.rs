@@ -1,15 +1,15 @@
-//! Fuzzes the properties of JSON in `tests/properties/fingerprints.rs` and `stored_json.rs`.
+//! Fuzzes the properties of JSON in `tests/integrations/properties/fingerprints.rs` and `stored_json.rs`.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code, reason = "another target has the rest")]
-#[path = "../../tests/properties/fingerprints.rs"]
+#[path = "../../tests/integrations/properties/fingerprints.rs"]
 mod fingerprints;
-#[path = "../../tests/properties/json_oracle.rs"]
+#[path = "../../tests/integrations/properties/json_oracle.rs"]
 mod json_oracle;
-#[path = "../../tests/properties/stored_json.rs"]
+#[path = "../../tests/integrations/properties/stored_json.rs"]
 mod stored_json;
 
 fuzz_target!(|data: &[u8]| {

@@ -1,10 +1,10 @@
-//! Fuzzes the properties of `tests/properties/key_header.rs`.
+//! Fuzzes the properties of `tests/integrations/properties/key_header.rs`.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../tests/properties/key_header.rs"]
+#[path = "../../tests/integrations/properties/key_header.rs"]
 mod key_header;
 
 fuzz_target!(|data: &[u8]| key_header::holds(data));

@@ -47,5 +47,3 @@ mod conformance {
 
 /// The crash test, with which users try their handlers.
 mod crash_test;
-
-mod support;

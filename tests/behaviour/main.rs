@@ -142,5 +142,3 @@ mod docs {
     mod readme;
     mod rustdoc;
 }
-
-mod support;

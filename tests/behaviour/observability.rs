@@ -14,10 +14,10 @@ mod subscriber;
 
 use std::panic::AssertUnwindSafe;
 
+use support::{log::Log, prelude::*};
 use tokio::runtime::Builder;
 use tower_idempotency::Purge;
 
-use crate::support::{log::Log, prelude::*};
 use endings::{SECRET, endings};
 use exporter::{Exporter, Panicking};
 use older_metrics::Older;
@@ -26,7 +26,7 @@ use subscriber::Unwell;
 /// The text may quote a key.
 #[tokio::test]
 async fn of_an_error_of_a_database_its_code_is_told_and_not_its_text() {
-    use crate::support::sql::{Home, Kind};
+    use support::sql::{Home, Kind};
     for home in Home::each().await {
         let (store, (log, _guard)) = (home.store(1).await, Log::start());
         let layer = IdempotencyLayer::new(store);

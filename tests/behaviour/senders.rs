@@ -13,15 +13,15 @@ mod unread_keys;
 mod webhooks;
 
 #[rustfmt::skip]
-#[path = "../checks/senders/src/recipes/lambda.rs"]
+#[path = "../../checks/senders/src/recipes/lambda.rs"]
 mod lambda;
 
 /// Recipes of the guide, with lines that are short enough for its pages.
 #[rustfmt::skip]
 mod recipes {
-    #[path = "../../../examples/recipes/iceberg.rs"]
+    #[path = "../../../../examples/recipes/iceberg.rs"]
     pub(super) mod iceberg;
-    #[path = "../../../examples/recipes/status.rs"]
+    #[path = "../../../../examples/recipes/status.rs"]
     pub(super) mod status;
     pub(super) mod teams;
 }
@@ -31,14 +31,13 @@ use std::{sync::Arc, time::Duration};
 use axum::{Router, routing::any};
 use http::{HeaderMap, Request, StatusCode, request::Parts};
 use serde_json::Value;
-use tokio::sync::Notify;
-use tower::ServiceExt;
-use tower_idempotency::{Attempt, IdempotencyLayer, Scope, Store};
-
-use crate::support::{
+use support::{
     fresh::{Fresh, fresh_store},
     sockets::{Answer, Http, Runs, Server, serve},
 };
+use tokio::sync::Notify;
+use tower::ServiceExt;
+use tower_idempotency::{Attempt, IdempotencyLayer, Scope, Store};
 
 type Line<'a> = (&'a str, &'a str);
 

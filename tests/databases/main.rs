@@ -51,5 +51,3 @@ mod receipts {
     mod setup;
     mod tokens;
 }
-
-mod support;

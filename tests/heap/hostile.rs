@@ -13,6 +13,10 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::join_all};
 use http::StatusCode;
 use http_body_util::Full;
+use support::{
+    charges::{Charges, record},
+    sockets::{Answer, Http, PATIENCE, Server, Version, eventually, keyed, serve},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -21,13 +25,7 @@ use tokio::{
 use tower_http::timeout::TimeoutLayer;
 use tower_idempotency::{IdempotencyLayer, MemoryStore, Store, store::State};
 
-use crate::{
-    alone, held,
-    support::{
-        charges::{Charges, record},
-        sockets::{Answer, Http, PATIENCE, Server, Version, eventually, keyed, serve},
-    },
-};
+use crate::{alone, held};
 
 /// A shop that counts its charges; the slow ones wait until they are let go.
 struct Shop {

@@ -4,13 +4,6 @@ mod hostile;
 mod records;
 mod requests;
 
-#[allow(unused, reason = "the other tests use the rest")]
-#[path = "../support"]
-mod support {
-    pub(crate) mod charges;
-    pub(crate) mod sockets;
-}
-
 use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};

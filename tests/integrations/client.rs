@@ -16,6 +16,7 @@ use std::{
 use fastrand::Rng;
 use http::header;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use support::prelude::*;
 use tokio::{
     io::{self, AsyncReadExt},
     net::{TcpListener, TcpStream},
@@ -26,8 +27,6 @@ use tower::{
     timeout::TimeoutLayer,
 };
 use tower_idempotency::client::{BufferError, BufferLayer, KeyLayer, RetryPolicy, SentKey};
-
-use crate::support::prelude::*;
 
 /// What a server does with one request.
 #[derive(Clone, Copy)]

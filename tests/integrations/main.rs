@@ -23,5 +23,3 @@ mod properties {
     mod stored_json;
     mod stored_response;
 }
-
-mod support;

@@ -1,4 +1,4 @@
-//! The target `programs`: whole processes, which are started, killed and upgraded.
+//! The target `programs`: whole processes, which are started and killed.
 
 /// The program `idempotency`, as an operator runs it.
 mod cli {
@@ -49,20 +49,3 @@ mod faults {
     mod report;
     mod tickets;
 }
-
-/// What released versions stored still works.
-mod releases {
-    mod dumps;
-    mod orders;
-    mod program;
-
-    mod compatibility;
-    mod features;
-    mod half_done;
-    mod payments;
-    mod records;
-    mod rollback;
-    mod values;
-}
-
-mod support;

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, process::Command};
 
+use support::postgres;
+
 use super::program::{add_golden, read_golden, released, releases_since};
-use crate::support::postgres;
 
 const RECORDED: &str = "configurations.txt";
 

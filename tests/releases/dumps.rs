@@ -5,9 +5,8 @@ use std::process::Command;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::HeaderValue;
 use redis::Commands;
+use support::{mysql, postgres, redis_server, sql::SqlPool, sqlite};
 use tower_idempotency::StoredResponse;
-
-use crate::support::{mysql, postgres, redis_server, sql::SqlPool, sqlite};
 
 pub(super) const SQL_STORES: [&str; 3] = ["mysql", "postgres", "sqlite"];
 pub(super) const STORES: [&str; 4] = ["mysql", "postgres", "redis", "sqlite"];

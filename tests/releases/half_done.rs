@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use support::calls::until;
+
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, describe, report},
     program::{Instance, SHOP, add_golden, read_golden, released, releases_since},
 };
-use crate::support::calls::until;
 
 /// Where the first attempt hangs, what an operator then does, and who has made which result in the end.
 type Case = (&'static str, &'static str, &'static str);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use http::Request;
+use support::sockets::{Answer, Http, Version};
 
 use super::program::{Instance, has_receipts, releases_since};
-use crate::support::sockets::{Answer, Http, Version};
 
 /// The first response to each order, by its key.
 pub(super) type Responses = BTreeMap<String, String>;

@@ -2,13 +2,13 @@
 
 use http::Request;
 use serde_json::{Value, json};
+use support::sockets::{Answer, Http, Version};
 
 use super::{
     dumps::{Database, SQL_STORES},
     orders::{assert_replays, describe},
     program::{Instance, add_golden, read_golden, released, releases, releases_since},
 };
-use crate::support::sockets::{Answer, Http, Version};
 
 const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
 

@@ -2,7 +2,7 @@
 
 use std::{env, fs, path::PathBuf, process::Command, sync::LazyLock};
 
-use crate::support::{example::Running, root};
+use support::{example::Running, root};
 
 pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 

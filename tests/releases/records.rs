@@ -3,6 +3,11 @@
 use std::{thread, time::Duration};
 
 use futures_util::future::join_all;
+use support::{
+    calls::until,
+    sockets::{Answer, PATIENCE},
+    sql::SqlPool,
+};
 use tokio::runtime::Builder;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
@@ -10,11 +15,6 @@ use super::{
     dumps::{Database, STORES, as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
-};
-use crate::support::{
-    calls::until,
-    sockets::{Answer, PATIENCE},
-    sql::SqlPool,
 };
 
 #[tokio::test]

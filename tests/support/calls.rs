@@ -12,22 +12,22 @@ use tower_idempotency::{
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, StoreError, Token},
 };
 
-pub(crate) const LONG: Lease = Lease { term: Duration::from_secs(60), unsettled: Duration::from_secs(3600) };
-pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+pub const LONG: Lease = Lease { term: Duration::from_secs(60), unsettled: Duration::from_secs(3600) };
+pub const DAY: Duration = Duration::from_secs(86_400);
 
 /// Bounds every wait, so that a fault fails a test and does not hang it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(crate) fn id(key: &str) -> RecordId {
+pub fn id(key: &str) -> RecordId {
     RecordId::new(Scope::new("tenant"), IdempotencyKey::new(key).unwrap())
 }
 
-pub(crate) fn claim() -> Claim {
+pub fn claim() -> Claim {
     Claim::new(Token::random(), Fingerprint::from_bytes([7; 32]), LONG)
 }
 
 /// Claims a key, and expects it to be free.
-pub(crate) async fn claimed(store: &impl Store, key: &str) -> Token {
+pub async fn claimed(store: &impl Store, key: &str) -> Token {
     let claim = claim();
     match store.claim(&id(key), &claim).await {
         Ok(Claimed::Acquired { attempt: 1 }) => claim.token,
@@ -38,25 +38,25 @@ pub(crate) async fn claimed(store: &impl Store, key: &str) -> Token {
     }
 }
 
-pub(crate) async fn completed(store: &impl Store, key: &str, token: Token, body: &str) {
+pub async fn completed(store: &impl Store, key: &str, token: Token, body: &str) {
     let fenced = store.complete(&id(key), token, &answer(body), DAY).await;
     assert_eq!(fenced.unwrap_or_else(|error| panic!("{}", told(&error))), Fenced::Applied);
 }
 
 /// The response that the store keeps for a key.
-pub(crate) async fn kept(store: &impl Store, key: &str) -> Option<StoredResponse> {
+pub async fn kept(store: &impl Store, key: &str) -> Option<StoredResponse> {
     match store.lookup(&id(key)).await.unwrap()?.state {
         State::Completed(response) => Some(response),
         State::InFlight { .. } | State::Abandoned { .. } => None,
     }
 }
 
-pub(crate) fn answer(body: &str) -> StoredResponse {
+pub fn answer(body: &str) -> StoredResponse {
     StoredResponse::of(&Response::builder().status(201).body(Bytes::copy_from_slice(body.as_bytes())).unwrap())
 }
 
 /// The error and all its causes as one text.
-pub(crate) fn told(error: &StoreError) -> String {
+pub fn told(error: &StoreError) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -67,7 +67,7 @@ pub(crate) fn told(error: &StoreError) -> String {
 }
 
 /// Repeats what fails while a server is away, until it succeeds.
-pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
+pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
     let start = Instant::now();
     loop {
         if let Some(done) = attempt().await {
@@ -80,7 +80,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut atte
 }
 
 /// Runs all cases of `store_tests!` on one store. The macro would compile and set up the store for each of them.
-pub(crate) async fn run_the_kit(store: &dyn Store) {
+pub async fn run_the_kit(store: &dyn Store) {
     for case in tower_idempotency::testing::CASES {
         println!("{}", case.name());
         case.run(store).await;

@@ -13,35 +13,35 @@ use http::StatusCode;
 use tokio::{sync::Semaphore, task::JoinHandle};
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, Scope, Store, store::RecordId};
 
-use crate::support::sockets::{Answer, Runs};
+use crate::sockets::{Answer, Runs};
 
 /// Charges that count their runs, and end when they are let go.
 #[derive(Clone)]
-pub(crate) struct Charges {
-    pub(crate) runs: Runs,
+pub struct Charges {
+    pub runs: Runs,
     gate: Arc<Semaphore>,
 }
 
 impl Charges {
     /// Each charge waits until it is let go.
-    pub(crate) fn held() -> Self {
+    pub fn held() -> Self {
         Self { runs: Runs::default(), gate: Arc::new(Semaphore::new(0)) }
     }
 
     /// No charge waits.
-    pub(crate) fn free() -> Self {
+    pub fn free() -> Self {
         let charges = Self::held();
         charges.gate.add_permits(Semaphore::MAX_PERMITS);
         charges
     }
 
     /// Lets so many charges end, or takes so many steps.
-    pub(crate) fn let_go(&self, charges: usize) {
+    pub fn let_go(&self, charges: usize) {
         self.gate.add_permits(charges);
     }
 
     /// Sends a request, and waits until its charge has begun.
-    pub(crate) async fn begin(&self, request: impl Future<Output = Answer> + Send + 'static) -> Running {
+    pub async fn begin(&self, request: impl Future<Output = Answer> + Send + 'static) -> Running {
         let before = self.runs.total();
         let answer = tokio::spawn(request);
         self.runs.reach(before + 1).await;
@@ -49,12 +49,12 @@ impl Charges {
     }
 
     /// One step of a charge, for handlers of their own.
-    pub(crate) async fn step(&self) {
+    pub async fn step(&self) {
         self.gate.acquire().await.unwrap().forget();
     }
 
     /// Counts a run, waits, and answers with 201 and the number of the run.
-    pub(crate) async fn charge(&self) -> (StatusCode, String) {
+    pub async fn charge(&self) -> (StatusCode, String) {
         let run = self.runs.count();
         self.step().await;
         (StatusCode::CREATED, format!("charge {run}"))
@@ -62,47 +62,47 @@ impl Charges {
 }
 
 /// A request whose charge has begun.
-pub(crate) struct Running {
+pub struct Running {
     answer: JoinHandle<Answer>,
     charges: Charges,
 }
 
 impl Running {
     /// Lets the charge end.
-    pub(crate) async fn end(self) -> Answer {
+    pub async fn end(self) -> Answer {
         self.charges.let_go(1);
         self.answer.await.unwrap()
     }
 }
 
 /// Serves the charges at `/pay` behind a layer.
-pub(crate) fn pay<S: Store>(charges: &Charges, layer: &IdempotencyLayer<S>) -> Router {
+pub fn pay<S: Store>(charges: &Charges, layer: &IdempotencyLayer<S>) -> Router {
     let charges = charges.clone();
     Router::new().route("/pay", post(async move || charges.charge().await)).layer(layer.clone())
 }
 
 /// The record of a key where no scope is set.
-pub(crate) fn record(key: &str) -> RecordId {
+pub fn record(key: &str) -> RecordId {
     RecordId::new(Scope::new(""), IdempotencyKey::new(key).unwrap())
 }
 
 /// Counts how requests come and go, as an outermost middleware.
 #[derive(Clone, Default)]
-pub(crate) struct Visits {
-    pub(crate) arrived: Runs,
-    pub(crate) answered: Runs,
+pub struct Visits {
+    pub arrived: Runs,
+    pub answered: Runs,
     /// Those whose future was dropped unfinished.
-    pub(crate) dropped: Runs,
+    pub dropped: Runs,
 }
 
 impl Visits {
     /// Tells whether so many requests arrived, and none of them is there any more.
-    pub(crate) fn over(&self, arrived: usize) -> bool {
+    pub fn over(&self, arrived: usize) -> bool {
         self.arrived.total() >= arrived && self.arrived.total() == self.answered.total() + self.dropped.total()
     }
 
     /// Counts the requests of an application.
-    pub(crate) fn watch(&self, app: Router) -> Router {
+    pub fn watch(&self, app: Router) -> Router {
         app.layer(from_fn_with_state(self.clone(), visit))
     }
 }

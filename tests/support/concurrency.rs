@@ -15,15 +15,15 @@ use tower_idempotency::{
     store::{Claimed, Fenced, State, StoreError, Token},
 };
 
-use crate::support::calls::{DAY, LONG, answer, claim, claimed, completed, id, told, until};
-#[cfg(feature = "full")]
-use crate::support::{
+use crate::calls::{DAY, LONG, answer, claim, claimed, completed, id, told, until};
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+use crate::{
     databases::{Hosted, Server},
     sql::Stored,
 };
 
 /// Lets 64 tasks claim one key through two stores, again and again.
-pub(crate) async fn of_64_claims_one_is_acquired<S: Store + Clone>(stores: [S; 2], rounds: usize) {
+pub async fn of_64_claims_one_is_acquired<S: Store + Clone>(stores: [S; 2], rounds: usize) {
     for round in 0..rounds {
         let key = id(&format!("round {round}"));
         let claims = (0..64).map(|at| {
@@ -37,7 +37,7 @@ pub(crate) async fn of_64_claims_one_is_acquired<S: Store + Clone>(stores: [S; 2
 }
 
 /// Claims adjacent new keys through all stores, some of them through several, and ends the runs in every way.
-pub(crate) async fn calls_of_every_kind_succeed(stores: &[impl Store], rounds: usize) {
+pub async fn calls_of_every_kind_succeed(stores: &[impl Store], rounds: usize) {
     let keys = stores.len().max(50);
     for round in 0..rounds {
         let work = (0..4 * keys).map(|at| async move {
@@ -69,7 +69,7 @@ pub(crate) async fn calls_of_every_kind_succeed(stores: &[impl Store], rounds: u
 }
 
 /// Calls a store whose idle connections the server ends before each call, as it does when it is restarted.
-pub(crate) async fn a_connection_that_ended_while_it_was_idle_fails_no_call(store: &impl Store, end: impl AsyncFn()) {
+pub async fn a_connection_that_ended_while_it_was_idle_fails_no_call(store: &impl Store, end: impl AsyncFn()) {
     let _checked = claimed(store, "first").await;
     end().await;
     let token = claimed(store, "k").await;
@@ -80,7 +80,7 @@ pub(crate) async fn a_connection_that_ended_while_it_was_idle_fails_no_call(stor
 }
 
 /// Clients that claim and complete new keys until they are told to stop. Each claim that is acquired is a charge.
-pub(crate) struct Clients {
+pub struct Clients {
     charged: Arc<Mutex<BTreeMap<String, Charged>>>,
     over: Arc<AtomicBool>,
     running: Vec<JoinHandle<()>>,
@@ -88,14 +88,14 @@ pub(crate) struct Clients {
 
 /// What a client did with one key that it claimed.
 #[derive(Debug, Clone)]
-pub(crate) struct Charged {
+pub struct Charged {
     token: Token,
     /// Whether the store said that it keeps the answer.
     acknowledged: bool,
 }
 
 impl Clients {
-    pub(crate) fn start<S: Store + Clone>(store: &S) -> Self {
+    pub fn start<S: Store + Clone>(store: &S) -> Self {
         let charged = Arc::<Mutex<BTreeMap<String, Charged>>>::default();
         let over = Arc::<AtomicBool>::default();
         let running = (0..16).map(|client| {
@@ -128,12 +128,12 @@ impl Clients {
         Self { charged, over, running }
     }
 
-    pub(crate) async fn until_charged(&self, more: usize) {
+    pub async fn until_charged(&self, more: usize) {
         let wanted = self.charged.lock().unwrap().len() + more;
         until("work goes on", async || (self.charged.lock().unwrap().len() >= wanted).then_some(())).await;
     }
 
-    pub(crate) async fn stop(self) -> BTreeMap<String, Charged> {
+    pub async fn stop(self) -> BTreeMap<String, Charged> {
         self.over.store(true, Ordering::SeqCst);
         for client in self.running {
             client.await.unwrap();
@@ -144,8 +144,8 @@ impl Clients {
 }
 
 /// Kills a server twice while clients charge, and expects that it forgets nothing that it acknowledged.
-#[cfg(feature = "full")]
-pub(crate) async fn what_was_acknowledged_survives_a_kill<DB: Hosted + Stored>(server: &Server<DB>) {
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub async fn what_was_acknowledged_survives_a_kill<DB: Hosted + Stored>(server: &Server<DB>) {
     let database = server.database().await;
     let options =
         sqlx::pool::PoolOptions::<DB>::new().max_connections(8).acquire_timeout(std::time::Duration::from_secs(2));
@@ -162,7 +162,7 @@ pub(crate) async fn what_was_acknowledged_survives_a_kill<DB: Hosted + Stored>(s
 }
 
 /// How many charges would be made again by a retry, because the store has forgotten what it acknowledged.
-pub(crate) async fn forgotten(store: &impl Store, charged: &BTreeMap<String, Charged>) -> usize {
+pub async fn forgotten(store: &impl Store, charged: &BTreeMap<String, Charged>) -> usize {
     let mut forgotten = 0;
     for (key, charge) in charged {
         let record = until("the store answers", async || store.lookup(&id(key)).await.ok()).await;

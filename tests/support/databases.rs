@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 use sqlx::{Pool, pool::PoolOptions};
 use uuid::Uuid;
 
-use crate::support::servers::{Membership, PATIENCE, Program, Supervisor, installed};
-use crate::support::sql::Seen;
+use crate::servers::{Membership, PATIENCE, Program, Supervisor, installed};
+use crate::sql::Seen;
 
 /// What is special to a kind of server.
-pub(crate) trait Hosted: sqlx::Database {
+pub trait Hosted: sqlx::Database {
     /// What to say where a program is missing, and the package that has it.
     const MISSING: (&str, &str);
     /// The scheme and the user of an address, who may do everything.
@@ -39,7 +39,7 @@ pub(crate) trait Hosted: sqlx::Database {
     fn send(url: &str, statement: String) -> BoxFuture<'_, sqlx::Result<()>>;
 }
 
-pub(crate) struct Server<DB: Hosted> {
+pub struct Server<DB: Hosted> {
     port: u16,
     own: Option<Arc<Mutex<Supervisor>>>,
     kind: PhantomData<fn() -> DB>,
@@ -48,7 +48,7 @@ pub(crate) struct Server<DB: Hosted> {
 impl<DB: Hosted> Server<DB> {
     /// The server of all test processes that run at the same time. The first one starts it.
     #[track_caller]
-    pub(crate) fn shared() -> &'static Self {
+    pub fn shared() -> &'static Self {
         let program = installed(DB::program(false), DB::MISSING.0, DB::MISSING.1);
         let (server, _) = DB::shared().get_or_init(|| {
             let membership = Membership::obtain(&program);
@@ -59,24 +59,24 @@ impl<DB: Hosted> Server<DB> {
 
     /// A server for one test, which may stop it.
     #[track_caller]
-    pub(crate) fn own() -> Self {
+    pub fn own() -> Self {
         Self::of(DB::program(true))
     }
 
     /// The same with a program that the caller has set up.
     #[track_caller]
-    pub(crate) fn of(program: Option<Program>) -> Self {
+    pub fn of(program: Option<Program>) -> Self {
         let program = installed(program, DB::MISSING.0, DB::MISSING.1);
         let (supervisor, port) = program.start();
         Self { port, own: Some(Arc::new(Mutex::new(supervisor))), kind: PhantomData }
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// The address of the server, as a user who may do everything.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         self.url_of(DB::HOME)
     }
 
@@ -85,7 +85,7 @@ impl<DB: Hosted> Server<DB> {
     }
 
     /// Creates an empty database.
-    pub(crate) async fn database(&self) -> Database<DB> {
+    pub async fn database(&self) -> Database<DB> {
         let name = format!("test_{}", Uuid::new_v4().simple());
         DB::send(&self.url(), DB::CREATE.replace("{}", &name)).await.unwrap();
         let drop_at = self.own.is_none().then(|| self.url());
@@ -93,21 +93,21 @@ impl<DB: Hosted> Server<DB> {
     }
 
     /// Creates one that lives as long as the process.
-    pub(crate) async fn lasting_database(&self) -> &'static Database<DB> {
+    pub async fn lasting_database(&self) -> &'static Database<DB> {
         Box::leak(Box::new(self.database().await))
     }
 
     /// Stops the server as a crash does: clients lose their connections without a word.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.order("stop").await;
     }
 
     /// Starts the stopped server on the port that it had.
-    pub(crate) async fn start(&self) {
+    pub async fn start(&self) {
         self.order("start").await;
     }
 
-    pub(crate) async fn order(&self, command: &'static str) {
+    pub async fn order(&self, command: &'static str) {
         let supervisor = Arc::clone(self.own.as_ref().expect("a shared server is stopped by nobody"));
         // The runtime of the test stays free for the requests that this interrupts.
         tokio::task::spawn_blocking(move || supervisor.lock().unwrap().order(command)).await.unwrap();
@@ -115,31 +115,31 @@ impl<DB: Hosted> Server<DB> {
 }
 
 /// A database for one test. On a shared server it is dropped with this value, whoever is connected.
-pub(crate) struct Database<DB: Hosted> {
-    pub(crate) name: String,
-    pub(crate) port: u16,
+pub struct Database<DB: Hosted> {
+    pub name: String,
+    pub port: u16,
     url: String,
     drop_at: Option<String>,
     kind: PhantomData<fn() -> DB>,
 }
 
 impl<DB: Hosted> Database<DB> {
-    pub(crate) fn url(&self) -> &str {
+    pub fn url(&self) -> &str {
         &self.url
     }
 
     /// The same database, whose connections get these parameters. Dropping it drops nothing.
-    pub(crate) fn with_query(&self, query: &str) -> Self {
+    pub fn with_query(&self, query: &str) -> Self {
         let url = format!("{}?{query}", self.url);
         Self { url, name: self.name.clone(), port: self.port, drop_at: None, kind: PhantomData }
     }
 
-    pub(crate) async fn pool(&self, connections: u32) -> Pool<DB> {
+    pub async fn pool(&self, connections: u32) -> Pool<DB> {
         Self::options(connections).connect(&self.url).await.unwrap()
     }
 
     /// The pool of an application, which does not look whether a connection is alive.
-    pub(crate) async fn application_pool(&self, connections: u32) -> Pool<DB> {
+    pub async fn application_pool(&self, connections: u32) -> Pool<DB> {
         let url = self.url.replacen(DB::USER, DB::APPLICATION, 1);
         Self::options(connections).test_before_acquire(false).connect(&url).await.unwrap()
     }

@@ -13,21 +13,21 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A process whose output a test reads; killed when it goes out of scope.
 #[derive(Debug)]
-pub(crate) struct Running {
-    pub(crate) process: Child,
+pub struct Running {
+    pub process: Child,
     lines: Receiver<String>,
 }
 
 impl Running {
     /// Starts a process whose log is shown only if the test fails.
-    pub(crate) fn start_quietly(command: &mut Command) -> Self {
+    pub fn start_quietly(command: &mut Command) -> Self {
         let mut running = Self::start(command.stderr(Stdio::piped()));
         let stderr = BufReader::new(running.process.stderr.take().unwrap());
         thread::spawn(move || stderr.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
         running
     }
 
-    pub(crate) fn start(command: &mut Command) -> Self {
+    pub fn start(command: &mut Command) -> Self {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(process.stdout.take().unwrap());
         let (sender, lines) = channel();
@@ -36,7 +36,7 @@ impl Running {
     }
 
     /// Returns the next line of output; `None` if the process has ended.
-    pub(crate) fn next_line(&self) -> Option<String> {
+    pub fn next_line(&self) -> Option<String> {
         match self.lines.recv_timeout(PATIENCE) {
             Ok(line) => Some(line),
             Err(RecvTimeoutError::Disconnected) => None,
@@ -45,13 +45,13 @@ impl Running {
     }
 
     /// Waits until the process listens, and returns where.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         let url = |line: String| line.strip_prefix("listening on ").map(str::to_owned);
         std::iter::from_fn(|| self.next_line()).find_map(url).expect("the process starts")
     }
 
     /// Waits for the end of the process, and returns its exit code.
-    pub(crate) fn exit_code(&mut self) -> Option<i32> {
+    pub fn exit_code(&mut self) -> Option<i32> {
         while self.next_line().is_some() {}
         self.process.wait().unwrap().code()
     }

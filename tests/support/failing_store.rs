@@ -10,7 +10,7 @@ use tower_idempotency::{
 
 /// A store whose errors quote everything.
 #[derive(Debug)]
-pub(crate) struct FailingStore(pub(crate) fn(String) -> StoreError);
+pub struct FailingStore(pub fn(String) -> StoreError);
 
 impl FailingStore {
     fn fail<T>(&self, id: &RecordId) -> Result<T, StoreError> {

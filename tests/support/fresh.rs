@@ -1,14 +1,14 @@
 //! The store that the tests run on: in memory, or the one that an environment variable names.
 
-#[cfg(feature = "full")]
-mod any_store;
-#[cfg(not(feature = "full"))]
-mod only_memory;
+mod place;
 
 use std::{
     collections::HashSet,
-    env, mem,
+    env, fs,
+    io::Write,
+    mem,
     sync::{Arc, Mutex},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -20,25 +20,30 @@ use tower_idempotency::{
     store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Record, RecordId, StoreError, Token},
 };
 
-#[cfg(feature = "full")]
-use any_store::Place;
-#[cfg(not(feature = "full"))]
-use only_memory::Place;
+use place::Place;
 
 /// Names the kind of store: `memory` (the default), `postgres`, `mysql`, `sqlite`, `redis`, and
 /// `encrypted` and `cached` for these wrappers around one in memory, `wrapped` for both.
 const KIND: &str = "TOWER_IDEMPOTENCY_TEST_STORE";
 
+/// Names a file that collects the tests which call [`fresh_store`]. `scripts/test` repeats only those on each store.
+const CALLERS: &str = "TOWER_IDEMPOTENCY_FRESH_STORE_CALLERS";
+
 /// Returns an empty store of the kind that the environment names. Clones share it.
 #[track_caller]
-pub(crate) fn fresh_store() -> Fresh {
+pub fn fresh_store() -> Fresh {
+    if let Some(file) = env::var_os(CALLERS) {
+        let thread = thread::current();
+        let test = thread.name().filter(|name| name.contains("::")).expect("call it on the thread of the test");
+        fs::OpenOptions::new().append(true).open(file).unwrap().write_all(format!("{test}\n").as_bytes()).unwrap();
+    }
     let kind = env::var(KIND).unwrap_or_else(|_| "memory".to_owned());
     Fresh::of(&kind)
 }
 
 /// A store that is empty, and of the kind that was asked for.
 #[derive(Debug, Clone)]
-pub(crate) struct Fresh {
+pub struct Fresh {
     shared: Arc<Shared>,
 }
 
@@ -53,7 +58,7 @@ struct Shared {
 impl Fresh {
     /// Returns an empty store of this kind.
     #[track_caller]
-    pub(crate) fn of(kind: &str) -> Self {
+    pub fn of(kind: &str) -> Self {
         let place = Place::of(kind);
         Self { shared: Arc::new(Shared { place, store: OnceCell::new(), claimed: Mutex::default() }) }
     }
@@ -63,7 +68,7 @@ impl Fresh {
     }
 
     /// How many records there are.
-    pub(crate) async fn len(&self) -> usize {
+    pub async fn len(&self) -> usize {
         let claimed = self.shared.claimed.lock().unwrap().clone();
         let mut found = 0;
         for id in claimed {

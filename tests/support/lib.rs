@@ -1,54 +1,63 @@
-//! What the tests share. Most tests of the layer import `support::prelude::*` and nothing else.
+//! What the test binaries share. Most tests of the layer import `support::prelude::*` and nothing else.
 
-#![allow(dead_code, unused_imports, reason = "each target uses a part of the helpers")]
+pub mod calls;
+pub mod charges;
+pub mod concurrency;
+pub mod example;
+pub mod failing_store;
+pub mod fresh;
+pub mod log;
+pub mod map_store;
+pub mod prelude;
+pub mod proxy;
+pub mod sockets;
+pub mod wire;
 
-pub(crate) mod calls;
-pub(crate) mod charges;
-pub(crate) mod concurrency;
-pub(crate) mod fresh;
-pub(crate) mod log;
-pub(crate) mod map_store;
-pub(crate) mod prelude;
-pub(crate) mod sockets;
-pub(crate) mod wire;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub mod databases;
+#[cfg(feature = "mysql")]
+pub mod mysql;
+#[cfg(feature = "postgres")]
+pub mod postgres;
+#[cfg(feature = "postgres")]
+pub mod postgres_program;
+#[cfg(feature = "redis")]
+pub mod redis_server;
+#[cfg(all(feature = "mysql", feature = "postgres"))]
+pub mod replicas;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub mod servers;
+#[cfg(feature = "sql")]
+pub mod sql;
+#[cfg(feature = "sqlite")]
+pub mod sqlite;
 
-#[cfg(feature = "full")]
-pub(crate) mod databases;
-#[cfg(feature = "full")]
-pub(crate) mod example;
-#[cfg(feature = "full")]
-pub(crate) mod failing_store;
-#[cfg(feature = "full")]
-pub(crate) mod mysql;
-#[cfg(feature = "full")]
-pub(crate) mod postgres;
-#[cfg(feature = "full")]
-pub(crate) mod postgres_program;
-#[cfg(feature = "full")]
-pub(crate) mod proxy;
-#[cfg(feature = "full")]
-pub(crate) mod redis_server;
-#[cfg(feature = "full")]
-pub(crate) mod replicas;
-#[cfg(feature = "full")]
-pub(crate) mod servers;
-#[cfg(feature = "full")]
-pub(crate) mod sql;
-#[cfg(feature = "full")]
-pub(crate) mod sqlite;
+#[cfg(doctest)]
+mod guide;
 
-/// How often something random is tried: so often in `scripts/check long`, and a tenth of it in `scripts/test`.
-pub(crate) fn rounds(all: usize) -> usize {
+use std::{env, fs, path::Path};
+
+/// Returns how often a randomized test repeats: `all` times in `scripts/check long`, and a tenth of that otherwise.
+pub fn rounds(all: usize) -> usize {
     if is_thorough() { all } else { all.div_ceil(10) }
 }
 
 /// Whether `scripts/check` asks for the long runs.
-pub(crate) fn is_thorough() -> bool {
-    std::env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some()
+pub fn is_thorough() -> bool {
+    env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some()
 }
 
-/// The folder of the crate.
-pub(crate) fn root() -> &'static std::path::Path {
-    let package = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    if cfg!(feature = "full") { package.parent().unwrap() } else { package }
+/// Returns the folder of the crate.
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Reads a file of the repository. With `include_str!`, each edit of a guide would recompile the tests.
+#[track_caller]
+pub fn read(path: impl AsRef<Path>) -> String {
+    let path = root().join(path);
+    match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) => panic!("{}: {error}", path.display()),
+    }
 }

@@ -2,18 +2,18 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, LazyLock, Mutex, OnceLock},
 };
 
 use tracing_subscriber::fmt::{MakeWriter, format::FmtSpan};
 
 /// What a subscriber wrote.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
+pub struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
     /// Writes down all that happens on this thread, for as long as the guard is there.
-    pub(crate) fn start() -> (Self, tracing::subscriber::DefaultGuard) {
+    pub fn start() -> (Self, tracing::subscriber::DefaultGuard) {
         // With a single subscriber, `tracing` disables an event for all threads if it first happens on one without it.
         static SECOND: OnceLock<tracing::Dispatch> = OnceLock::new();
         SECOND.get_or_init(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()));
@@ -26,19 +26,19 @@ impl Log {
         (log, tracing::subscriber::set_default(subscriber.finish()))
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 
     /// The lines that hold all of these.
-    pub(crate) fn lines(&self, parts: &[&str]) -> Vec<String> {
+    pub fn lines(&self, parts: &[&str]) -> Vec<String> {
         self.text().lines().filter(|line| parts.iter().all(|part| line.contains(part))).map(str::to_owned).collect()
     }
 
     /// The lines of the event with this code that hold all of these.
-    pub(crate) fn events(&self, code: &str, parts: &[&str]) -> Vec<String> {
-        let page = include_str!("../../docs/observability.md");
-        assert!(page.contains(&format!("`{code}`")), "no event has the code {code}");
+    pub fn events(&self, code: &str, parts: &[&str]) -> Vec<String> {
+        static PAGE: LazyLock<String> = LazyLock::new(|| crate::read("docs/observability.md"));
+        assert!(PAGE.contains(&format!("`{code}`")), "no event has the code {code}");
         self.lines(&[&[&*format!(" event=\"{code}\"")], parts].concat())
     }
 }

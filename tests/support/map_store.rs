@@ -15,7 +15,7 @@ use tower_idempotency::{
 
 /// A small store that is right, or has the flaw that is named. A name that it does not know is no flaw.
 #[derive(Debug)]
-pub(crate) struct MapStore {
+pub struct MapStore {
     flaw: Option<&'static str>,
     start: Instant,
     rows: Mutex<HashMap<(String, String), Row>>,
@@ -32,12 +32,12 @@ struct Row {
 }
 
 impl MapStore {
-    pub(crate) fn new(flaw: Option<&'static str>) -> Arc<Self> {
+    pub fn new(flaw: Option<&'static str>) -> Arc<Self> {
         Arc::new(Self { flaw, start: Instant::now(), rows: Mutex::default() })
     }
 
     /// How many records there are whose time is not over, and the bytes of their names and responses.
-    pub(crate) fn size(&self) -> (usize, usize) {
+    pub fn size(&self) -> (usize, usize) {
         let rows = self.rows.lock().unwrap();
         let live = rows.iter().filter(|(_, row)| row.expires_at > self.start.elapsed());
         live.fold((0, 0), |(records, bytes), ((scope, key), row)| {

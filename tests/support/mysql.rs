@@ -5,14 +5,14 @@ use std::{env, path::PathBuf, sync::OnceLock};
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection, Executor, MySql, MySqlConnection, Row, pool::PoolOptions};
 
-use crate::support::{
+use crate::{
     databases::{self, Hosted},
     servers::{Membership, Program, in_path},
     sql::Seen,
 };
 
-pub(crate) type Server = databases::Server<MySql>;
-pub(crate) type Database = databases::Database<MySql>;
+pub type Server = databases::Server<MySql>;
+pub type Database = databases::Database<MySql>;
 
 /// The program `mysqld` of MySQL, used in place of MariaDB.
 const MYSQL: &str = "TOWER_IDEMPOTENCY_MYSQLD";
@@ -44,11 +44,11 @@ create() { from_template make_data >>"$dir/install.log" 2>&1 </dev/null && start
 "#;
 
 /// Whether the connection has a transaction open. Each server runs its own comment, and skips that of the other.
-pub(crate) const IN_TRANSACTION: &str = "/*M!100600 @@in_transaction */ /*!80000 (select count(*) \
+pub const IN_TRANSACTION: &str = "/*M!100600 @@in_transaction */ /*!80000 (select count(*) \
     from performance_schema.events_transactions_current where thread_id = ps_current_thread_id() and state = 'ACTIVE') */";
 
 /// How many rows of its tables were read in a database.
-pub(crate) const ROWS_READ: &str = "select /*M!100600 (select coalesce(sum(rows_read), 0) \
+pub const ROWS_READ: &str = "select /*M!100600 (select coalesce(sum(rows_read), 0) \
     from information_schema.table_statistics where table_schema = database()) */ /*!80000 (select sum(count_fetch) \
     from performance_schema.table_io_waits_summary_by_table where object_schema = database()) */";
 
@@ -93,7 +93,7 @@ impl Hosted for MySql {
 
 impl Server {
     /// A durable MariaDB for one test, with more options on its command line.
-    pub(crate) fn with(options: &str) -> Self {
+    pub fn with(options: &str) -> Self {
         assert!(!Self::is_mysql(), "this test needs MariaDB, so unset {MYSQL}");
         Self::of(MySql::program(true).map(|mut program| {
             program.arguments[2] = options.into();
@@ -102,11 +102,11 @@ impl Server {
     }
 
     /// Makes the server read-only for all but `root`, after the commits that are under way. Sessions stay open.
-    pub(crate) async fn demote(&self) {
+    pub async fn demote(&self) {
         MySql::send(&self.url(), "set global read_only = 1".to_owned()).await.unwrap();
     }
 
-    pub(crate) fn is_mysql() -> bool {
+    pub fn is_mysql() -> bool {
         env::var_os(MYSQL).is_some()
     }
 }

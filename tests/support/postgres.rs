@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row, poo
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 
-use crate::support::{
+use crate::{
     calls::until,
     databases::{self, Hosted},
     postgres_program::{program, programs},
@@ -15,8 +15,8 @@ use crate::support::{
     sql::{Seen, SqlPool},
 };
 
-pub(crate) type Server = databases::Server<Postgres>;
-pub(crate) type Database = databases::Database<Postgres>;
+pub type Server = databases::Server<Postgres>;
+pub type Database = databases::Database<Postgres>;
 
 impl Hosted for Postgres {
     const MISSING: (&str, &str) = ("PostgreSQL server programs", "postgresql");
@@ -59,12 +59,12 @@ impl Hosted for Postgres {
 
 impl Server {
     /// Stops the server as a crash does: no checkpoint, and clients lose their connections without a word.
-    pub(crate) async fn stop_immediate(&self) {
+    pub async fn stop_immediate(&self) {
         self.stop().await;
     }
 
     /// Makes the server read-only, and waits until its standby has all that it has written. Idle sessions stay open.
-    pub(crate) async fn demote(&self) {
+    pub async fn demote(&self) {
         let ask = async |statement: &str| {
             let mut admin = PgConnection::connect(&self.url()).await.unwrap();
             sqlx::raw_sql(AssertSqlSafe(statement)).fetch_all(&mut admin).await.unwrap()
@@ -87,7 +87,7 @@ impl Server {
 
 /// Creates an empty schema on the shared server, and returns its database with that schema as the search path. This is
 /// several times as fast as a new database. The schema lives as long as the server.
-pub(crate) async fn schema() -> Database {
+pub async fn schema() -> Database {
     static HOME: OnceCell<Database> = OnceCell::const_new();
     let home = HOME.get_or_init(|| Server::shared().database()).await;
     let name = format!("test_{}", Uuid::new_v4().simple());
@@ -96,8 +96,8 @@ pub(crate) async fn schema() -> Database {
 }
 
 /// A server that replicates another one.
-pub(crate) struct Standby {
-    pub(crate) port: u16,
+pub struct Standby {
+    pub port: u16,
     supervisor: Supervisor,
 }
 
@@ -114,24 +114,24 @@ stop() { control -m immediate stop; }
 "#;
 
 impl Standby {
-    pub(crate) fn of(primary: &Server) -> Self {
+    pub fn of(primary: &Server) -> Self {
         Self::by(primary.port())
     }
 
     /// The same, by way of a port that leads to the primary.
-    pub(crate) fn by(port: u16) -> Self {
+    pub fn by(port: u16) -> Self {
         let arguments = vec![programs().unwrap().into(), port.to_string().into()];
         let (supervisor, port) = Program { name: "pg", script: STANDBY, arguments }.start();
         Self { port, supervisor }
     }
 
-    pub(crate) fn promote(&mut self) {
+    pub fn promote(&mut self) {
         self.supervisor.order("promote");
     }
 }
 
 /// A PgBouncer before one database, in transaction pooling mode, with four connections to the server.
-pub(crate) struct PgBouncer {
+pub struct PgBouncer {
     url: String,
     _supervisor: Supervisor,
 }
@@ -163,13 +163,13 @@ stop() { kill_by "$dir/pid"; }
 
 impl PgBouncer {
     #[track_caller]
-    pub(crate) fn start(database: &Database) -> Self {
+    pub fn start(database: &Database) -> Self {
         Self::with_settings(database, "")
     }
 
     /// The same with lines of `pgbouncer.ini` that replace the usual settings.
     #[track_caller]
-    pub(crate) fn with_settings(database: &Database, settings: &str) -> Self {
+    pub fn with_settings(database: &Database, settings: &str) -> Self {
         let program = installed(in_path("pgbouncer"), "PgBouncer", "pgbouncer");
         let arguments =
             vec![program.into(), database.name.clone().into(), database.port.to_string().into(), settings.into()];
@@ -179,7 +179,7 @@ impl PgBouncer {
 
     /// The same, and it does not track prepared statements, which newer versions do by default.
     #[track_caller]
-    pub(crate) fn without_prepared_statements(database: &Database, settings: &str) -> Self {
+    pub fn without_prepared_statements(database: &Database, settings: &str) -> Self {
         let program = installed(in_path("pgbouncer"), "PgBouncer", "pgbouncer");
         let version = String::from_utf8(Command::new(program).arg("--version").output().unwrap().stdout).unwrap();
         let is_old = version.split('.').nth(1).unwrap().parse::<u32>().unwrap() < 21;
@@ -187,7 +187,7 @@ impl PgBouncer {
         Self::with_settings(database, &format!("{off}\n{settings}"))
     }
 
-    pub(crate) fn url(&self) -> &str {
+    pub fn url(&self) -> &str {
         &self.url
     }
 }
@@ -195,7 +195,7 @@ impl PgBouncer {
 /// Ends the other sessions of a database that do nothing, which also makes them report what they have read and written.
 ///
 /// To count the work of a store, pass another pool than its own: it may have borrowed the session that stays.
-pub(crate) async fn end_idle_sessions(pool: &dyn SqlPool) {
+pub async fn end_idle_sessions(pool: &dyn SqlPool) {
     let others =
         "from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid() and state = 'idle'";
     // Repeated, because a login may still be under way.

@@ -43,11 +43,11 @@ SETTINGS
 }
 "#;
 
-pub(crate) fn program() -> Option<Program> {
+pub fn program() -> Option<Program> {
     Some(Program { name: "pg", script: SCRIPT, arguments: vec![programs()?.into()] })
 }
 
-pub(crate) fn programs() -> Option<PathBuf> {
+pub fn programs() -> Option<PathBuf> {
     let complete = |dir: &PathBuf| ["initdb", "pg_ctl", "postgres"].iter().all(|name| dir.join(name).is_file());
     if let Some(dir) = env::var_os(PROGRAMS) {
         let dir = PathBuf::from(dir);

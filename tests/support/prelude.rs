@@ -5,28 +5,28 @@
 mod ledger;
 mod watched;
 
-pub(crate) use crate::support::{
+pub use crate::{
     charges::{Charges, Running, Visits, pay, record},
     fresh::{Fresh, fresh_store},
     rounds,
     sockets::{Answer, Http, PATIENCE, Runs, Server, VERSIONS, Version, eventually, keyed, serve},
 };
-pub(crate) use ledger::{Ledger, Pen, Trouble};
-pub(crate) use watched::{Gate, Watched};
+pub use ledger::{Ledger, Pen, Trouble};
+pub use watched::{Gate, Watched};
 
-pub(crate) use std::{convert::Infallible, sync::Arc, time::Duration};
+pub use std::{convert::Infallible, sync::Arc, time::Duration};
 
-pub(crate) use axum::{Router, routing::post};
-pub(crate) use bytes::Bytes;
-pub(crate) use futures_util::{FutureExt, StreamExt, future::join_all, stream};
-pub(crate) use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-pub(crate) use http_body::Frame;
-pub(crate) use http_body_util::{BodyExt, Full};
-pub(crate) use hyper::body::Incoming;
-pub(crate) use tokio::time::{Instant, sleep, timeout};
-pub(crate) use tower::{BoxError, Layer, ServiceExt, service_fn};
-pub(crate) use tower_http::catch_panic::CatchPanicLayer;
-pub(crate) use tower_idempotency::{
+pub use axum::{Router, routing::post};
+pub use bytes::Bytes;
+pub use futures_util::{FutureExt, StreamExt, future::join_all, stream};
+pub use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+pub use http_body::Frame;
+pub use http_body_util::{BodyExt, Full};
+pub use hyper::body::Incoming;
+pub use tokio::time::{Instant, sleep, timeout};
+pub use tower::{BoxError, Layer, ServiceExt, service_fn};
+pub use tower_http::catch_panic::CatchPanicLayer;
+pub use tower_idempotency::{
     Attempt, Body, IdempotencyLayer, MemoryStore, OnAbandoned, OnOutage, Outcome, Scope, Settled, Store,
     StoredResponse, Verdict,
     store::{Claim, Claimed, Fenced, Lease, State, Token},
@@ -43,7 +43,7 @@ use tower_idempotency::store::RecordId;
 
 /// Waits until a condition holds that takes time to look at.
 #[track_caller]
-pub(crate) fn eventually_asked(condition: impl AsyncFn() -> bool) -> impl Future<Output = ()> {
+pub fn eventually_asked(condition: impl AsyncFn() -> bool) -> impl Future<Output = ()> {
     let caller = std::panic::Location::caller();
     async move {
         let start = Instant::now();
@@ -55,26 +55,26 @@ pub(crate) fn eventually_asked(condition: impl AsyncFn() -> bool) -> impl Future
 }
 
 /// A response body of any shape.
-pub(crate) type Reply = UnsyncBoxBody<Bytes, Infallible>;
+pub type Reply = UnsyncBoxBody<Bytes, Infallible>;
 
 /// What a handler of [`guard`] sees.
-pub(crate) struct Seen {
+pub struct Seen {
     /// The number of this run, from 1.
-    pub(crate) run: usize,
-    pub(crate) head: request::Parts,
-    pub(crate) body: Bytes,
-    pub(crate) trailers: Option<HeaderMap>,
+    pub run: usize,
+    pub head: request::Parts,
+    pub body: Bytes,
+    pub trailers: Option<HeaderMap>,
 }
 
 impl Seen {
     /// The number of the attempt.
-    pub(crate) fn attempt(&self) -> u32 {
+    pub fn attempt(&self) -> u32 {
         self.head.extensions.get::<Attempt>().unwrap().number()
     }
 }
 
 /// Serves one handler behind a layer, without a framework, and counts its runs.
-pub(crate) async fn guard(
+pub async fn guard(
     layer: &IdempotencyLayer<impl Store>,
     runs: &Runs,
     handler: impl Fn(Seen) -> Response<Reply> + Send + Sync + 'static,
@@ -98,11 +98,11 @@ fn counted(
 }
 
 /// A server with one guarded handler, and what belongs to it.
-pub(crate) struct Guarded {
+pub struct Guarded {
     server: Server,
-    pub(crate) layer: IdempotencyLayer<Fresh>,
-    pub(crate) store: Fresh,
-    pub(crate) runs: Runs,
+    pub layer: IdempotencyLayer<Fresh>,
+    pub store: Fresh,
+    pub runs: Runs,
 }
 
 impl Deref for Guarded {
@@ -115,13 +115,13 @@ impl Deref for Guarded {
 
 impl Guarded {
     /// How often the handler ran, and how many records there are.
-    pub(crate) async fn runs_and_records(&self) -> (usize, usize) {
+    pub async fn runs_and_records(&self) -> (usize, usize) {
         (self.runs.total(), self.store.len().await)
     }
 }
 
 /// Serves one handler behind a layer with these options.
-pub(crate) async fn guarded(
+pub async fn guarded(
     store: Fresh,
     options: impl FnOnce(IdempotencyLayer<Fresh>) -> IdempotencyLayer<Fresh>,
     handler: impl Fn(Seen) -> Response<Reply> + Send + Sync + 'static,
@@ -132,7 +132,7 @@ pub(crate) async fn guarded(
 }
 
 /// As [`guarded`], with a handler that answers with 201, the number of its run and the body of the request.
-pub(crate) async fn counting(
+pub async fn counting(
     store: Fresh,
     options: impl FnOnce(IdempotencyLayer<Fresh>) -> IdempotencyLayer<Fresh>,
 ) -> Guarded {
@@ -144,7 +144,7 @@ pub(crate) async fn counting(
 }
 
 /// Serves a handler whose first run panics, and whose others tell the number of the run and of the attempt.
-pub(crate) async fn serve_interrupted(runs: &Runs, layer: &IdempotencyLayer<impl Store>) -> Server {
+pub async fn serve_interrupted(runs: &Runs, layer: &IdempotencyLayer<impl Store>) -> Server {
     let counted = runs.clone();
     let handler = post(async move |attempt: Attempt| {
         let run = counted.count();
@@ -155,25 +155,22 @@ pub(crate) async fn serve_interrupted(runs: &Runs, layer: &IdempotencyLayer<impl
 }
 
 /// Makes a response with a body of a known length.
-pub(crate) fn reply(head: response::Builder, body: impl Into<Bytes>) -> Response<Reply> {
+pub fn reply(head: response::Builder, body: impl Into<Bytes>) -> Response<Reply> {
     head.body(Full::new(body.into()).boxed_unsync()).unwrap()
 }
 
 /// Makes a response with a body of an unknown length, frame by frame.
-pub(crate) fn framed(
-    head: response::Builder,
-    frames: impl Stream<Item = Frame<Bytes>> + Send + 'static,
-) -> Response<Reply> {
+pub fn framed(head: response::Builder, frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Response<Reply> {
     head.body(StreamBody::new(frames.map(Ok)).boxed_unsync()).unwrap()
 }
 
 /// Makes one header field.
-pub(crate) fn field(name: &'static str, value: &'static str) -> HeaderMap {
+pub fn field(name: &'static str, value: &'static str) -> HeaderMap {
     HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))])
 }
 
 /// Sends a request and its retry, and checks that the second answer is a replay and the first one is not.
-pub(crate) async fn twice(send: impl AsyncFn() -> Answer) -> (Answer, Answer) {
+pub async fn twice(send: impl AsyncFn() -> Answer) -> (Answer, Answer) {
     let (first, retry) = (send().await, send().await);
     assert!(!first.is_replay() && retry.is_replay(), "{first:?} {retry:?}");
     (first, retry)
@@ -181,14 +178,14 @@ pub(crate) async fn twice(send: impl AsyncFn() -> Answer) -> (Answer, Answer) {
 
 /// Checks that a retry learns that the request was done, with 201, and that its response was not kept.
 #[track_caller]
-pub(crate) fn assert_done_but_not_replayable(retry: &Answer) {
+pub fn assert_done_but_not_replayable(retry: &Answer) {
     assert_eq!(retry.problem(), "not-replayable");
     let document: serde_json::Value = serde_json::from_slice(&retry.body).unwrap();
     assert_eq!(document["first_status"], 201);
 }
 
 /// POSTs to `/pay` under a key, and goes away when `moment` comes: HTTP/1.1 closes the socket, HTTP/2 resets the stream.
-pub(crate) async fn go_away(version: Version, server: &Server, key: &str, moment: impl Future<Output = ()>) {
+pub async fn go_away(version: Version, server: &Server, key: &str, moment: impl Future<Output = ()>) {
     let http = Http::new(version);
     tokio::select! {
         answer = http.pay(server, key) => panic!("answered too early: {answer:?}"),
@@ -197,10 +194,10 @@ pub(crate) async fn go_away(version: Version, server: &Server, key: &str, moment
 }
 
 /// What a handler of [`call`] gives.
-pub(crate) type Handled = Result<Response<Full<Bytes>>, &'static str>;
+pub type Handled = Result<Response<Full<Bytes>>, &'static str>;
 
 /// Sends a request under a key through a layer to a handler, without a socket, so that time can be paused.
-pub(crate) fn call<F>(
+pub fn call<F>(
     layer: &IdempotencyLayer<impl Store>,
     key: &str,
     handler: impl Fn(Request<Body<Full<Bytes>>>) -> F + Clone + Send + 'static,
@@ -221,12 +218,12 @@ where
 }
 
 /// Lets a run of a key fail, so that nobody knows what it did.
-pub(crate) async fn interrupt(layer: &IdempotencyLayer<impl Store>, key: &str) {
+pub async fn interrupt(layer: &IdempotencyLayer<impl Store>, key: &str) {
     assert_eq!(call(layer, key, async |_| Err("interrupted")).await, Err("interrupted"));
 }
 
 /// Sends a charge under a key through a layer, without a socket. The answer names the attempt in `x-attempt`.
-pub(crate) fn charge(
+pub fn charge(
     layer: &IdempotencyLayer<impl Store>,
     key: &str,
     charges: &Charges,
@@ -244,7 +241,7 @@ pub(crate) fn charge(
 }
 
 /// Repeats a request until its answer is not "in flight" any more.
-pub(crate) async fn retry(send: impl AsyncFn() -> Answer) -> Answer {
+pub async fn retry(send: impl AsyncFn() -> Answer) -> Answer {
     let start = Instant::now();
     loop {
         let answer = send().await;
@@ -258,7 +255,7 @@ pub(crate) async fn retry(send: impl AsyncFn() -> Answer) -> Answer {
 }
 
 /// A layer on a store whose calls can fail. Its lease is so long that a key blocked for it would stay blocked.
-pub(crate) fn faulty() -> (Arc<Faulty<MemoryStore>>, IdempotencyLayer<Arc<Faulty<MemoryStore>>>) {
+pub fn faulty() -> (Arc<Faulty<MemoryStore>>, IdempotencyLayer<Arc<Faulty<MemoryStore>>>) {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     (Arc::clone(&store), IdempotencyLayer::new(store).lease(20 * PATIENCE))
 }
@@ -267,21 +264,21 @@ pub(crate) fn faulty() -> (Arc<Faulty<MemoryStore>>, IdempotencyLayer<Arc<Faulty
 const OVER: Lease = Lease { term: Duration::ZERO, unsettled: Duration::from_secs(3600) };
 
 /// Ends the lease of a run that goes on, as the store does while its process stands still.
-pub(crate) async fn end_lease(store: &dyn Store, key: &str) {
+pub async fn end_lease(store: &dyn Store, key: &str) {
     end_lease_of(store, &record(key)).await;
 }
 
-pub(crate) async fn end_lease_of(store: &dyn Store, id: &RecordId) {
+pub async fn end_lease_of(store: &dyn Store, id: &RecordId) {
     let token = store.lookup(id).await.unwrap().unwrap().token;
     assert_eq!(store.renew(id, token, OVER, None).await.unwrap(), Fenced::Applied);
 }
 
 /// Takes the key of a run over that goes on, as another process does that finds its lease ended.
-pub(crate) async fn take_over(store: &dyn Store, key: &str) -> Token {
+pub async fn take_over(store: &dyn Store, key: &str) -> Token {
     take_over_id(store, &record(key)).await
 }
 
-pub(crate) async fn take_over_id(store: &dyn Store, id: &RecordId) -> Token {
+pub async fn take_over_id(store: &dyn Store, id: &RecordId) -> Token {
     end_lease_of(store, id).await;
     let lost = store.lookup(id).await.unwrap().unwrap();
     let claim = Claim::new(Token::random(), lost.fingerprint, Lease { term: Duration::from_secs(60), ..OVER })
@@ -291,7 +288,7 @@ pub(crate) async fn take_over_id(store: &dyn Store, id: &RecordId) -> Token {
 }
 
 /// Answers a key that was taken over.
-pub(crate) async fn answer_as_owner(store: &dyn Store, key: &str, token: Token, body: &'static str) {
+pub async fn answer_as_owner(store: &dyn Store, key: &str, token: Token, body: &'static str) {
     let answer = StoredResponse::of(&Response::new(body.into()));
     assert_eq!(store.complete(&record(key), token, &answer, PATIENCE).await.unwrap(), Fenced::Applied);
 }

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 /// Passes bytes between clients and a server, until it is told otherwise.
-pub(crate) struct Proxy {
+pub struct Proxy {
     address: SocketAddr,
     network: watch::Sender<Network>,
     counts: Arc<Counts>,
@@ -63,7 +63,7 @@ struct Network {
 }
 
 impl Proxy {
-    pub(crate) async fn before(server: SocketAddr) -> Self {
+    pub async fn before(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let network = Network {
@@ -88,69 +88,69 @@ impl Proxy {
         Self { address, network, counts, accepting }
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.address.port()
     }
 
     /// Leads new connections to another server, as a name does whose address was changed.
-    pub(crate) fn lead_to(&self, server: SocketAddr) {
+    pub fn lead_to(&self, server: SocketAddr) {
         self.network.send_modify(|network| network.server = server);
     }
 
     /// Breaks every connection that is open now.
-    pub(crate) fn cut(&self) {
+    pub fn cut(&self) {
         self.network.send_modify(|network| network.cut += 1);
     }
 
     /// Silences the connections that are open now, as a firewall does that has forgotten them. New ones work.
-    pub(crate) fn silence_open(&self) {
+    pub fn silence_open(&self) {
         self.network.send_modify(|network| network.silenced += 1);
     }
 
     /// Returns the first bytes of each round trip that begins during some work: what a client sends after a reply.
-    pub(crate) async fn round_trips(&self, work: impl Future<Output = ()>) -> Vec<Vec<u8>> {
+    pub async fn round_trips(&self, work: impl Future<Output = ()>) -> Vec<Vec<u8>> {
         *self.counts.round_trips.lock().unwrap() = Some(Vec::new());
         work.await;
         self.counts.round_trips.lock().unwrap().take().unwrap()
     }
 
     /// How many connections clients have opened.
-    pub(crate) fn opened(&self) -> usize {
+    pub fn opened(&self) -> usize {
         self.counts.opened.load(Ordering::SeqCst)
     }
 
     /// From now on nothing passes, in both directions, without an error; or it passes again.
-    pub(crate) fn silence(&self, silent: bool) {
+    pub fn silence(&self, silent: bool) {
         self.network.send_modify(|network| network.silent = silent);
     }
 
     /// From now on a connection breaks whose client sent these bytes, once the server has answered them.
-    pub(crate) fn lose_answers_to(&self, bytes: Option<&'static [u8]>) {
+    pub fn lose_answers_to(&self, bytes: Option<&'static [u8]>) {
         self.network.send_modify(|network| network.last_word = bytes);
     }
 
     /// From now on a connection breaks whose client sent these bytes, as soon as the server has them.
-    pub(crate) fn hang_up_after(&self, bytes: &'static [u8]) {
+    pub fn hang_up_after(&self, bytes: &'static [u8]) {
         self.network.send_modify(|network| network.hang_up = Some(bytes));
     }
 
     /// From now on each message takes so much longer, in each direction.
-    pub(crate) fn delay(&self, delay: Duration) {
+    pub fn delay(&self, delay: Duration) {
         self.network.send_modify(|network| network.delay = delay);
     }
 
     /// Breaks the connections of the next messages to the server, of which it gets the first half.
-    pub(crate) fn cut_messages_in_half(&self, number: usize) {
+    pub fn cut_messages_in_half(&self, number: usize) {
         self.counts.halves.store(number, Ordering::SeqCst);
     }
 
     /// Breaks the connections of the next answers of the server, which has obeyed: nobody gets them.
-    pub(crate) fn lose_answers(&self, number: usize) {
+    pub fn lose_answers(&self, number: usize) {
         self.counts.losses.store(number, Ordering::SeqCst);
     }
 
     /// A network that works, for connections that are open and those that come.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.cut_messages_in_half(0);
         self.lose_answers(0);
         self.network.send_modify(|network| {
@@ -159,7 +159,7 @@ impl Proxy {
     }
 
     /// How many connections the proxy broke because of what they carried.
-    pub(crate) fn broken(&self) -> usize {
+    pub fn broken(&self) -> usize {
         self.counts.broken.load(Ordering::SeqCst)
     }
 }

@@ -19,7 +19,7 @@ use redis::{
 use tower_idempotency::{ManagedRedis, RedisStore};
 use uuid::Uuid;
 
-use crate::support::servers::{Program, Supervisor, free_port, in_path, installed, wait_until};
+use super::servers::{Program, Supervisor, free_port, in_path, installed, wait_until};
 
 /// How long an answer may take where nothing is broken.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -44,16 +44,16 @@ resume() { kill -CONT "$(cat "$dir/redis.pid")"; }
 "#;
 
 /// A server of one test.
-pub(crate) struct Server {
+pub struct Server {
     supervisor: Mutex<Supervisor>,
-    pub(crate) port: u16,
+    pub port: u16,
     password: Option<String>,
 }
 
 impl Server {
     /// Starts a server with these words of configuration; none of them may contain a space.
     #[track_caller]
-    pub(crate) fn start(settings: &[&str]) -> Self {
+    pub fn start(settings: &[&str]) -> Self {
         let program = ["redis-server", "valkey-server"].into_iter().find_map(in_path);
         let program = installed(program, "Redis server program", "redis-server");
         let arguments = [program.into()].into_iter().chain(settings.iter().map(OsString::from)).collect();
@@ -64,18 +64,18 @@ impl Server {
 
     /// Returns the server of all tests of this process that break nothing. Each store takes a [`prefix`] of its own there.
     #[track_caller]
-    pub(crate) fn shared() -> &'static Self {
+    pub fn shared() -> &'static Self {
         static SHARED: OnceLock<Server> = OnceLock::new();
         SHARED.get_or_init(|| Self::start(&[]))
     }
 
     /// Starts a server that copies this one, and waits until it has what this one has.
-    pub(crate) fn replica(&self) -> Self {
+    pub fn replica(&self) -> Self {
         self.replica_by(self.port)
     }
 
     /// The same, by way of a port that leads to this one.
-    pub(crate) fn replica_by(&self, port: u16) -> Self {
+    pub fn replica_by(&self, port: u16) -> Self {
         let replica = Self::start(&["--replicaof", "127.0.0.1", &port.to_string()]);
         replica.wait_for_info("replication", "master_link_status:up");
         self.wait_for_info("replication", "state=online");
@@ -83,7 +83,7 @@ impl Server {
     }
 
     /// Starts a sentinel that monitors this server as `shop`, and waits until it could promote a replica.
-    pub(crate) fn sentinel(&self) -> Self {
+    pub fn sentinel(&self) -> Self {
         let sentinel = Self::start(&["--sentinel"]);
         sentinel.command::<()>(&["SENTINEL", "MONITOR", "shop", "127.0.0.1", &self.port.to_string(), "1"]);
         wait_until("the sentinel knows a replica", || {
@@ -93,28 +93,28 @@ impl Server {
         sentinel
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.port).into()
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         let password = self.password.as_ref().map(|password| format!(":{password}@")).unwrap_or_default();
         format!("redis://{password}127.0.0.1:{}", self.port)
     }
 
     /// A connection such as an application makes.
-    pub(crate) async fn connect(&self) -> ConnectionManager {
+    pub async fn connect(&self) -> ConnectionManager {
         connect(&self.url()).await
     }
 
     /// A connection for a test without outages.
-    pub(crate) async fn connect_patiently(&self) -> ConnectionManager {
+    pub async fn connect_patiently(&self) -> ConnectionManager {
         connect_patiently(&self.url()).await
     }
 
     /// Sends a command on a connection of its own.
     #[track_caller]
-    pub(crate) fn command<T: FromRedisValue>(&self, words: &[&str]) -> T {
+    pub fn command<T: FromRedisValue>(&self, words: &[&str]) -> T {
         let mut connection = self.connection();
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
@@ -122,36 +122,36 @@ impl Server {
     }
 
     #[track_caller]
-    pub(crate) fn connection(&self) -> Connection {
+    pub fn connection(&self) -> Connection {
         Client::open(self.url()).unwrap().get_connection().unwrap()
     }
 
     #[track_caller]
-    pub(crate) fn wait_for_info(&self, section: &str, text: &str) {
+    pub fn wait_for_info(&self, section: &str, text: &str) {
         wait_until(text, || self.command::<String>(&["INFO", section]).contains(text));
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         let (_, file): (String, String) = self.command(&["CONFIG", "GET", "logfile"]);
         std::fs::read_to_string(file).unwrap()
     }
 
     /// Kills the server, which gets no time for anything.
-    pub(crate) fn kill(&self) {
+    pub fn kill(&self) {
         self.order("stop");
     }
 
     /// Starts the killed server on the port that it had.
-    pub(crate) fn start_again(&self) {
+    pub fn start_again(&self) {
         self.order("start");
     }
 
     /// Stops the process without an end to its connections.
-    pub(crate) fn pause(&self) {
+    pub fn pause(&self) {
         self.order("pause");
     }
 
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         self.order("resume");
     }
 
@@ -161,17 +161,17 @@ impl Server {
 }
 
 /// Returns a prefix that no other store has.
-pub(crate) fn prefix() -> String {
+pub fn prefix() -> String {
     format!("{}:", Uuid::new_v4().simple())
 }
 
 /// Connects as an application does that wants to hear soon of a server that is back.
-pub(crate) async fn connect(url: &str) -> ConnectionManager {
+pub async fn connect(url: &str) -> ConnectionManager {
     connect_within(url, Duration::from_secs(2)).await
 }
 
 /// Connects for a test without outages, which a busy machine must not fail.
-pub(crate) async fn connect_patiently(url: &str) -> ConnectionManager {
+pub async fn connect_patiently(url: &str) -> ConnectionManager {
     connect_within(url, PATIENCE).await
 }
 
@@ -184,14 +184,14 @@ async fn connect_within(url: &str, response_timeout: Duration) -> ConnectionMana
 }
 
 /// Three primaries that share the slots, and a replica for each if that is wanted.
-pub(crate) struct Cluster {
-    pub(crate) primaries: Vec<Server>,
-    pub(crate) replicas: Vec<Server>,
+pub struct Cluster {
+    pub primaries: Vec<Server>,
+    pub replicas: Vec<Server>,
 }
 
 impl Cluster {
     #[track_caller]
-    pub(crate) fn start(with_replicas: bool) -> Self {
+    pub fn start(with_replicas: bool) -> Self {
         let node = || {
             let bus = free_port().to_string();
             let settings = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000", "--cluster-port", &bus];
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Sets after how long a silent node counts as failed.
-    pub(crate) fn set_node_timeout(&self, timeout: Duration) {
+    pub fn set_node_timeout(&self, timeout: Duration) {
         for node in self.primaries.iter().chain(&self.replicas) {
             node.command::<()>(&["CONFIG", "SET", "cluster-node-timeout", &timeout.as_millis().to_string()]);
         }
@@ -249,21 +249,21 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn urls(&self) -> Vec<String> {
+    pub fn urls(&self) -> Vec<String> {
         self.primaries.iter().map(Server::url).collect()
     }
 
     /// A store as the documentation recommends it.
-    pub(crate) async fn store(&self) -> RedisStore<ManagedRedis> {
+    pub async fn store(&self) -> RedisStore<ManagedRedis> {
         RedisStore::connect_cluster(ClusterClient::new(self.urls()).unwrap()).await.unwrap()
     }
 
-    pub(crate) async fn connect(&self) -> ClusterConnection {
+    pub async fn connect(&self) -> ClusterConnection {
         self.connect_within(Duration::from_secs(2)).await
     }
 
     /// A connection for a test without outages, which a busy machine must not fail.
-    pub(crate) async fn connect_patiently(&self) -> ClusterConnection {
+    pub async fn connect_patiently(&self) -> ClusterConnection {
         self.connect_within(PATIENCE).await
     }
 

@@ -3,7 +3,7 @@
 use sqlx::{AssertSqlSafe, Connection, MySqlConnection, PgConnection, Row};
 use tokio::task::block_in_place;
 
-use crate::support::{
+use crate::{
     calls::until,
     mysql,
     postgres::{self, Standby},
@@ -12,15 +12,15 @@ use crate::support::{
 
 /// Whether a commit waits for the replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Replication {
+pub enum Replication {
     Synchronous,
     Asynchronous,
 }
 
-pub(crate) struct Replica {
+pub struct Replica {
     server: Kind,
     /// What the primary sends to the replica passes here.
-    pub(crate) link: Proxy,
+    pub link: Proxy,
 }
 
 enum Kind {
@@ -33,7 +33,7 @@ const SEMI_SYNCHRONOUS: &str = "--rpl-semi-sync-master-enabled=ON --rpl-semi-syn
     --rpl-semi-sync-master-timeout=4294967295 --rpl-semi-sync-master-wait-no-slave=ON";
 
 impl Replica {
-    pub(crate) async fn postgres(replication: Replication) -> (postgres::Server, Self) {
+    pub async fn postgres(replication: Replication) -> (postgres::Server, Self) {
         let primary = postgres::Server::own();
         let link = Proxy::before(([127, 0, 0, 1], primary.port()).into()).await;
         let standby = block_in_place(|| Standby::by(link.port()));
@@ -52,7 +52,7 @@ impl Replica {
         (primary, Self { server: Kind::Postgres(standby.into()), link })
     }
 
-    pub(crate) async fn mariadb(replication: Replication) -> (mysql::Server, Self) {
+    pub async fn mariadb(replication: Replication) -> (mysql::Server, Self) {
         let waiting = if replication == Replication::Synchronous { SEMI_SYNCHRONOUS } else { "" };
         let primary = mysql::Server::with(&format!("--server-id=1 --log-bin=log --binlog-format=ROW {waiting}"));
         let replica = mysql::Server::with("--server-id=2 --relay-log=relay --rpl-semi-sync-slave-enabled=ON");
@@ -67,7 +67,7 @@ impl Replica {
         (primary, Self { server: Kind::MariaDb(replica), link })
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         match &self.server {
             Kind::Postgres(standby) => standby.lock().unwrap().port,
             Kind::MariaDb(replica) => replica.port(),
@@ -75,7 +75,7 @@ impl Replica {
     }
 
     /// Lets the replica apply all that it has received, and makes it a primary.
-    pub(crate) async fn promote(&self) {
+    pub async fn promote(&self) {
         match &self.server {
             Kind::Postgres(standby) => block_in_place(|| standby.lock().unwrap().promote()),
             Kind::MariaDb(replica) => {

@@ -35,16 +35,16 @@ const LINGER: &str = "TOWER_IDEMPOTENCY_LINGER";
 const STARTS: u32 = 5;
 
 /// Bounds every wait on a server, so that a fault fails a test and does not hang it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A program that serves tests, and how it is started and stopped.
-pub(crate) struct Program {
+pub struct Program {
     /// In the names of its folders.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// In `sh`, after [`COMMON`]: the functions `create`, `start` and `stop`, and what else it obeys.
-    pub(crate) script: &'static str,
+    pub script: &'static str,
     /// What the script finds in `$1` and so on.
-    pub(crate) arguments: Vec<OsString>,
+    pub arguments: Vec<OsString>,
 }
 
 /// What the scripts share: `$dir` is the folder of the server, `$port` is where it listens, and `as` runs a command as its
@@ -125,7 +125,7 @@ fi
 
 impl Program {
     /// Starts it on a free port, for one test.
-    pub(crate) fn start(&self) -> (Supervisor, u16) {
+    pub fn start(&self) -> (Supervisor, u16) {
         with_free_port(|port| self.supervise(Stdio::piped(), &new_dir(self.name), Path::new(""), port))
     }
 
@@ -150,9 +150,11 @@ impl Program {
         shell
     }
 
-    /// Where a copy of the new data folder is kept.
+    /// Where a copy of the new data folder is kept: in `target/tmp`, which cargo creates for the tests.
     fn template(&self) -> PathBuf {
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}.tar", self.identity()))
+        let test = env::current_exe().unwrap();
+        let target = test.ancestors().nth(3).expect("a test binary is in target/PROFILE/deps");
+        target.join(format!("tmp/{}.tar", self.identity()))
     }
 
     /// Differs for another script or another version of the program, so those share no data and no server.
@@ -165,7 +167,7 @@ impl Program {
 }
 
 /// The `sh` that owns a server, and what it is told and answers.
-pub(crate) struct Supervisor {
+pub struct Supervisor {
     process: Child,
     answers: BufReader<ChildStdout>,
 }
@@ -182,7 +184,7 @@ impl Supervisor {
     }
 
     /// Tells it a command, and panics with what it wrote if that fails.
-    pub(crate) fn order(&mut self, command: &str) {
+    pub fn order(&mut self, command: &str) {
         let input = self.process.stdin.as_mut().expect("the input is open until the drop");
         writeln!(input, "{command}").unwrap();
         if let Err(log) = self.answer() {
@@ -216,7 +218,7 @@ impl Drop for Supervisor {
 ///
 /// No port is given twice. The replica of a killed server would copy the empty one of another test there.
 /// cargo-nextest runs each test as a process, so there the process also holds the UDP port of that number until it ends.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
         let port = 10_000 + (Uuid::new_v4().as_u128() % 20_000) as u16;
@@ -246,7 +248,7 @@ fn with_free_port<T>(start: impl Fn(u16) -> Result<T, String>) -> (T, u16) {
 
 /// Waits for what gives no sign of its own.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let end = Instant::now() + PATIENCE;
     while !condition() {
         assert!(Instant::now() < end, "waited in vain: {what}");
@@ -289,12 +291,12 @@ fn as_server_user() -> String {
     }
 }
 
-pub(crate) fn in_path(program: &str) -> Option<PathBuf> {
+pub fn in_path(program: &str) -> Option<PathBuf> {
     path().map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 /// The folders of `PATH`, and those that an ordinary user may lack.
-pub(crate) fn path() -> impl Iterator<Item = PathBuf> {
+pub fn path() -> impl Iterator<Item = PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let more = ["/usr/sbin", "/sbin", "/usr/local/sbin", "/opt/homebrew/bin"].map(PathBuf::from);
     env::split_paths(&path).collect::<Vec<_>>().into_iter().chain(more)
@@ -302,13 +304,13 @@ pub(crate) fn path() -> impl Iterator<Item = PathBuf> {
 
 /// Returns what was found, or fails the test and says how to get it.
 #[track_caller]
-pub(crate) fn installed<T>(found: Option<T>, what: &str, package: &str) -> T {
+pub fn installed<T>(found: Option<T>, what: &str, package: &str) -> T {
     let Some(found) = found else { panic!("this test found no {what} (Debian: apt-get install {package})") };
     found
 }
 
 /// The right of this process to a shared server, which lives while anybody has one.
-pub(crate) struct Membership {
+pub struct Membership {
     port: u16,
     /// The write end of the server's FIFO. The standard library opens it close-on-exec, so children do not inherit it.
     _fifo: File,
@@ -317,12 +319,12 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Joins the server of all test processes that run now, or starts it.
-    pub(crate) fn obtain(program: &Program) -> Self {
+    pub fn obtain(program: &Program) -> Self {
         // Where the path of the server changes with its user, two users never meet.
         let base = temp_dir().join(format!("tower-idempotency-{}-{}", program.identity(), geteuid()));
         if let Found::Live(membership) = Self::join(&base) {

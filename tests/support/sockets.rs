@@ -24,11 +24,11 @@ use tokio::{net::TcpListener, task::JoinHandle, time::Instant};
 use tower::Service;
 
 /// Far more than anything here takes, so that only a hang runs into it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A server on a free port of the loopback interface; gone when dropped.
-pub(crate) struct Server {
-    pub(crate) addr: SocketAddr,
+pub struct Server {
+    pub addr: SocketAddr,
     accepting: JoinHandle<()>,
 }
 
@@ -39,13 +39,13 @@ impl Drop for Server {
 }
 
 impl Server {
-    pub(crate) fn uri(&self, path: &str) -> String {
+    pub fn uri(&self, path: &str) -> String {
         format!("http://{}{path}", self.addr)
     }
 }
 
 /// Serves an axum router (or any Tower service for hyper's bodies) over HTTP/1.1 and HTTP/2.
-pub(crate) async fn serve<S, B>(service: S) -> Server
+pub async fn serve<S, B>(service: S) -> Server
 where
     S: Service<Request<hyper::body::Incoming>, Response = http::Response<B>> + Clone + Send + 'static,
     S::Future: Send + 'static,
@@ -70,44 +70,44 @@ where
 
 /// Which version of HTTP a client speaks.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Version {
+pub enum Version {
     Http1,
     Http2,
 }
 
-pub(crate) const VERSIONS: [Version; 2] = [Version::Http1, Version::Http2];
+pub const VERSIONS: [Version; 2] = [Version::Http1, Version::Http2];
 
 /// A client with a pool of connections.
 #[derive(Clone)]
-pub(crate) struct Http {
+pub struct Http {
     client: Client<HttpConnector, Full<Bytes>>,
-    pub(crate) version: Version,
+    pub version: Version,
 }
 
 /// A response, read to its end.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answer {
-    pub(crate) status: StatusCode,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
-    pub(crate) trailers: Option<HeaderMap>,
+pub struct Answer {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+    pub trailers: Option<HeaderMap>,
 }
 
 impl Answer {
-    pub(crate) fn is_replay(&self) -> bool {
+    pub fn is_replay(&self) -> bool {
         self.headers.get("idempotent-replayed").is_some_and(|value| value == "true")
     }
 
     /// The body, where it is a text.
     #[track_caller]
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         str::from_utf8(&self.body).unwrap()
     }
 
     /// The last part of the problem type, after checking that the answer is a well-formed problem document, with the status and
     /// the `Retry-After` of its type.
     #[track_caller]
-    pub(crate) fn problem(&self) -> String {
+    pub fn problem(&self) -> String {
         let document: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("{self:?}"));
         let name = document["type"].as_str().unwrap().rsplit(':').next().unwrap();
         let (status, can_retry) = match name {
@@ -137,7 +137,7 @@ impl Answer {
 }
 
 impl Http {
-    pub(crate) fn new(version: Version) -> Self {
+    pub fn new(version: Version) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
@@ -146,11 +146,11 @@ impl Http {
     }
 
     /// A client for each version.
-    pub(crate) fn each() -> [Self; 2] {
+    pub fn each() -> [Self; 2] {
         VERSIONS.map(Self::new)
     }
 
-    pub(crate) fn send(
+    pub fn send(
         &self,
         request: Request<Full<Bytes>>,
     ) -> impl Future<Output = Result<Answer, hyper_util::client::legacy::Error>> + Send + use<> {
@@ -165,11 +165,11 @@ impl Http {
     }
 
     /// Sends a request and returns as soon as the head of the answer is there.
-    pub(crate) async fn open(&self, request: Request<Full<Bytes>>) -> Response<Incoming> {
+    pub async fn open(&self, request: Request<Full<Bytes>>) -> Response<Incoming> {
         self.try_open(request).await.unwrap()
     }
 
-    pub(crate) fn try_open(
+    pub fn try_open(
         &self,
         request: Request<Full<Bytes>>,
     ) -> impl Future<Output = Result<Response<Incoming>, hyper_util::client::legacy::Error>> + Send + use<> {
@@ -178,12 +178,12 @@ impl Http {
     }
 
     /// POSTs to `/pay` under a key.
-    pub(crate) fn pay(&self, server: &Server, key: &str) -> impl Future<Output = Answer> + Send + use<> {
+    pub fn pay(&self, server: &Server, key: &str) -> impl Future<Output = Answer> + Send + use<> {
         self.post(server, "/pay", key, "{}")
     }
 
     /// POSTs a body under a key.
-    pub(crate) fn post(
+    pub fn post(
         &self,
         server: &Server,
         path: &str,
@@ -195,33 +195,33 @@ impl Http {
 }
 
 /// Starts a POST request with a key.
-pub(crate) fn keyed(server: &Server, path: &str, key: &str) -> request::Builder {
+pub fn keyed(server: &Server, path: &str, key: &str) -> request::Builder {
     Request::builder().method(Method::POST).uri(server.uri(path)).header("idempotency-key", key)
 }
 
 /// Counts the runs of a handler.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Runs(Arc<AtomicUsize>);
+pub struct Runs(Arc<AtomicUsize>);
 
 impl Runs {
     /// Counts one run and returns its number, from 1.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.0.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         self.0.load(Ordering::SeqCst)
     }
 
     /// Waits until there were this many runs.
-    pub(crate) async fn reach(&self, runs: usize) {
+    pub async fn reach(&self, runs: usize) {
         eventually(|| self.total() >= runs).await;
     }
 }
 
 /// Waits until a condition holds.
 #[track_caller]
-pub(crate) fn eventually(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
+pub fn eventually(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
     let caller = std::panic::Location::caller();
     async move {
         let start = Instant::now();

@@ -15,54 +15,56 @@ use tower_idempotency::{
     store::{Inspect, StoreError, TransactionalStore},
 };
 
-use crate::support::{calls::until, sockets::PATIENCE};
+use crate::{calls::until, sockets::PATIENCE};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     MySql,
     Postgres,
     Sqlite,
 }
 
 /// An empty database of one test, which ends with this value.
-pub(crate) struct Home {
-    pub(crate) kind: Kind,
+pub struct Home {
+    pub kind: Kind,
     place: Box<dyn Place>,
 }
 
 impl Home {
-    /// One on each kind of database. A test that fails has printed on which it was.
-    pub(crate) async fn each() -> impl Iterator<Item = Self> {
-        let mut homes: Vec<Self> = Vec::new();
-        let server = crate::support::mysql::Server::shared();
-        homes.push(Self { kind: Kind::MySql, place: Box::new(server.database().await) });
-        let server = crate::support::postgres::Server::shared();
-        homes.push(Self { kind: Kind::Postgres, place: Box::new(server.database().await) });
-        homes.push(Self { kind: Kind::Sqlite, place: Box::new(crate::support::sqlite::Folder::new()) });
+    /// Returns one on each kind of database whose feature is on. A test that fails has printed on which it was.
+    pub async fn each() -> impl Iterator<Item = Self> {
+        let homes = [
+            #[cfg(feature = "mysql")]
+            Self { kind: Kind::MySql, place: Box::new(crate::mysql::Server::shared().database().await) },
+            #[cfg(feature = "postgres")]
+            Self { kind: Kind::Postgres, place: Box::new(crate::postgres::Server::shared().database().await) },
+            #[cfg(feature = "sqlite")]
+            Self { kind: Kind::Sqlite, place: Box::new(crate::sqlite::Folder::new()) },
+        ];
         homes.into_iter().inspect(|home| println!("on {:?}", home.kind))
     }
 
     /// A pool that does not look whether a connection is alive.
-    pub(crate) async fn pool(&self, connections: u32) -> Arc<dyn SqlPool> {
+    pub async fn pool(&self, connections: u32) -> Arc<dyn SqlPool> {
         self.place.pool(connections).await
     }
 
     /// The same, and the text that `settings` selects is noted for each connection that is used again, of the pool and of
     /// its store.
-    pub(crate) async fn watched_pool(&self, connections: u32, settings: &str) -> (Arc<dyn SqlPool>, Seen) {
+    pub async fn watched_pool(&self, connections: u32, settings: &str) -> (Arc<dyn SqlPool>, Seen) {
         let seen = Seen::default();
         (self.place.watched_pool(connections, settings, seen.clone()).await, seen)
     }
 
     /// A store on a pool of its own, as another instance of the application has it.
-    pub(crate) async fn store(&self, connections: u32) -> Arc<dyn SqlStore> {
+    pub async fn store(&self, connections: u32) -> Arc<dyn SqlStore> {
         let store = self.pool(connections).await.store();
         store.migrate().await.unwrap();
         store
     }
 }
 
-pub(crate) type Seen = Arc<Mutex<Vec<String>>>;
+pub type Seen = Arc<Mutex<Vec<String>>>;
 
 /// Where a database is.
 #[async_trait]
@@ -71,8 +73,9 @@ trait Place: Send + Sync {
     async fn watched_pool(&self, connections: u32, settings: &str, seen: Seen) -> Arc<dyn SqlPool>;
 }
 
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 #[async_trait]
-impl<DB: crate::support::databases::Hosted> Place for crate::support::databases::Database<DB>
+impl<DB: crate::databases::Hosted> Place for crate::databases::Database<DB>
 where
     Pool<DB>: SqlPool,
 {
@@ -87,8 +90,9 @@ where
     }
 }
 
+#[cfg(feature = "sqlite")]
 #[async_trait]
-impl Place for crate::support::sqlite::Folder {
+impl Place for crate::sqlite::Folder {
     async fn pool(&self, _: u32) -> Arc<dyn SqlPool> {
         Arc::new(self.pool().await)
     }
@@ -111,7 +115,7 @@ impl Place for crate::support::sqlite::Folder {
 
 /// The pool of an application.
 #[async_trait]
-pub(crate) trait SqlPool: Send + Sync {
+pub trait SqlPool: Send + Sync {
     fn kind(&self) -> Kind;
 
     /// Returns the store that an application makes of it.
@@ -224,7 +228,7 @@ fn transaction<DB: Database>(prepared: &Extensions) -> SqlTransaction<DB> {
 
 /// What the stores in SQL databases have in common and no trait of the crate has.
 #[async_trait]
-pub(crate) trait SqlStore: TransactionalStore + Inspect {
+pub trait SqlStore: TransactionalStore + Inspect {
     async fn migrate(&self) -> Result<(), StoreError>;
     async fn migrate_receipts(&self) -> Result<(), StoreError>;
     async fn check(&self) -> Result<(), StoreError>;
@@ -233,7 +237,7 @@ pub(crate) trait SqlStore: TransactionalStore + Inspect {
 }
 
 /// A kind of database with a store of this crate.
-pub(crate) trait Stored: Database {
+pub trait Stored: Database {
     const KIND: Kind;
 
     fn store(pool: Pool<Self>) -> Arc<dyn SqlStore>;
@@ -274,18 +278,21 @@ macro_rules! forward {
     };
 }
 
+#[cfg(feature = "mysql")]
 forward!(MySqlStore, MySql, tower_idempotency::MySqlStore::new);
+#[cfg(feature = "postgres")]
 forward!(PostgresStore, Postgres, tower_idempotency::PostgresStore::new);
-forward!(SqliteStore, Sqlite, crate::support::sqlite::patient);
+#[cfg(feature = "sqlite")]
+forward!(SqliteStore, Sqlite, crate::sqlite::patient);
 
 /// A table of the application beside the records of its store: what the kit about transactions writes to.
-pub(crate) struct Orders {
+pub struct Orders {
     store: Box<dyn TransactionalStore>,
     pool: Arc<dyn SqlPool>,
 }
 
 impl Orders {
-    pub(crate) async fn beside(store: impl TransactionalStore, pool: Arc<dyn SqlPool>) -> Self {
+    pub async fn beside(store: impl TransactionalStore, pool: Arc<dyn SqlPool>) -> Self {
         pool.run("create table orders (name varchar(100))").await;
         Self { store: Box::new(store), pool }
     }

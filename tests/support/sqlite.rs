@@ -10,39 +10,39 @@ use sqlx::{SqlitePool, sqlite::SqlitePoolOptions};
 use tower_idempotency::SqliteStore;
 use uuid::Uuid;
 
-use crate::support::sql::SqlPool;
+use crate::sql::SqlPool;
 
 /// How long a lock is waited for where a test is not about that.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The folder, gone with everything in it when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Folder(PathBuf);
+pub struct Folder(PathBuf);
 
 impl Folder {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let path = std::env::temp_dir().join(format!("tower-idempotency-{}", Uuid::new_v4().simple()));
         fs::create_dir(&path).unwrap();
         Self(path)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.0
     }
 
     /// The database that most tests need.
-    pub(crate) fn file(&self) -> PathBuf {
+    pub fn file(&self) -> PathBuf {
         self.0.join("shop.db")
     }
 
     /// A pool such as an application makes, but one that waits for the locks of others as long as a busy machine takes.
-    pub(crate) async fn pool(&self) -> SqlitePool {
+    pub async fn pool(&self) -> SqlitePool {
         let options = SqlitePoolOptions::new().max_connections(8).acquire_timeout(PATIENCE);
         options.connect_with(SqliteStore::options(self.file()).busy_timeout(PATIENCE)).await.unwrap()
     }
 
     /// The same, and it takes the folder with it when it ends.
-    pub(crate) async fn into_pool(self) -> SqlitePool {
+    pub async fn into_pool(self) -> SqlitePool {
         let options = SqliteStore::options(self.file()).busy_timeout(PATIENCE);
         let pool = SqlitePoolOptions::new().acquire_timeout(PATIENCE).after_connect(move |_, _| {
             let _kept = &self;
@@ -52,7 +52,7 @@ impl Folder {
     }
 
     /// A store on a pool of its own, as another process would have it.
-    pub(crate) async fn store(&self) -> SqliteStore {
+    pub async fn store(&self) -> SqliteStore {
         let store = patient(self.pool().await);
         store.migrate().await.unwrap();
         store
@@ -65,14 +65,14 @@ impl Drop for Folder {
     }
 }
 
-pub(crate) fn patient(pool: SqlitePool) -> SqliteStore {
+pub fn patient(pool: SqlitePool) -> SqliteStore {
     SqliteStore::new(pool).lock_time(PATIENCE)
 }
 
-pub(crate) async fn run(pool: &SqlitePool, sql: &str) {
+pub async fn run(pool: &SqlitePool, sql: &str) {
     pool.run(sql).await;
 }
 
-pub(crate) async fn number(pool: &SqlitePool, sql: &str) -> i64 {
+pub async fn number(pool: &SqlitePool, sql: &str) -> i64 {
     pool.number(sql).await
 }

@@ -5,40 +5,40 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::support::prelude::*;
+use crate::prelude::*;
 
 /// One connection.
-pub(crate) struct Wire {
+pub struct Wire {
     stream: BufReader<TcpStream>,
 }
 
 /// A response as it came over the wire, its framing checked.
 #[derive(Debug)]
-pub(crate) struct WireAnswer {
-    pub(crate) status: u16,
+pub struct WireAnswer {
+    pub status: u16,
     /// The header lines in order, without their line ends.
-    pub(crate) lines: Vec<Vec<u8>>,
+    pub lines: Vec<Vec<u8>>,
     /// The body without its framing.
-    pub(crate) body: Vec<u8>,
+    pub body: Vec<u8>,
     /// The trailer lines in order.
-    pub(crate) trailers: Vec<Vec<u8>>,
+    pub trailers: Vec<Vec<u8>>,
     /// Everything from the status line to the end of the framing, except `Date` and the marker of a replay.
-    pub(crate) repeatable: Vec<u8>,
+    pub repeatable: Vec<u8>,
 }
 
 impl WireAnswer {
-    pub(crate) fn is_replay(&self) -> bool {
+    pub fn is_replay(&self) -> bool {
         self.values("idempotent-replayed") == [b"true"]
     }
 
     /// The values of a header, in order.
-    pub(crate) fn values(&self, name: &str) -> Vec<&[u8]> {
+    pub fn values(&self, name: &str) -> Vec<&[u8]> {
         values(&self.lines, name)
     }
 
     /// The last part of the problem type, after the checks of [`Answer::problem`].
     #[track_caller]
-    pub(crate) fn problem(&self) -> String {
+    pub fn problem(&self) -> String {
         let field = |line: &Vec<u8>| {
             let colon = line.iter().position(|byte| *byte == b':').unwrap();
             let value = HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).unwrap();
@@ -50,23 +50,23 @@ impl WireAnswer {
 }
 
 impl Wire {
-    pub(crate) async fn connect(server: &Server) -> Self {
+    pub async fn connect(server: &Server) -> Self {
         let stream = TcpStream::connect(server.addr).await.unwrap();
         stream.set_nodelay(true).unwrap();
         Self { stream: BufReader::new(stream) }
     }
 
-    pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
+    pub async fn send(&mut self, bytes: impl AsRef<[u8]>) {
         timeout(PATIENCE, self.stream.get_mut().write_all(bytes.as_ref())).await.expect("room to write").unwrap();
     }
 
     /// Sends what the server may not want to read to its end.
-    pub(crate) async fn try_send(&mut self, bytes: impl AsRef<[u8]>) {
+    pub async fn try_send(&mut self, bytes: impl AsRef<[u8]>) {
         let _ = timeout(PATIENCE, self.stream.get_mut().write_all(bytes.as_ref())).await.expect("room to write");
     }
 
     /// Sends a request and its retry, and checks that the second answer is a replay and the first one is not.
-    pub(crate) async fn twice(&mut self, request: impl AsRef<[u8]>) -> (WireAnswer, WireAnswer) {
+    pub async fn twice(&mut self, request: impl AsRef<[u8]>) -> (WireAnswer, WireAnswer) {
         self.send(&request).await;
         let first = self.answer().await;
         self.send(&request).await;
@@ -76,28 +76,28 @@ impl Wire {
     }
 
     /// Sends a whole POST request under a key and reads the answer.
-    pub(crate) async fn post(&mut self, key: &str, body: &str) -> WireAnswer {
+    pub async fn post(&mut self, key: &str, body: &str) -> WireAnswer {
         self.send(post(key, body)).await;
         self.answer().await
     }
 
     /// Says that nothing more will be sent; the other direction stays open.
-    pub(crate) async fn half_close(&mut self) {
+    pub async fn half_close(&mut self) {
         self.stream.get_mut().shutdown().await.unwrap();
     }
 
     /// Reads the answer to anything but HEAD.
-    pub(crate) async fn answer(&mut self) -> WireAnswer {
+    pub async fn answer(&mut self) -> WireAnswer {
         timeout(PATIENCE, self.read(false)).await.expect("an answer in time")
     }
 
     /// Reads the answer to HEAD.
-    pub(crate) async fn answer_to_head(&mut self) -> WireAnswer {
+    pub async fn answer_to_head(&mut self) -> WireAnswer {
         timeout(PATIENCE, self.read(true)).await.expect("an answer in time")
     }
 
     /// Reads what is left until the server closes the connection.
-    pub(crate) async fn rest(&mut self) -> Vec<u8> {
+    pub async fn rest(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         // A reset is an end too: it is what a close turns into while there is something left that nobody has read.
         let _ = timeout(PATIENCE, self.stream.read_to_end(&mut rest)).await.expect("an end in time");
@@ -173,7 +173,7 @@ impl Wire {
 }
 
 /// Writes a POST request under a key.
-pub(crate) fn post(key: &str, body: &str) -> String {
+pub fn post(key: &str, body: &str) -> String {
     format!(
         "POST /pay HTTP/1.1\r\nhost: a.example\r\nidempotency-key: {key}\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
@@ -181,7 +181,7 @@ pub(crate) fn post(key: &str, body: &str) -> String {
 }
 
 /// The values of a header among raw lines, in order.
-pub(crate) fn values<'a>(lines: &'a [Vec<u8>], name: &str) -> Vec<&'a [u8]> {
+pub fn values<'a>(lines: &'a [Vec<u8>], name: &str) -> Vec<&'a [u8]> {
     let named = lines.iter().filter_map(|line| {
         let colon = line.iter().position(|byte| *byte == b':').unwrap();
         line[..colon].eq_ignore_ascii_case(name.as_bytes()).then(|| line[colon + 1..].trim_ascii())

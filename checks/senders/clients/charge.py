@@ -1,4 +1,4 @@
-"""Calls the server of tests/ecosystem/grpc/preset.rs with grpcio and its own retry policy."""
+"""Calls the server of tests/integrations/ecosystem/grpc/preset.rs with grpcio and its own retry policy."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-// A guest orders from the shop of tests/ecosystem/forms.rs in Chromium: with a mistake, and then with a double click.
+// A guest orders from the shop of tests/integrations/ecosystem/forms.rs in Chromium: with a mistake, and then with a double click.
 
 import assert from "node:assert/strict";
 

@@ -1,4 +1,4 @@
-// A guest of the shop in tests/ecosystem/forms/history.rs adds tea, milk and tea in Chromium, and goes back each time.
+// A guest of the shop in tests/integrations/ecosystem/forms/history.rs adds tea, milk and tea in Chromium, and goes back each time.
 
 import assert from "node:assert/strict";
 

@@ -226,6 +226,6 @@ fn append(out: &mut Vec<u8>, text: &[u8], length: usize) {
     }
 }
 
-// `tests/properties` compares both forms with those of version 0.1.3.
+// `tests/integrations/properties` compares both forms with those of version 0.1.3.
 #[cfg(test)]
 mod tests;

@@ -7,14 +7,13 @@ use std::{
 };
 
 use async_trait::async_trait;
+use support::{calls::answer, map_store::MapStore};
 use tokio::sync::{Mutex as RowLock, OwnedMutexGuard};
 use tower_idempotency::{
     Store, StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, ReceiptStatement, Record, RecordId, State, StoreError, Token},
     testing::{Application, ApplicationTransaction},
 };
-
-use crate::support::{calls::answer, map_store::MapStore};
 
 type Found = Result<Option<Vec<StoredResponse>>, StoreError>;
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use support::map_store::MapStore;
 use tokio::time::timeout;
 use tower_idempotency::testing::CASES;
-
-use crate::support::map_store::MapStore;
 
 /// What is wrong with a store, and the case that must notice it.
 const FLAWS: &[(&str, &str)] = &[

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{FutureExt, future::BoxFuture};
 use sqlx::{AssertSqlSafe, Database, Encode, Executor, IntoArguments, Pool, Type};
+use support::sql::SqlPool;
 use tokio::time::timeout;
 use tower_idempotency::{
     Store,
@@ -13,7 +14,6 @@ use tower_idempotency::{
 };
 
 use super::bank::{Bank, Overriding};
-use crate::support::sql::SqlPool;
 
 type Case = for<'a> fn(&'a dyn Application) -> BoxFuture<'a, ()>;
 
@@ -167,14 +167,14 @@ on_server!(
     mysql,
     MySql,
     MySqlStore,
-    crate::support::mysql::Server::shared().lasting_database(),
+    support::mysql::Server::shared().lasting_database(),
     "set transaction isolation level {}; begin"
 );
-on_server!(postgres, Postgres, PostgresStore, crate::support::postgres::schema(), "begin isolation level {}");
+on_server!(postgres, Postgres, PostgresStore, support::postgres::schema(), "begin isolation level {}");
 
 mod sqlite {
     use super::*;
-    use crate::support::sqlite::{Folder, patient};
+    use support::sqlite::{Folder, patient};
 
     tower_idempotency::receipt_tests!(shop!(patient, Folder::new().into_pool().await, "begin immediate"), count);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::support::sql::{Orders, SqlPool, SqlStore};
+use support::sql::{Orders, SqlPool, SqlStore};
 
 /// The store that an application makes of its pool.
 async fn store(pool: impl SqlPool) -> Arc<dyn SqlStore> {
@@ -23,7 +23,7 @@ mod mysql {
     use tower_idempotency::MySqlStore;
 
     use super::{orders, store};
-    use crate::support::mysql::Server;
+    use support::mysql::Server;
 
     async fn pool(server: &Server) -> MySqlPool {
         server.lasting_database().await.pool(5).await
@@ -56,7 +56,7 @@ mod mysql {
 
         #[tokio::test(flavor = "multi_thread")]
         async fn it_keeps_the_contract() {
-            crate::support::calls::run_the_kit(&store(Server::shared()).await).await;
+            support::calls::run_the_kit(&store(Server::shared()).await).await;
         }
 
         mod on_connections_of_the_application {
@@ -64,7 +64,7 @@ mod mysql {
 
             #[tokio::test(flavor = "multi_thread")]
             async fn it_keeps_the_contract() {
-                crate::support::calls::run_the_kit(&store(Server::shared()).await.own_connections(0)).await;
+                support::calls::run_the_kit(&store(Server::shared()).await.own_connections(0)).await;
             }
 
             tower_idempotency::inspect_tests!(store(Server::shared()).await.own_connections(0));
@@ -78,7 +78,7 @@ mod postgres {
     use tower_idempotency::PostgresStore;
 
     use super::{orders, store};
-    use crate::support::{
+    use support::{
         postgres::{PgBouncer, Server, schema},
         sockets::PATIENCE,
     };
@@ -110,7 +110,7 @@ mod postgres {
 
         #[tokio::test(flavor = "multi_thread")]
         async fn it_keeps_the_contract() {
-            crate::support::calls::run_the_kit(&store().await).await;
+            support::calls::run_the_kit(&store().await).await;
         }
 
         tower_idempotency::forget_tests!(store().await);
@@ -129,7 +129,7 @@ mod postgres {
 
         #[tokio::test(flavor = "multi_thread")]
         async fn it_keeps_the_contract() {
-            crate::support::calls::run_the_kit(&store(Server::shared()).await).await;
+            support::calls::run_the_kit(&store(Server::shared()).await).await;
         }
     }
 }
@@ -147,7 +147,7 @@ mod sqlite {
     };
 
     use super::{orders, store};
-    use crate::support::sqlite::Folder;
+    use support::sqlite::Folder;
 
     tower_idempotency::store_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::inspect_tests!(store(Folder::new().into_pool().await).await);
@@ -158,7 +158,7 @@ mod sqlite {
     async fn two_on_one_file_keep_the_contract() {
         let folder = Folder::new();
         let stores = [folder.store().await, folder.store().await];
-        crate::support::calls::run_the_kit(&Turns { stores, calls: AtomicUsize::new(0) }).await;
+        support::calls::run_the_kit(&Turns { stores, calls: AtomicUsize::new(0) }).await;
     }
 
     /// Two stores on one file, as two processes have them, which take turns.
@@ -221,7 +221,7 @@ mod redis {
     use tokio::sync::OnceCell;
     use tower_idempotency::{RedisStore, testing};
 
-    use crate::support::redis_server::{Cluster, Server, prefix};
+    use support::redis_server::{Cluster, Server, prefix};
 
     async fn store() -> RedisStore {
         RedisStore::new(Server::shared().connect_patiently().await).prefix(prefix())
@@ -253,7 +253,7 @@ mod redis {
 
         #[tokio::test(flavor = "multi_thread")]
         async fn it_keeps_the_contract() {
-            crate::support::calls::run_the_kit(&store().await).await;
+            support::calls::run_the_kit(&store().await).await;
         }
 
         tower_idempotency::forget_tests!(store().await);

@@ -3,6 +3,7 @@
 use axum::{Router, body::Body, http::Request, routing::post};
 use http::StatusCode;
 use sqlx::{Executor, PgPool, SqlitePool};
+use support::{postgres::Server, sqlite::Folder};
 use tower::{BoxError, ServiceExt};
 use tower_idempotency::{
     Attempt, IdempotencyLayer, Once, PostgresStore, PostgresTransaction, SqliteStore, SqliteTransaction,
@@ -10,8 +11,6 @@ use tower_idempotency::{
     testing::crash::{self, AsyncTrial, Process, Report, Trial, is_final},
 };
 use uuid::Uuid;
-
-use crate::support::{postgres::Server, sqlite::Folder};
 
 /// Tries a handler on axum that writes into a SQLite file, within its transaction or beside it.
 fn in_sqlite(is_within: bool) -> Report {

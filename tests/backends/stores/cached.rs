@@ -4,6 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{Router, http::StatusCode, routing::post};
 use http::Request;
+use support::{
+    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
+    sql::{Orders, SqlPool},
+    sqlite::{self, Folder},
+};
 use tower::ServiceExt;
 use tower_idempotency::{
     CachedStore, EncryptedStore, EncryptionKeys, Fingerprint, IdempotencyLayer, MemoryStore, SqliteTransaction, Store,
@@ -11,18 +16,12 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::support::{
-    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
-    sql::{Orders, SqlPool},
-    sqlite::{self, Folder},
-};
-
 mod without_room {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn it_keeps_the_contract() {
-        crate::support::calls::run_the_kit(&CachedStore::new(MemoryStore::new()).max_bytes(0)).await;
+        support::calls::run_the_kit(&CachedStore::new(MemoryStore::new()).max_bytes(0)).await;
     }
 }
 
@@ -35,7 +34,7 @@ mod around_encryption {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn it_keeps_the_contract() {
-        crate::support::calls::run_the_kit(&wrapped(MemoryStore::new())).await;
+        support::calls::run_the_kit(&wrapped(MemoryStore::new())).await;
     }
 
     tower_idempotency::inspect_tests!(wrapped(MemoryStore::new()));

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use sqlx::{MySqlPool, PgPool};
-use tower_idempotency::{IdempotencyLayer, MySqlStore, PostgresStore, RedisStore, Store};
-
-use crate::support::{
+use support::{
     calls::id,
     log::Log,
     mysql, postgres, redis_server,
     sockets::eventually,
     sql::{SqlPool, SqlStore},
 };
+use tower_idempotency::{IdempotencyLayer, MySqlStore, PostgresStore, RedisStore, Store};
 
 fn store_on_pool(url: &str) -> Arc<dyn SqlStore> {
     if url.starts_with("mysql") {

@@ -6,14 +6,13 @@ use axum::{Router, routing::post};
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt;
+use support::calls::{DAY, LONG, claim, claimed, id, told};
 use tower::ServiceExt;
 use tower_idempotency::{
     Attempt, EncryptedStore, EncryptionKeys, IdempotencyKey, IdempotencyLayer, MemoryStore, Once, OnceError, Ran,
     Rejection, Scope, Settled, SqliteTransaction, StepError, Store, StoredResponse,
     store::{Claim, Fenced, RecordId, State, StoreError, Token},
 };
-
-use crate::support::calls::{DAY, LONG, claim, claimed, id, told};
 
 mod conformance {
     use super::*;
@@ -24,7 +23,7 @@ mod conformance {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn it_keeps_the_contract() {
-        crate::support::calls::run_the_kit(&store()).await;
+        support::calls::run_the_kit(&store()).await;
     }
 }
 
@@ -246,7 +245,7 @@ async fn steps_that_cannot_be_decrypted_stop_retries_but_not_operators() {
 
 #[tokio::test]
 async fn each_stage_of_a_rollout_reads_what_its_neighbours_write() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let plain = folder.store().await;
     let wrapped = || EncryptedStore::new(plain.clone(), keys(1));
     let stages = [

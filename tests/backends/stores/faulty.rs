@@ -3,18 +3,17 @@
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use http::Extensions;
+use support::{
+    calls::{self, DAY, LONG, answer, claim},
+    sockets::PATIENCE,
+    sql::{Home, Orders, SqlPool, SqlStore},
+    sqlite::Folder,
+};
 use tokio::time::{Instant, timeout};
 use tower_idempotency::{
     MemoryStore, Once, Store,
     store::{Claimed, Committed, Filter, Inspect, RecordId, State, Token, TransactionalStore},
     testing::{Fault, Faulty, Ledger, Operation},
-};
-
-use crate::support::{
-    calls::{self, DAY, LONG, answer, claim},
-    sockets::PATIENCE,
-    sql::{Home, Orders, SqlPool, SqlStore},
-    sqlite::Folder,
 };
 
 const OPERATIONS: [Operation; 6] =
@@ -25,7 +24,7 @@ mod without_faults {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn it_keeps_the_contract() {
-        crate::support::calls::run_the_kit(&Faulty::new(MemoryStore::new())).await;
+        support::calls::run_the_kit(&Faulty::new(MemoryStore::new())).await;
     }
 
     tower_idempotency::inspect_tests!(Faulty::new(MemoryStore::new()));

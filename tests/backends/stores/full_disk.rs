@@ -12,16 +12,15 @@ use std::{
 
 use bytes::Bytes;
 use http::Response;
-use tower_idempotency::{
-    MySqlStore, PostgresStore, SqliteStore, Store, StoredResponse,
-    store::{Claimed, Fenced, State},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
     mysql, postgres,
     sql::SqlPool,
     sqlite,
+};
+use tower_idempotency::{
+    MySqlStore, PostgresStore, SqliteStore, Store, StoredResponse,
+    store::{Claimed, Fenced, State},
 };
 
 #[tokio::test(flavor = "multi_thread")]

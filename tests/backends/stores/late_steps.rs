@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use http::Response;
 use sqlx::{MySqlPool, PgPool};
-use tower_idempotency::{
-    MySqlStore, PostgresStore, RedisStore, Store, StoredResponse,
-    store::{Claimed, Fenced, Lease, State},
-};
-
-use crate::support::{
+use support::{
     calls::{LONG, answer, claim, claimed, id},
     fresh::Fresh,
     mysql, postgres,
     proxy::Proxy,
     redis_server,
     sockets::PATIENCE,
+};
+use tower_idempotency::{
+    MySqlStore, PostgresStore, RedisStore, Store, StoredResponse,
+    store::{Claimed, Fenced, Lease, State},
 };
 
 /// Steps in their stored form, which releases share.

@@ -15,13 +15,12 @@ use proptest::{
     prelude::*,
     test_runner::{Config, RngSeed, TestCaseError, TestRunner},
 };
+use support::{fresh::Fresh, map_store::MapStore, rounds};
 use tokio::time::{advance, sleep};
 use tower_idempotency::{
     Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse,
     store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, Token},
 };
-
-use crate::support::{fresh::Fresh, map_store::MapStore, rounds};
 
 const KEYS: u64 = 600;
 const IDS: usize = 3;

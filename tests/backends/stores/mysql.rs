@@ -8,17 +8,16 @@ use sqlx::{
     Executor, MySqlPool,
     mysql::{MySqlConnectOptions, MySqlPoolOptions},
 };
-use tower_idempotency::{
-    Isolation, MySqlStore, MySqlTransaction, Store, StoredResponse,
-    store::{Claimed, Committed, Fenced, Filter, Inspect, Token, TransactionalStore},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
     concurrency,
     mysql::{Database, IN_TRANSACTION, ROWS_READ, Server},
     proxy::Proxy,
     sql::SqlPool,
+};
+use tower_idempotency::{
+    Isolation, MySqlStore, MySqlTransaction, Store, StoredResponse,
+    store::{Claimed, Committed, Fenced, Filter, Inspect, Token, TransactionalStore},
 };
 
 async fn migrated(database: &Database, connections: u32) -> (MySqlStore, MySqlPool) {

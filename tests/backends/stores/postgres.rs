@@ -7,17 +7,16 @@ use sqlx::{
     PgPool,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
-use tower_idempotency::{
-    PostgresStore, Store,
-    store::{Claim, Claimed, Fenced, Lease, State, Token},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
     concurrency,
     postgres::{Database, Server, end_idle_sessions},
     sockets::{PATIENCE, Runs},
     sql::SqlPool,
+};
+use tower_idempotency::{
+    PostgresStore, Store,
+    store::{Claim, Claimed, Fenced, Lease, State, Token},
 };
 
 async fn migrated(database: &Database, connections: u32) -> (PostgresStore, PgPool) {

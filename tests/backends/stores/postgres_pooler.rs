@@ -3,15 +3,14 @@
 use futures_util::future::join_all;
 use http::Extensions;
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use tower_idempotency::{
-    PostgresStore, PostgresTransaction,
-    store::{Committed, TransactionalStore},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claimed, completed, id, kept, told},
     postgres::{PgBouncer, Server},
     sql::SqlPool,
+};
+use tower_idempotency::{
+    PostgresStore, PostgresTransaction,
+    store::{Committed, TransactionalStore},
 };
 
 const REFUND: &str = "insert into refunds (account) values ($1) returning state";

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use sqlx::{PgPool, postgres::PgConnectOptions};
-use tower_idempotency::{PostgresStore, Store};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claim, claimed, id, until},
     concurrency::{Clients, forgotten},
     postgres::{Server, Standby},
@@ -13,6 +11,7 @@ use crate::support::{
     sockets::PATIENCE,
     sql::SqlPool,
 };
+use tower_idempotency::{PostgresStore, Store};
 
 const WAITING: &str = "select pid from pg_stat_activity where wait_event = 'SyncRep'";
 

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use tower_idempotency::{
-    Fingerprint, RedisStore, RedisWarning, Store,
-    store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
     concurrency::{self, Clients, forgotten},
     proxy::Proxy,
     redis_server::{Cluster, Server, connect},
     rounds,
+};
+use tower_idempotency::{
+    Fingerprint, RedisStore, RedisWarning, Store,
+    store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
 };
 
 mod connections;

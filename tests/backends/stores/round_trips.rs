@@ -6,18 +6,17 @@ use axum::{Router, body::Body, routing::post};
 use futures_util::future::join_all;
 use http::{Extensions, Request, StatusCode};
 use sqlx::{AssertSqlSafe, Encode, Executor, IntoArguments, MySql, Pool, Postgres, Type, pool::PoolOptions};
-use tower::ServiceExt;
-use tower_idempotency::{
-    Attempt, IdempotencyLayer, Isolation, MySqlStore, PostgresStore, Receipt, RedisStore, Store, store::Committed,
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claimed, completed, id, until},
     databases::{Database, Hosted, Server},
     proxy::Proxy,
     redis_server,
     sockets::PATIENCE,
     sql::SqlPool,
+};
+use tower::ServiceExt;
+use tower_idempotency::{
+    Attempt, IdempotencyLayer, Isolation, MySqlStore, PostgresStore, Receipt, RedisStore, Store, store::Committed,
 };
 
 #[tokio::test]

@@ -6,6 +6,12 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::join_all};
 use http::Extensions;
+use support::{
+    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
+    redis_server::{Server, prefix},
+    sockets::PATIENCE,
+    sql::{Home, Kind},
+};
 use tokio::{
     runtime::{Builder, Runtime},
     task::{AbortHandle, yield_now},
@@ -14,13 +20,6 @@ use tokio::{
 use tower_idempotency::{
     RedisStore, Store,
     store::{Committed, Fenced, Token},
-};
-
-use crate::support::{
-    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
-    redis_server::{Server, prefix},
-    sockets::PATIENCE,
-    sql::{Home, Kind},
 };
 
 type Shared = Arc<dyn Store>;

@@ -11,15 +11,14 @@ use std::{
 
 use futures_util::future::join_all;
 use sqlx::SqlitePool;
-use tower_idempotency::{
-    SqliteStore, Store,
-    store::{Claimed, Fenced, Lease, State, Token},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
     sql::SqlPool,
     sqlite::Folder,
+};
+use tower_idempotency::{
+    SqliteStore, Store,
+    store::{Claimed, Fenced, Lease, State, Token},
 };
 
 #[tokio::test]

@@ -19,15 +19,14 @@ use sqlx::{
     AssertSqlSafe, SqlitePool,
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous},
 };
-use tower_idempotency::{
-    SqliteStore, Store, StoredResponse,
-    store::{Fenced, State, StoreError},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claim, claimed, id, told},
     sql::SqlPool,
     sqlite::Folder,
+};
+use tower_idempotency::{
+    SqliteStore, Store, StoredResponse,
+    store::{Fenced, State, StoreError},
 };
 
 #[track_caller]

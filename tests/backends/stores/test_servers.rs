@@ -17,12 +17,11 @@ use nix::{
     unistd::Pid,
 };
 use sqlx::{Connection, PgConnection};
-use uuid::Uuid;
-
-use crate::support::{
+use support::{
     postgres::{PgBouncer, Server},
     servers::{self, wait_until},
 };
+use uuid::Uuid;
 
 /// Where the tests of this file are, for those that start one of them as a process.
 const HERE: &str = "stores::test_servers";

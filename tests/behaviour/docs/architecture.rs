@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use support::root;
+
 use super::{readme::read, rustdoc::sources};
-use crate::support::root;
 
 /// Returns each path of a `use` tree, such as `a::b` and `a::c` for `a::{b,c}`.
 fn paths(tree: &str) -> Vec<String> {

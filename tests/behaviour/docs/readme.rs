@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use crate::support::root;
+use support::root;
 
 pub(super) fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
@@ -155,7 +155,7 @@ fn no_page_names_a_file_that_the_package_lacks() {
 #[test]
 fn the_other_examples_are_parts_of_the_code_that_is_tested() {
     let pages: [(&str, &[&str]); 6] = [
-        ("README.md", &["examples/tickets/main.rs", "tests/examples/readme.rs"]),
+        ("README.md", &["examples/tickets/main.rs", "tests/programs/examples/readme.rs"]),
         ("docs/existing.md", &["checks/drivers/src/existing/guide.rs"]),
         (
             "docs/payments.md",
@@ -163,7 +163,7 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
         ),
         ("docs/production.md", &["examples/postgres/main.rs"]),
         ("docs/recipes.md", &["checks/senders/src/recipes/lambda.rs"]),
-        ("docs/webhooks.md", &["checks/senders/src/recipes/webhooks.rs", "tests/senders/recipes/teams.rs"]),
+        ("docs/webhooks.md", &["checks/senders/src/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
     ];
     let unindented = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
     for (name, files) in pages {
@@ -179,7 +179,12 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
 
 #[test]
 fn every_other_page_with_examples_is_compiled() {
-    let compiled = ["tests/guide.rs", "tests/docs/readme.rs", "tests/ecosystem/forms.rs", "tests/examples/tutorial.rs"];
+    let compiled = [
+        "tests/support/guide.rs",
+        "tests/behaviour/docs/readme.rs",
+        "tests/integrations/ecosystem/forms.rs",
+        "tests/programs/examples/tutorial.rs",
+    ];
     let compiled = compiled.into_iter().chain(["checks/actix/guide.rs", "checks/recipes/build.rs"]).map(read);
     let compiled: String = compiled.collect();
     for (name, text) in pages() {

@@ -5,8 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use support::root;
+
 use super::readme::{anchor, read};
-use crate::support::root;
 
 /// Rustdoc shows about 93 columns of code without a scroll bar. The rest is a margin for narrower windows.
 const WIDTH: usize = 88;

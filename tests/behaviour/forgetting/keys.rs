@@ -3,18 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{Response, StatusCode};
-use tower_idempotency::{
-    IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Ran, RedisStore, Rejection, Scope,
-    Settled, Store,
-    store::{Fenced, Filter, RecordId},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, until},
     map_store::MapStore,
     redis_server::Server,
     sockets::PATIENCE,
     sql::Home,
+};
+use tower_idempotency::{
+    IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Ran, RedisStore, Rejection, Scope,
+    Settled, Store,
+    store::{Fenced, Filter, RecordId},
 };
 
 /// Checks a store of each kind.

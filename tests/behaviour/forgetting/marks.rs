@@ -8,16 +8,15 @@ use axum::{
     routing::post,
 };
 use http::{Request, Response, StatusCode};
+use support::{
+    calls::{LONG, claimed, id, kept},
+    log::Log,
+    sockets::PATIENCE,
+};
 use tower::ServiceExt;
 use tower_idempotency::{
     IdempotencyLayer, MemoryStore, Scope, Settled, StatusOnly, Store, StoredResponse,
     store::{Fenced, Lease},
-};
-
-use crate::support::{
-    calls::{LONG, claimed, id, kept},
-    log::Log,
-    sockets::PATIENCE,
 };
 
 fn recommended<S: Store>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
@@ -52,7 +51,7 @@ async fn of_a_marked_response_only_the_status_is_stored_and_nothing_warns() {
 #[cfg(feature = "full")]
 #[tokio::test]
 async fn a_marked_response_commits_its_transaction() {
-    use crate::support::sqlite::Folder;
+    use support::sqlite::Folder;
     use tower_idempotency::SqliteTransaction;
 
     let folder = Folder::new();

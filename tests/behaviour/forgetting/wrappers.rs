@@ -3,13 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
+use support::calls::{answer, claimed, completed, id, kept};
 use tokio::time::{advance, timeout};
 use tower_idempotency::{
     CachedStore, EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore, Once, Settled, Store, StoredResponse,
     testing::{Fault, Faulty, Operation},
 };
-
-use crate::support::calls::{answer, claimed, completed, id, kept};
 
 fn encrypted<S>(store: S, number: u8) -> EncryptedStore<S> {
     EncryptedStore::new(store, EncryptionKeys::new(number.into(), [number; 32]))

@@ -3,9 +3,8 @@
 use std::{future::ready, panic::AssertUnwindSafe, sync::Mutex};
 
 use async_trait::async_trait;
+use support::prelude::*;
 use tower_idempotency::store::{Record, RecordId, StoreError};
-
-use crate::support::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_goes_on_unchanged_and_an_immediate_retry_runs_as_attempt_2() {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Mutex};
 
-use crate::support::prelude::*;
+use support::prelude::*;
 
 /// What a test saw: the runs of the handler, and what the callback was told.
 #[derive(Clone, Default)]

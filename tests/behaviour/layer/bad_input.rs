@@ -1,8 +1,7 @@
 //! Bad input costs nothing: no run, no record, and a connection that is usable or closed properly.
 
+use support::{prelude::*, wire::Wire};
 use tower_idempotency::{Profile, Rejection};
-
-use crate::support::{prelude::*, wire::Wire};
 
 /// What a client must not send, as the value of the header: one member and more of each kind.
 fn malformed() -> Vec<Vec<u8>> {

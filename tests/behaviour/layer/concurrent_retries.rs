@@ -2,9 +2,8 @@
 //! across processes by looking again.
 
 use futures_util::stream::FuturesUnordered;
+use support::prelude::*;
 use tokio::sync::Barrier;
-
-use crate::support::prelude::*;
 
 const WAITERS: usize = 50;
 

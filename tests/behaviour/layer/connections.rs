@@ -1,6 +1,6 @@
 //! What clients do to a connection: pipelining, half a request, odd framing, odd versions.
 
-use crate::support::{
+use support::{
     prelude::*,
     wire::{Wire, post},
 };

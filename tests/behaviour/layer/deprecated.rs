@@ -4,9 +4,8 @@
 
 use std::panic::catch_unwind;
 
+use support::prelude::*;
 use tower_idempotency::{CutShort, NothingExecuted, StoreOutage::Proceed};
-
-use crate::support::prelude::*;
 
 type Options = fn(IdempotencyLayer<MemoryStore>) -> IdempotencyLayer<MemoryStore>;
 

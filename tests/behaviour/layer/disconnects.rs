@@ -5,9 +5,8 @@ use std::pin::pin;
 
 use axum::middleware::{Next, from_fn};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use support::prelude::*;
 use tower::{ServiceBuilder, timeout::TimeoutLayer};
-
-use crate::support::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_goes_away_at_any_await_of_the_handler_changes_nothing() {

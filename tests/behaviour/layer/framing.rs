@@ -1,8 +1,7 @@
 //! First answers are framed like replays: by what the body is, not by what the handler says of it.
 
 use http::response;
-
-use crate::support::{
+use support::{
     prelude::*,
     wire::{Wire, WireAnswer},
 };
@@ -138,6 +137,6 @@ async fn a_response_found_for_an_abandoned_key_is_framed_by_its_body() {
     interrupt(&layer, "k").await;
     let server = serve(pay(&Charges::free(), &layer)).await;
     // With the body of the request that was interrupted.
-    let (first, retry) = Wire::connect(&server).await.twice(crate::support::wire::post("k", "{}")).await;
+    let (first, retry) = Wire::connect(&server).await.twice(support::wire::post("k", "{}")).await;
     assert_eq!((first.body, retry.body), (b"abcdef".to_vec(), b"abcdef".to_vec()));
 }

@@ -2,9 +2,8 @@
 
 use std::panic::catch_unwind;
 
+use support::prelude::*;
 use tower_idempotency::{IdempotencyKey, KeyError, KeySyntax, Profile, store::RecordId};
-
-use crate::support::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_outside_of_the_syntax_is_refused_with_the_reason() {

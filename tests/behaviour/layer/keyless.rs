@@ -1,8 +1,7 @@
 //! `guard_keyless`: one handler serves requests with and without a key.
 
+use support::prelude::*;
 use tower_idempotency::StepError;
-
-use crate::support::prelude::*;
 
 const KEY: Option<&str> = Some("idempotency-key");
 
@@ -56,8 +55,8 @@ async fn the_key_of_an_outer_layer_is_not_replaced() {
 #[cfg(feature = "full")]
 #[tokio::test]
 async fn transactions_commit_or_roll_back_and_their_records_expire_soon() {
-    use crate::support::sql::Home;
     use http::request::Parts;
+    use support::sql::Home;
     use tower_idempotency::{TransactionError, store::Filter};
 
     for home in Home::each().await {

@@ -3,9 +3,8 @@
 
 use std::sync::atomic::Ordering;
 
+use support::prelude::*;
 use tokio::{sync::watch, task::JoinHandle};
-
-use crate::support::prelude::*;
 
 const LEASE: Duration = Duration::from_secs(3);
 

@@ -1,9 +1,8 @@
 //! A run that is merely late, because its process stood still or the store lost its record: nobody runs beside it in its own process,
 //! its response is kept although a retry that ran nothing took the record over, and an operator may settle its key.
 
+use support::prelude::*;
 use tower_idempotency::{Fingerprinter, store::Record};
-
-use crate::support::prelude::*;
 
 /// A charge at work at one instance, and the store that others share with it.
 struct Late {

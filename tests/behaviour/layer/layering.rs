@@ -5,10 +5,9 @@ use axum::{
     middleware::{Next, from_fn, map_request},
     response::IntoResponse,
 };
+use support::prelude::*;
 use tower::ServiceBuilder;
 use tower_http::limit::RequestBodyLimitLayer;
-
-use crate::support::prelude::*;
 
 /// Routes `path` to a handler that tells the number of its run.
 fn route(path: &str, name: &'static str, runs: &Runs) -> Router {

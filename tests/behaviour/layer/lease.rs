@@ -4,9 +4,8 @@
 use std::thread;
 
 use axum::{Extension, routing::MethodRouter};
+use support::prelude::*;
 use tokio::runtime::{Builder, Runtime};
-
-use crate::support::prelude::*;
 
 const SHORT: Duration = Duration::from_millis(300);
 

@@ -5,9 +5,8 @@ use std::{io, panic::catch_unwind};
 use http_body_util::StreamBody;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use support::{prelude::*, wire::Wire};
 use tokio::net::TcpStream;
-
-use crate::support::{prelude::*, wire::Wire};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_without_a_key_runs_each_time_or_is_refused_where_keys_are_required() {

@@ -2,10 +2,9 @@
 //! ready is the one that is called, and nobody keeps a slot that is not used.
 
 use http_body_util::StreamBody;
+use support::prelude::*;
 use tokio::sync::Barrier;
 use tower::{Service, limit::ConcurrencyLimitLayer};
-
-use crate::support::prelude::*;
 
 #[tokio::test]
 async fn at_the_limit_a_new_key_is_refused_until_there_is_room_and_retries_get_their_responses_as_ever() {

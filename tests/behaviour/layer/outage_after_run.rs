@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use crate::support::prelude::*;
+use support::prelude::*;
 
 const SHORT: Duration = Duration::from_millis(300);
 

@@ -1,9 +1,8 @@
 //! The store fails before anything runs: the request is refused, and the key is not blocked by it. A claim that failed may stand
 //! all the same, so it is given back until that works. A store that panics counts as one that is unavailable.
 
+use support::prelude::*;
 use tower_idempotency::Purge;
-
-use crate::support::prelude::*;
 
 const SOON: Duration = Duration::from_millis(50);
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::support::prelude::*;
+use support::prelude::*;
 
 const LEASE: Duration = Duration::from_secs(3);
 

@@ -1,6 +1,6 @@
 //! A replay is the first answer: status, header lines, body. Its marker stands on replays only.
 
-use crate::support::{prelude::*, wire::Wire};
+use support::{prelude::*, wire::Wire};
 
 const NOT_STORED: [u16; 5] = [307, 308, 425, 429, 503];
 const MARKER: &str = "idempotent-replayed";
@@ -122,7 +122,7 @@ async fn bytes_of_every_value_are_replayed_in_body_and_header_values() {
         reply(head.header("content-encoding", "gzip"), (0..=0xFF).collect::<Vec<u8>>())
     };
     let server = guarded(fresh_store(), |layer| layer, handler).await;
-    let (first, retry) = Wire::connect(&server).await.twice(crate::support::wire::post("k", "")).await;
+    let (first, retry) = Wire::connect(&server).await.twice(support::wire::post("k", "")).await;
     assert_eq!(retry.body, (0..=0xFF).collect::<Vec<u8>>());
     assert_eq!(retry.values("x-bytes")[0].last(), Some(&0xFF));
     assert_eq!(first.repeatable, retry.repeatable);

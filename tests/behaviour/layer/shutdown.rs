@@ -9,9 +9,8 @@ use std::{
 };
 
 use http::HeaderMap;
+use support::{calls::until, prelude::*};
 use tokio::{net::TcpListener, runtime::Runtime, sync::oneshot};
-
-use crate::support::{calls::until, prelude::*};
 
 const CLIENTS: usize = 64;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::support::prelude::*;
+use support::prelude::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -2,8 +2,7 @@
 
 use http::response;
 use http_body_util::StreamBody;
-
-use crate::support::prelude::*;
+use support::prelude::*;
 
 const LIMIT: usize = 1000;
 

@@ -1,8 +1,7 @@
 //! Whose key it is: tenants, unknown callers, and strangers, who learn nothing about the keys of others, not even whether they exist.
 
 use http::{HeaderMap, Uri};
-
-use crate::support::prelude::*;
+use support::prelude::*;
 
 /// `Authorization` names the tenant.
 fn scoped(layer: IdempotencyLayer<Fresh>) -> IdempotencyLayer<Fresh> {

@@ -3,12 +3,11 @@
 use http_body_util::StreamBody;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpStream;
-
-use crate::support::{
+use support::{
     prelude::*,
     wire::{Wire, post},
 };
+use tokio::net::TcpStream;
 
 /// Two pieces of data, then a checksum as a trailer that could not be known before.
 fn with_trailer(_: Seen) -> Response<Reply> {

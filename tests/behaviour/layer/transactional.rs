@@ -3,9 +3,8 @@
 use std::io;
 
 use http_body_util::{StreamBody, combinators::UnsyncBoxBody};
+use support::prelude::*;
 use tower_idempotency::Fingerprint;
-
-use crate::support::prelude::*;
 
 /// A layer whose lease is so long that a key blocked for it would stay blocked.
 fn transactional(ledger: &Ledger) -> IdempotencyLayer<Ledger> {

@@ -3,18 +3,18 @@
 use std::{env, io::Write, process::Command, sync::Arc};
 
 use http::Extensions;
+use support::{
+    calls::{DAY, LONG, answer, claim, until},
+    fresh::Fresh,
+    mysql, postgres,
+    sql::{Home, SqlPool, SqlStore},
+};
 use tower_idempotency::{
     IdempotencyKey, MySqlStore, PostgresStore, Scope, Store,
     store::{Claimed, Committed, Fenced, Filter, RecordId, State, Token},
 };
 
 use super::{Log, SECRET};
-use crate::support::{
-    calls::{DAY, LONG, answer, claim, until},
-    fresh::Fresh,
-    mysql, postgres,
-    sql::{Home, SqlPool, SqlStore},
-};
 
 #[tokio::test]
 async fn no_store_logs_a_key_scope_or_response() {

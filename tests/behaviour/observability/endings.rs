@@ -4,10 +4,9 @@ use std::pin::Pin;
 
 use http_body::Body as HttpBody;
 use http_body_util::StreamBody;
+use support::{failing_store::FailingStore, prelude::*};
 use tokio::sync::Notify;
 use tower_idempotency::{KeySource, Rejection, store::StoreError};
-
-use crate::support::{failing_store::FailingStore, prelude::*};
 
 /// Part of each key, scope and body, and of what stores say in their errors.
 pub(crate) const SECRET: &str = "secret";

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
+use support::{fresh::Fresh, log::Log, postgres, prelude::*, root};
 use tower_idempotency::{Once, PostgresStore, Purge, StepError};
-
-use crate::support::{fresh::Fresh, log::Log, postgres, prelude::*, root};
 
 const ROUTE: &str = "http.route=\"/orders/{id}\"";
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use support::prelude::{Request, Router, ServiceExt, StatusCode, post};
 use tokio::time::sleep;
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, StepError};
 
 use super::Exporter;
-use crate::support::prelude::{Request, Router, ServiceExt, StatusCode, post};
 
 /// The gauges show the highest values of all searches in the process, and no other test reaches these.
 const RECORDS: u64 = 777;

@@ -1,10 +1,10 @@
 //! What is around the layer when requests come over sockets: hyper, tower-http and the driver of the store.
 
 use http::{header, request::Parts};
+use support::prelude::*;
 use tower_http::trace::TraceLayer;
 
 use super::{Log, endings::SECRET};
-use crate::support::prelude::*;
 
 #[tokio::test]
 async fn nothing_around_the_layer_writes_a_key_a_scope_or_a_body_into_the_log() {

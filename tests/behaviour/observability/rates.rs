@@ -1,8 +1,7 @@
 //! An incident is a few lines, which say how many more there were and for which keys.
 
+use support::{log::Log, prelude::*};
 use tower_idempotency::{Once, Purge};
-
-use crate::support::{log::Log, prelude::*};
 
 const LEFT_OUT: &str = "warnings_left_out";
 const MINUTE: Duration = Duration::from_secs(61);

@@ -9,6 +9,7 @@ use axum::{
     routing::{MethodRouter, post},
 };
 use futures_util::stream;
+use support::sqlite::Folder;
 use tokio::time::sleep;
 use tower::ServiceExt;
 use tower_idempotency::{
@@ -17,7 +18,6 @@ use tower_idempotency::{
 };
 
 use super::Log;
-use crate::support::sqlite::Folder;
 
 type Layer = IdempotencyLayer<MemoryStore>;
 

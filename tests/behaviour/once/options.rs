@@ -2,9 +2,8 @@
 
 use std::{error::Error, future::pending, io};
 
+use support::prelude::*;
 use tower_idempotency::{Fingerprint, Once, OnceError, Ran, Rejection, StepError, store::StoreError};
-
-use crate::support::prelude::*;
 
 async fn number(attempt: Attempt) -> Result<u32, &'static str> {
     Ok(attempt.number())

@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, future::pending, panic::AssertUnwindSafe};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use support::prelude::*;
 use tower_idempotency::{KeyError, Once, OnceError, OnceFuture, Ran, Rejection};
-
-use crate::support::prelude::*;
 
 /// A result with more than one field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ pub(super) use axum::{Router, response::IntoResponse, routing::post};
 pub(super) use http::StatusCode;
 pub(super) use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome, Store};
 
-pub(super) use crate::support::sockets::{Answer, PATIENCE, Runs, eventually};
+pub(super) use support::sockets::{Answer, PATIENCE, Runs, eventually};
 
 use std::sync::Mutex;
 

@@ -7,12 +7,12 @@ use axum::{
     extract::Request,
     middleware::{Next, from_fn},
 };
+use support::fresh::{Fresh, fresh_store};
 use tokio::sync::Notify;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_idempotency::testing::{Faulty, Operation};
 
 use super::app::*;
-use crate::support::fresh::{Fresh, fresh_store};
 
 fn guard(routes: Router<Sessions>, store: impl Store, sessions: &Sessions) -> Router {
     routes.route_layer(recommended(IdempotencyLayer::new(store), sessions)).with_state(sessions.clone())

@@ -136,7 +136,7 @@ async fn if_the_record_cannot_be_read_a_later_attempt_does_not_run() {
 #[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_counts_once_it_has_begun() {
-    for home in crate::support::sql::Home::each().await {
+    for home in support::sql::Home::each().await {
         let (store, pool) = (home.store(2).await, home.pool(1).await);
         pool.run("create table orders (id int)").await;
         let layer = recommended(IdempotencyLayer::transactional(store), &Sessions::default());
@@ -165,7 +165,7 @@ async fn a_transaction_counts_once_it_has_begun() {
 #[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
-    for home in crate::support::sql::Home::each().await {
+    for home in support::sql::Home::each().await {
         let (store, pool) = (home.store(2).await, home.pool(1).await);
         let handler = async move |attempt: Attempt, request: Request| {
             step(&attempt, "charge", &Runs::default()).await;
@@ -183,7 +183,7 @@ async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
 #[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_booking_does_not_commit_over_the_refund_of_an_earlier_attempt_unless_it_is_skipped() {
-    for home in crate::support::sql::Home::each().await {
+    for home in support::sql::Home::each().await {
         let (store, pool) = (home.store(2).await, home.pool(1).await);
         pool.run("create table orders (id int)").await;
         let own = pool.clone();

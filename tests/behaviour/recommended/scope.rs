@@ -6,6 +6,7 @@ use axum::{Extension, body::Body, extract::FromRequestParts, response::Response}
 use bytes::Bytes;
 use futures_util::stream;
 use http::request::Parts;
+use support::sockets::{Http, keyed, serve};
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_idempotency::{
     KeySource, KeyStatus, Scope,
@@ -13,7 +14,6 @@ use tower_idempotency::{
 };
 
 use super::app::*;
-use crate::support::sockets::{Http, keyed, serve};
 
 type Watched = Arc<Faulty<MemoryStore>>;
 

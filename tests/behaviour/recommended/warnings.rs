@@ -1,9 +1,9 @@
 //! What remains dangerous is logged, with its cure and at a bounded rate.
 
+use support::log::Log;
 use tower_idempotency::KeySource;
 
 use super::app::*;
-use crate::support::log::Log;
 
 const OVER_STEPS: [&str; 2] = ["WARN", "Outcome::Interrupted"];
 const DENIAL: [&str; 2] = ["WARN", "scope_from"];

@@ -9,7 +9,7 @@ pub(super) use http::Response;
 pub(super) use tokio::time::{advance, sleep};
 pub(super) use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, MemoryStore, OnAbandoned, Once, Store};
 
-pub(super) use crate::support::sockets::{PATIENCE, Runs};
+pub(super) use support::sockets::{PATIENCE, Runs};
 
 use axum::{Router, body::Body, routing::post};
 use bytes::Bytes;

@@ -3,6 +3,7 @@
 use std::future::pending;
 
 use bytes::Bytes;
+use support::log::Log;
 use tower::BoxError;
 use tower_idempotency::{
     OnceError, StepError,
@@ -10,7 +11,6 @@ use tower_idempotency::{
 };
 
 use super::app::*;
-use crate::support::log::Log;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

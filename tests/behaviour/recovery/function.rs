@@ -2,11 +2,11 @@
 
 use std::future::pending;
 
+use support::log::Log;
 use tokio::time::Instant;
 use tower_idempotency::{Outcome, Ran, StepError};
 
 use super::app::*;
-use crate::support::log::Log;
 
 #[tokio::test(start_paused = true)]
 async fn a_charge_that_nobody_retries_is_refunded_after_five_minutes() {

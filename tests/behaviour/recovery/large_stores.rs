@@ -3,6 +3,13 @@
 use std::{collections::HashSet, sync::atomic::Ordering::SeqCst};
 
 use futures_util::future::join_all;
+use support::{
+    calls::{claim, claimed, completed, until},
+    fresh::Fresh,
+    postgres::{Server, end_idle_sessions},
+    redis_server,
+    sql::SqlPool,
+};
 use tower::Layer;
 use tower_idempotency::{
     RedisStore,
@@ -11,13 +18,6 @@ use tower_idempotency::{
 use uuid::Uuid;
 
 use super::{app::*, paged::Paged};
-use crate::support::{
-    calls::{claim, claimed, completed, until},
-    fresh::Fresh,
-    postgres::{Server, end_idle_sessions},
-    redis_server,
-    sql::SqlPool,
-};
 
 const SOON: Duration = Duration::from_millis(100);
 

@@ -1,6 +1,11 @@
 //! The lifetime of a record doubles as a marker. No store confuses one marker with another, or with a retention.
 
 use futures_util::future::join_all;
+use support::{
+    calls::{claim, until},
+    fresh::Fresh,
+    redis_server,
+};
 use tower::Layer;
 use tower_idempotency::{
     RedisStore, Settled, listing,
@@ -8,11 +13,6 @@ use tower_idempotency::{
 };
 
 use super::{app::*, paged::Paged};
-use crate::support::{
-    calls::{claim, until},
-    fresh::Fresh,
-    redis_server,
-};
 
 const STORES: [&str; 6] = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"];
 const SOON: Duration = Duration::from_millis(100);

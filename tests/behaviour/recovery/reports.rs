@@ -1,9 +1,9 @@
 //! Half-done records are kept and reported, also without a function.
 
+use support::{log::Log, map_store::MapStore};
 use tower_idempotency::store::{Filter, Inspect};
 
 use super::app::*;
-use crate::support::{log::Log, map_store::MapStore};
 
 #[tokio::test(start_paused = true)]
 async fn the_recommended_layer_keeps_half_done_records_for_seven_days_also_without_a_key() {

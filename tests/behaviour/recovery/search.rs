@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use support::log::Log;
 use tower::Layer;
 use tower_idempotency::StepError;
 
 use super::{app::*, paged::Paged};
-use crate::support::log::Log;
 
 /// Returns a store with half-done records from ten minutes ago, whose keys are the numbers up to `records`.
 async fn after_a_crash(records: usize) -> Arc<MemoryStore> {

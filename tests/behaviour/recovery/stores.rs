@@ -1,10 +1,10 @@
 //! Recovery on each store, with several instances.
 
 use futures_util::future::join_all;
+use support::{calls::until, fresh::Fresh, sql::Home};
 use tower_idempotency::{MySqlTransaction, PostgresTransaction, SqliteTransaction};
 
 use super::app::*;
-use crate::support::{calls::until, fresh::Fresh, sql::Home};
 
 const SOON: Duration = Duration::from_millis(100);
 

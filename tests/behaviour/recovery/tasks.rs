@@ -80,7 +80,7 @@ async fn a_once_that_waits_for_its_first_message_recovers_within_a_lease() {
 #[tokio::test(start_paused = true)]
 async fn a_recommended_once_that_waits_for_its_first_message_reports_half_done_work() {
     let store = after_a_crash().await;
-    let (log, _guard) = crate::support::log::Log::start();
+    let (log, _guard) = support::log::Log::start();
     let _once = Once::new(store).recommended();
     sleep(MINUTE).await;
     assert_eq!(log.events("steps_overdue", &["WARN", "list --half-done"]).len(), 1);

@@ -9,7 +9,7 @@ pub(super) use tower_idempotency::{
     Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
 };
 
-pub(super) use crate::support::{calls::id, log::Log, prelude::end_lease_of, sockets::Runs};
+pub(super) use support::{calls::id, log::Log, prelude::end_lease_of, sockets::Runs};
 
 use axum::body::Body;
 use http::Request;

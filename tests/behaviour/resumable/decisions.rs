@@ -42,7 +42,7 @@ async fn the_retry_charges_the_first_price() {
 #[tokio::test]
 async fn the_retry_charges_the_first_price_on_stores_without_receipts() {
     for kind in ["wrapped", "redis"] {
-        let (layer, reads) = (resumable(crate::support::fresh::Fresh::of(kind)), Runs::default());
+        let (layer, reads) = (resumable(support::fresh::Fresh::of(kind)), Runs::default());
         let (layer, own) = (layer.store_timeout(MINUTE), reads.clone());
         assert_eq!((send(&layer, async move |attempt| buy(attempt, own).await).await, reads.total()), ([503, 200], 1));
     }

@@ -8,10 +8,10 @@ use futures_util::stream;
 use http::{HeaderMap, Request};
 use http_body::Frame;
 use http_body_util::BodyExt;
+use support::prelude::framed;
 use tower::ServiceExt;
 
 use super::app::*;
-use crate::support::prelude::framed;
 
 /// Where a response has its code.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -1,12 +1,12 @@
 //! An operator's command is based on a lookup, which may be outdated or wrong.
 
+use support::prelude::take_over_id;
 use tower_idempotency::{
     OnAbandoned, Settled, Verdict,
     store::{Record, StoreError},
 };
 
 use super::app::*;
-use crate::support::prelude::take_over_id;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

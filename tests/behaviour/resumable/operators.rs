@@ -323,7 +323,7 @@ async fn once_has_the_same_commands() {
 #[cfg(feature = "full")]
 #[tokio::test]
 async fn on_each_store_a_call_after_a_retracted_result_is_announced() {
-    let stores = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"].map(crate::support::fresh::Fresh::of);
+    let stores = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"].map(support::fresh::Fresh::of);
     futures_util::future::join_all(stores.map(async |store| {
         let (bank, layer) = (Bank::losing(2), refusing(store.clone()).store_timeout(MINUTE));
         assert_eq!(bank.send(&layer).await, 504);

@@ -9,11 +9,11 @@ use axum::{
     routing::MethodRouter,
 };
 use http::header::{ETAG, SET_COOKIE};
+use support::{calls::until, prelude::fresh_store};
 use tokio::time::timeout;
 use tower_idempotency::{Fingerprinter, KeySource, OnAbandoned, Verdict};
 
 use super::app::*;
-use crate::support::{calls::until, prelude::fresh_store};
 
 type Layer = IdempotencyLayer<Arc<dyn Store>>;
 type Change = fn(Layer) -> Layer;

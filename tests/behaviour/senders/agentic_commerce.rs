@@ -118,7 +118,7 @@ async fn a10_each_response_repeats_the_key() {
 #[cfg(feature = "full")]
 #[tokio::test]
 async fn a11_writes_commit_with_the_record_and_a_retry_resumes_after_its_steps() {
-    use crate::support::sqlite::{self, Folder};
+    use support::sqlite::{self, Folder};
     use tower_idempotency::SqliteTransaction;
 
     let (folder, charges) = (Folder::new(), Runs::default());

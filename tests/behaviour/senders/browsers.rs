@@ -5,11 +5,11 @@ use axum::{
     response::{AppendHeaders, IntoResponse, Redirect},
     routing::post,
 };
+use support::log::Log;
 use tokio::time::{sleep, timeout};
 use tower_idempotency::MemoryStore;
 
 use super::*;
-use crate::support::log::Log;
 
 const SECOND: Duration = Duration::from_secs(1);
 const NAVIGATION: Line<'_> = ("accept", "text/html,*/*;q=0.8");

@@ -68,7 +68,7 @@ async fn unavailable_in_the_body_is_not_stored_and_a_success_is() {
 async fn an_error_in_the_body_rolls_the_transaction_back() {
     use tower_idempotency::SqliteTransaction;
 
-    use crate::support::sqlite::{Folder, number, run};
+    use support::sqlite::{Folder, number, run};
 
     let folder = Folder::new();
     let (pool, store) = (folder.pool().await, folder.store().await);

@@ -1,9 +1,9 @@
 //! Retries that are built anew.
 
+use support::calls::id;
 use tower_idempotency::{Fingerprinter, KeySource, Outcome};
 
 use super::*;
-use crate::support::calls::id;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 const PARTS: [Sent; 2] = [
@@ -146,5 +146,5 @@ async fn the_stored_fingerprints_never_change() {
         lines.extend(record.fingerprint.as_bytes().map(|byte| format!("{byte:02x}")));
         lines.push('\n');
     }
-    assert_eq!(lines, include_str!("../golden/semantic-fingerprints.txt"));
+    assert_eq!(lines, include_str!("../../golden/semantic-fingerprints.txt"));
 }

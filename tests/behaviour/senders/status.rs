@@ -1,13 +1,13 @@
 //! Asking what became of a key.
 
 use axum::{body::Body, middleware::map_request};
+use support::calls::{DAY, claimed, id, until};
 use tower_idempotency::{
     KeyStatus, Once, Outcome, StoredResponse,
     testing::{Fault, Faulty, Operation},
 };
 
 use super::{recipes::status::with_status, *};
-use crate::support::calls::{DAY, claimed, id, until};
 
 #[tokio::test]
 async fn the_layer_reports_each_state_of_a_key_and_changes_nothing() {

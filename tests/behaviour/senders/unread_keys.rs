@@ -1,9 +1,9 @@
 //! Keys that are sent in an unusual way are read, refused with their cause, or logged.
 
+use support::log::Log;
 use tower_idempotency::{KeySource, KeySyntax};
 
 use super::*;
-use crate::support::log::Log;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 

@@ -1,10 +1,10 @@
 //! The webhook preset. `checks/senders` runs it with real signatures.
 
 use axum::body::Body;
+use support::log::Log;
 use tower_idempotency::{KeySource, MemoryStore, OnAbandoned, Once};
 
 use super::*;
-use crate::support::log::Log;
 
 const ID: Line<'_> = ("webhook-id", "msg_1");
 const SIGNED: Line<'_> = ("x-signed", "");

@@ -4,14 +4,13 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body, response::IntoResponse, routing::post};
 use http::{Request, StatusCode};
+use support::{calls::id, log::Log, sockets::Runs};
 use tokio::time::{advance, sleep};
 use tower::ServiceExt;
 use tower_idempotency::{
     Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
     store::StoredStep,
 };
-
-use crate::support::{calls::id, log::Log, sockets::Runs};
 
 type Handled = Result<StatusCode, StatusCode>;
 

@@ -6,9 +6,8 @@ use std::{
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+use support::prelude::*;
 use tower_idempotency::{Once, OnceError, Ran, StepError, StoredResponse, store::RecordId};
-
-use crate::support::prelude::*;
 
 type Failure = &'static str;
 type Stepped<T> = Result<T, StepError<Failure>>;

@@ -7,9 +7,8 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use support::prelude::*;
 use tower_idempotency::{Once, OnceError, Ran, Rejection, StepError};
-
-use crate::support::prelude::*;
 
 type Stepped<T> = Result<T, StepError<&'static str>>;
 

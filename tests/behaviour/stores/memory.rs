@@ -2,13 +2,12 @@
 
 use std::{panic::catch_unwind, sync::Arc, time::Duration};
 
+use support::concurrency;
 use tokio::{task::JoinSet, time::advance};
 use tower_idempotency::{
     Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse, WhenFull,
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
 };
-
-use crate::support::concurrency;
 
 mod conformance {
     tower_idempotency::store_tests!(tower_idempotency::MemoryStore::new());
@@ -22,7 +21,7 @@ mod conformance_of_a_store_in_an_arc {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn it_keeps_the_contract() {
-        crate::support::calls::run_the_kit(&(Arc::new(MemoryStore::default()) as Arc<dyn Store>)).await;
+        support::calls::run_the_kit(&(Arc::new(MemoryStore::default()) as Arc<dyn Store>)).await;
     }
 }
 

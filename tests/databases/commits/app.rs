@@ -7,16 +7,15 @@ use axum::{Router, body::Body, response::IntoResponse, routing::post};
 use futures_util::future::BoxFuture;
 use http::{Extensions, Request, StatusCode};
 use sqlx::{AssertSqlSafe, Connection, MySqlPool, PgPool, SqlitePool, raw_sql};
-use tower::ServiceExt;
-use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, StepError, Store};
-
-use crate::support::{
+use support::{
     calls::id,
     mysql, postgres,
     sockets::PATIENCE,
     sql::{Kind, SqlPool, SqlStore},
     sqlite::Folder,
 };
+use tower::ServiceExt;
+use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, StepError, Store};
 
 /// What a transaction returns: the number of its attempt, or a refusal.
 pub(super) type Booked = Result<Result<u32, String>, StepError<sqlx::Error>>;

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use support::sql::Kind;
 use tower_idempotency::{Attempt, StepError};
 
 use super::app::{Booked, Do, Do::*, Shop, fail, sql};
-use crate::support::sql::Kind;
 
-const GUIDE: &str = include_str!("../../docs/receipts.md");
+const GUIDE: &str = include_str!("../../../docs/receipts.md");
 
 const LEVELS: [&str; 4] = ["read uncommitted", "read committed", "repeatable read", "serializable"];
 

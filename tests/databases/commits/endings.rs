@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use tower_idempotency::{Attempt, EncryptedStore, EncryptionKeys, Once, Ran, Receipt, StepError};
-
-use super::app::{Do::*, Shop, call, fail, layer, respond, send};
-use crate::support::{
+use support::{
     calls::id,
     prelude::{end_lease_of, take_over_id},
     sockets::Runs,
 };
+use tower_idempotency::{Attempt, EncryptedStore, EncryptionKeys, Once, Ran, Receipt, StepError};
+
+use super::app::{Do::*, Shop, call, fail, layer, respond, send};
 
 const FAILED: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
 

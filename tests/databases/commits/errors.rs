@@ -4,10 +4,10 @@ use std::{error::Error, fmt::Display, io};
 
 use axum::{extract::State, http::StatusCode, response::IntoResponse};
 use sqlx::{SqliteConnection, SqlitePool, query};
+use support::sqlite::{Folder, number, patient, run};
 use tower_idempotency::{Attempt, StepError};
 
 use super::app::{layer, send};
-use crate::support::sqlite::{Folder, number, patient, run};
 
 #[derive(Debug, thiserror::Error)]
 enum ShopError {

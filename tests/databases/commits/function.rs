@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use sqlx::postgres::PgPoolOptions;
-use tower_idempotency::{Attempt, Isolation, PostgresStore};
-
-use super::app::{Do, Do::*, Shop, respond, sql};
-use crate::support::{
+use support::{
     calls::{id, until},
     postgres::{Database, PgBouncer, Server},
     prelude::take_over_id,
     sockets::PATIENCE,
     sql::SqlPool,
 };
+use tower_idempotency::{Attempt, Isolation, PostgresStore};
+
+use super::app::{Do, Do::*, Shop, respond, sql};
 
 const FUNCTION: &str = "idempotency_keys_receipt_1";
 

@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::{join, select};
 use http::StatusCode;
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use tower_idempotency::{Attempt, IdempotencyLayer, Isolation, PostgresStore};
-
-use super::app::{Do, Do::*, Shop, call, fail, layer, respond, send, sql};
-use crate::support::{
+use support::{
     calls::{id, until},
     log::Log,
     mysql,
@@ -17,6 +14,9 @@ use crate::support::{
     proxy::Proxy,
     sql::Kind,
 };
+use tower_idempotency::{Attempt, IdempotencyLayer, Isolation, PostgresStore};
+
+use super::app::{Do, Do::*, Shop, call, fail, layer, respond, send, sql};
 
 /// Sends a script three times with one key. Returns the rows, of which there are none unless a response is 201.
 async fn rows_of(shop: &Shop, script: Vec<Do>) -> Vec<String> {

@@ -3,10 +3,10 @@
 use futures_util::future::join_all;
 use http::StatusCode;
 use sqlx::{AssertSqlSafe, SqlitePool, query, query_scalar};
+use support::{sockets::Runs, sqlite::Folder};
 use tower_idempotency::{Attempt, Receipt, SqliteStore};
 
 use super::app::{layer, send};
-use crate::support::{sockets::Runs, sqlite::Folder};
 
 /// Fails in the first attempt.
 async fn book(attempt: &Attempt, pool: &SqlitePool, method: &str) -> bool {

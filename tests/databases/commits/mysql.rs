@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use sqlx::{AssertSqlSafe, MySql, MySqlPool, mysql::MySqlPoolOptions, query};
-use tower_idempotency::{Attempt, Isolation, MySqlStore, Receipt};
-
-use super::app::{Do::*, Shop, fail, sql};
-use crate::support::{
+use support::{
     databases::Hosted,
     mysql::{Database, Server},
     sockets::PATIENCE,
     sql::SqlPool,
 };
+use tower_idempotency::{Attempt, Isolation, MySqlStore, Receipt};
+
+use super::app::{Do::*, Shop, fail, sql};
 
 /// The shop's user has the name of its database, and no right outside of it.
 async fn shop_of_plain_user(database: &Database) -> (Shop, &str) {

@@ -1,13 +1,13 @@
 //! On a partitioned table of PostgreSQL, a statement about a record reads only the partition of that record.
 
 use futures_util::future::join_all;
-use tower_idempotency::{PostgresStore, Store};
-
-use super::app::{Do::*, Shop, fail};
-use crate::support::{
+use support::{
     postgres::{Server, end_idle_sessions},
     sql::SqlPool,
 };
+use tower_idempotency::{PostgresStore, Store};
+
+use super::app::{Do::*, Shop, fail};
 
 const PARTITIONS: i64 = 32;
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use tower_idempotency::{Isolation, PostgresStore};
-
-use super::app::{Do::*, Shop, sql};
-use crate::support::{
+use support::{
     calls::until,
     postgres::{self, PgBouncer},
     sockets::PATIENCE,
     sql::SqlPool,
 };
+use tower_idempotency::{Isolation, PostgresStore};
+
+use super::app::{Do::*, Shop, sql};
 
 /// Lets a buyer wait for the lock of a rival who takes the last seat. `rival` is a pool of the shop's database.
 async fn assert_one_seat_is_sold(shop: &Shop, rival: &PgPool, level: &str) {

@@ -4,17 +4,17 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use sqlx::{MySqlPool, PgPool};
-use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, Purge};
-
-use super::app::{Do::*, Driver, Shop, call, fail, respond, send};
-use crate::support::{
+use support::{
     calls::{id, until},
     mysql, postgres,
     sockets::PATIENCE,
     sql::Kind,
 };
+use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, Purge};
 
-const GUIDE: &str = include_str!("../../docs/sql.md");
+use super::app::{Do::*, Driver, Shop, call, fail, respond, send};
+
+const GUIDE: &str = include_str!("../../../docs/sql.md");
 
 /// Grants what the table lists for the store and for `commit`, and lets both users write to the shop's own table.
 async fn grant(shop: &Shop, users: &[String; 2]) {

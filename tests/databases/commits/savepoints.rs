@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use sqlx::{PgPool, postgres::PgPoolOptions};
+use support::{postgres, sockets::PATIENCE, sql::SqlPool};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -13,7 +14,6 @@ use tokio::{
 use tower_idempotency::{Attempt, Isolation, PostgresStore};
 
 use super::app::{Do::*, Shop, fail, sql};
-use crate::support::{postgres, sockets::PATIENCE, sql::SqlPool};
 
 /// The start of a savepoint's name in the statements of sqlx. Ours are in lower case.
 const OF_SQLX: &[u8; 15] = b"SAVEPOINT _sqlx";

@@ -4,18 +4,18 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use sqlx::{PgPool, Postgres};
+use support::{
+    calls::{DAY, LONG, answer, claim},
+    databases::Hosted,
+    postgres::Server,
+    sql::SqlPool,
+};
 use tower_idempotency::{
     Attempt, IdempotencyKey, Isolation, PostgresStore, Store,
     store::{Claimed, Fenced, RecordId},
 };
 
 use super::app::{Do::*, Shop, fail, sql};
-use crate::support::{
-    calls::{DAY, LONG, answer, claim},
-    databases::Hosted,
-    postgres::Server,
-    sql::SqlPool,
-};
 
 /// A path that adds an entry for each request adds this many.
 const ROUNDS: usize = 4;

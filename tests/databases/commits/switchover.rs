@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use sqlx::{Database, MySql, MySqlPool, PgPool, Pool, pool::PoolOptions};
-use tokio::task::JoinSet;
-use tower_idempotency::{Isolation, MySqlStore, PostgresStore};
-
-use super::app::{Do::Insert, Driver, Shop};
-use crate::support::{
+use support::{
     databases::Hosted,
     mysql, postgres,
     sockets::PATIENCE,
     sql::{Kind, SqlPool, SqlStore},
 };
+use tokio::task::JoinSet;
+use tower_idempotency::{Isolation, MySqlStore, PostgresStore};
+
+use super::app::{Do::Insert, Driver, Shop};
 
 const CONNECTIONS: u32 = 10;
 const ORDERS: usize = 6;

@@ -6,17 +6,16 @@ use async_trait::async_trait;
 use axum::{Router, body::Body, response::IntoResponse, routing::post};
 use http::Request;
 use sqlx::{AssertSqlSafe, MySql, Pool, Postgres, Sqlite, pool::PoolOptions};
-use tower::ServiceExt;
-use tower_idempotency::{
-    Attempt, IdempotencyLayer, MySqlStore, PostgresStore, Receipt, Scope, SqliteStore, Store,
-    store::{Fenced, Lease, ReceiptStatement, StoreError, Token},
-};
-
-use crate::support::{
+use support::{
     calls::{LONG, answer, id},
     mysql, postgres,
     sql::{Kind, SqlPool, SqlStore, Stored},
     sqlite::{Folder, PATIENCE},
+};
+use tower::ServiceExt;
+use tower_idempotency::{
+    Attempt, IdempotencyLayer, MySqlStore, PostgresStore, Receipt, Scope, SqliteStore, Store,
+    store::{Fenced, Lease, ReceiptStatement, StoreError, Token},
 };
 
 #[derive(Clone)]
@@ -204,4 +203,4 @@ macro_rules! driver {
 
 driver!(MySql, MySqlStore::new);
 driver!(Postgres, PostgresStore::new);
-driver!(Sqlite, crate::support::sqlite::patient);
+driver!(Sqlite, support::sqlite::patient);

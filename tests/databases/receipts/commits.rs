@@ -4,11 +4,11 @@ use std::future::pending;
 
 use futures_util::future::{join_all, try_join};
 use http::StatusCode;
+use support::calls::{id, kept};
 use tokio::sync::oneshot;
 use tower_idempotency::{Once, Receipt, StepError};
 
 use super::app::{Shop, charge, charge_and_fail};
-use crate::support::calls::{id, kept};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_transaction_never_runs_again() {

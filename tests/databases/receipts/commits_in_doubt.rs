@@ -3,17 +3,17 @@
 use std::sync::{Arc, Mutex};
 
 use http::{Extensions, StatusCode};
+use support::{
+    calls::{id, kept},
+    log::Log,
+    sqlite::PATIENCE,
+};
 use tower_idempotency::{
     Attempt, IdempotencyLayer, Once, OnceError, Outcome, Ran, Receipt, Rejection, StepError, Store,
     store::ReceiptStatement,
 };
 
 use super::app::{Shop, charge, layer, send};
-use crate::support::{
-    calls::{id, kept},
-    log::Log,
-    sqlite::PATIENCE,
-};
 
 /// Makes a statement, and reports an error without executing it. So it may still be on its way.
 async fn lose_statement(attempt: &Attempt) -> ReceiptStatement {

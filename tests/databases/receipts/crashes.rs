@@ -10,6 +10,10 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
+use support::{
+    calls::{kept, until},
+    sqlite::Folder,
+};
 use tower_idempotency::{
     Attempt, Once, StepError,
     testing::crash::{self, AsyncTrial},
@@ -17,10 +21,6 @@ use tower_idempotency::{
 use uuid::Uuid;
 
 use super::app::{Shop, layer};
-use crate::support::{
-    calls::{kept, until},
-    sqlite::Folder,
-};
 
 const STORE: &str = "TEST_RECEIPTS_STORE";
 

@@ -1,10 +1,10 @@
 //! A receipt does not commit over a step that its attempt has not come back to, and is not forgotten while its run lives.
 
 use http::StatusCode;
+use support::log::Log;
 use tower_idempotency::{Attempt, StepError};
 
 use super::app::{Shop, send};
-use crate::support::log::Log;
 
 const FAILED: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use support::{
+    calls::{LONG, answer, claim, claimed, completed, id, until},
+    sql::Kind,
+};
 use tower_idempotency::{
     Settled,
     store::{Claimed, Fenced, Lease, Token},
 };
 
 use super::app::{Shop, Transaction};
-use crate::support::{
-    calls::{LONG, answer, claim, claimed, completed, id, until},
-    sql::Kind,
-};
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::ZERO };

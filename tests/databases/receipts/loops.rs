@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
+use support::calls::id;
 use tower_idempotency::{Attempt, MemoryStore, Once, OnceError, StepError};
 
 use super::app::Shop;
-use crate::support::calls::id;
 
 type Refunded = Arc<Mutex<Vec<u32>>>;
 type Stepped = Result<(), StepError<String>>;

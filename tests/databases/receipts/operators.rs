@@ -4,18 +4,18 @@ use std::{env, fs, process::Command};
 
 use http::Request;
 use serde_json::{Value, json};
+use support::{
+    calls::{answer, claimed, id},
+    example::Running,
+    root,
+    sockets::{Http, Version},
+};
 use tower_idempotency::{
     EncryptedStore, EncryptionKeys, IdempotencyKey, Scope, Settled, Store,
     store::{Fenced, RecordId},
 };
 
 use super::app::{Shop, charge, charge_and_fail, layer, send};
-use crate::support::{
-    calls::{answer, claimed, id},
-    example::Running,
-    root,
-    sockets::{Http, Version},
-};
 
 /// Returns all that the program prints.
 fn idempotency(shop: &Shop, arguments: &str) -> String {
@@ -82,7 +82,7 @@ async fn erasing_and_forgetting_remove_receipts_without_a_right_on_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receipt_alone_makes_a_record_half_done_and_shows_which_encryption_key_may_settle_it() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let file = folder.path().join("key");
     let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
     shop.pool.migrate_receipts().await.unwrap();
@@ -105,7 +105,7 @@ async fn a_receipt_alone_makes_a_record_half_done_and_shows_which_encryption_key
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_receipts_keep_their_names_and_can_be_read() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
     shop.pool.migrate_receipts().await.unwrap();
     let store = EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32]));

@@ -2,11 +2,11 @@
 
 use std::{future::pending, time::Duration};
 
+use support::{calls::until, log::Log, sql::Kind, sqlite::PATIENCE};
 use tokio::sync::oneshot;
 use tower_idempotency::{Attempt, KeyStatus, Once};
 
 use super::app::Shop;
-use crate::support::{calls::until, log::Log, sql::Kind, sqlite::PATIENCE};
 
 fn instance(shop: &Shop) -> Once {
     let once = Once::new(shop.store.clone()).store_timeout(PATIENCE).lease(Duration::from_secs(1));

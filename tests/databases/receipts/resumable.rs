@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join;
 use http::StatusCode;
+use support::{log::Log, sockets::Runs};
 use tokio::sync::Notify;
 use tower_idempotency::{
     Attempt, IdempotencyLayer, OnOutage, Receipt,
@@ -11,7 +12,6 @@ use tower_idempotency::{
 };
 
 use super::app::{Shop, layer, send};
-use crate::support::{log::Log, sockets::Runs};
 
 type Seat = Result<(), String>;
 

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, mysql::MySqlPoolOptions};
+use support::{
+    calls::{DAY, LONG, answer, claim, claimed, id, told},
+    sql::Kind,
+};
 use tower_idempotency::{
     IdempotencyKey, MySqlStore, Scope, Settled, Store,
     store::{Claimed, Fenced, Lease, RecordId, Token},
 };
 
 use super::app::{Shop, layer};
-use crate::support::{
-    calls::{DAY, LONG, answer, claim, claimed, id, told},
-    sql::Kind,
-};
 
 const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::ZERO };
 

@@ -3,6 +3,12 @@
 use std::{env, fs, process::Command, sync::Arc};
 
 use futures_util::future::{join_all, try_join_all};
+use support::{
+    calls::{id, told},
+    postgres::{PgBouncer, Server},
+    sql::{Kind, SqlPool},
+    sqlite::Folder,
+};
 use tower_idempotency::{
     CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, MySqlStore, OnOutage, Once, OnceError, PostgresStore,
     Receipt, StepError, Store,
@@ -12,12 +18,6 @@ use tower_idempotency::{
 use super::{
     app::{Shop, charge, charge_and_fail, layer},
     sessions::clerk,
-};
-use crate::support::{
-    calls::{id, told},
-    postgres::{PgBouncer, Server},
-    sql::{Kind, SqlPool},
-    sqlite::Folder,
 };
 
 /// Runs one transaction, and returns its result or the text of its error.

@@ -3,6 +3,10 @@
 use std::{pin::pin, time::Duration};
 
 use futures_util::future::join_all;
+use support::{
+    calls::{LONG, answer, claim, claimed, completed, id},
+    sql::Kind,
+};
 use tokio::time::timeout;
 use tower_idempotency::{
     CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, Store,
@@ -11,10 +15,6 @@ use tower_idempotency::{
 };
 
 use super::app::Shop;
-use crate::support::{
-    calls::{LONG, answer, claim, claimed, completed, id},
-    sql::Kind,
-};
 
 fn wrapped(shop: &Shop) -> impl Store {
     Faulty::new(CachedStore::new(EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [1; 32]))))
@@ -51,8 +51,8 @@ async fn replace_twice(store: &impl Store) -> u32 {
     let read = async || store.lookup(&id).await.unwrap().unwrap();
     let _ = store.renew(&id, old, LONG, Some(&answer("steps"))).await.unwrap();
     let (first, rival, nobody) = (claim().replacing(old), claim().replacing(old), claim());
-    assert_eq!(store.replace_token(&crate::support::calls::id("absent"), &first).await.unwrap(), Fenced::Lost);
-    assert_eq!(store.lookup(&crate::support::calls::id("absent")).await.unwrap(), None);
+    assert_eq!(store.replace_token(&support::calls::id("absent"), &first).await.unwrap(), Fenced::Lost);
+    assert_eq!(store.lookup(&support::calls::id("absent")).await.unwrap(), None);
     assert_eq!((replace(&nobody).await, replace(&first).await), (Fenced::Lost, Fenced::Applied));
     assert_eq!(replace(&rival).await, Fenced::Lost);
     assert_eq!(store.renew(&id, old, LONG, None).await.unwrap(), Fenced::Lost);

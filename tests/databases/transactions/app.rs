@@ -15,14 +15,13 @@ use axum::{
     routing::post,
 };
 use http_body_util::Full;
-use tokio::{sync::Semaphore, task::JoinHandle};
-use tower_idempotency::{Attempt, IdempotencyLayer, TransactionError};
-
-use crate::support::{
+use support::{
     calls::until,
     sockets::{self, Answer, Http, PATIENCE, Version, keyed},
     sql::{Home, Kind, SqlPool, SqlStore},
 };
+use tokio::{sync::Semaphore, task::JoinHandle};
+use tower_idempotency::{Attempt, IdempotencyLayer, TransactionError};
 
 pub(crate) type Layer = IdempotencyLayer<Arc<dyn SqlStore>>;
 pub(crate) type Handled = Result<(StatusCode, String), TransactionError>;

@@ -5,16 +5,16 @@ use axum::{
     http::{Extensions, StatusCode},
     routing::post,
 };
-use tower::BoxError;
-use tower_idempotency::{Attempt, Isolation, Once, PostgresStore, PostgresTransaction};
-
-use super::app::App;
-use crate::support::{
+use support::{
     log::Log,
     postgres,
     sockets::PATIENCE,
     sql::{Home, Kind},
 };
+use tower::BoxError;
+use tower_idempotency::{Attempt, Isolation, Once, PostgresStore, PostgresTransaction};
+
+use super::app::App;
 
 const BOOK: &str = "insert into charges (name) values ('k')";
 

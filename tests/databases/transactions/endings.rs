@@ -4,10 +4,7 @@ use axum::{Router, http::StatusCode, routing::post};
 use futures_util::FutureExt;
 use http::Extensions;
 use sqlx::{Connection, Executor, MySqlConnection, PgConnection, PgPool, Pool};
-use tower_idempotency::{Attempt, PostgresStore, PostgresTransaction, SqlTransaction, store::Committed};
-
-use super::app::App;
-use crate::support::{
+use support::{
     calls::{DAY, answer, claimed, id, kept},
     mysql,
     postgres::{self, PgBouncer},
@@ -15,6 +12,9 @@ use crate::support::{
     sql::{Home, Kind, SqlPool, Stored},
     sqlite::Folder,
 };
+use tower_idempotency::{Attempt, PostgresStore, PostgresTransaction, SqlTransaction, store::Committed};
+
+use super::app::App;
 
 const CHARGE: &str = "insert into charges values ('stray')";
 

@@ -7,18 +7,18 @@ use sqlx::{
     Connection, MySqlPool,
     mysql::{MySqlConnectOptions, MySqlPoolOptions},
 };
+use support::{
+    calls::{DAY, LONG, answer, claimed, id},
+    mysql::Server,
+    proxy::Proxy,
+    sql::SqlPool,
+};
 use tower_idempotency::{
     Isolation, MySqlStore, Store,
     store::{Committed, Fenced, Lease, TransactionalStore},
 };
 
 use super::app::{self, App};
-use crate::support::{
-    calls::{DAY, LONG, answer, claimed, id},
-    mysql::Server,
-    proxy::Proxy,
-    sql::SqlPool,
-};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {

@@ -8,16 +8,16 @@ use std::{
 use axum::{Router, http::StatusCode, routing::post};
 use futures_util::future::join_all;
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
-use tower_idempotency::{Isolation, PostgresStore, PostgresTransaction};
-
-use super::app::{self, App};
-use crate::support::{
+use support::{
     calls::until,
     postgres::{Database, PgBouncer, Server},
     proxy::Proxy,
     sockets::PATIENCE,
     sql::SqlPool,
 };
+use tower_idempotency::{Isolation, PostgresStore, PostgresTransaction};
+
+use super::app::{self, App};
 
 /// An application whose store is set up by the test.
 async fn start(database: &Database, set: impl FnOnce(PostgresStore) -> PostgresStore) -> Arc<App> {

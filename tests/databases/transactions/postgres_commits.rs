@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use http::Extensions;
 use sqlx::PgPool;
-use tower_idempotency::{
-    IdempotencyKey, PostgresStore, Scope, Store,
-    store::{Committed, Fenced, Lease, RecordId, State, StoreTransaction, Token, TransactionalStore},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, id, told, until},
     postgres::{Database, Server},
     proxy::Proxy,
     sql::SqlPool,
+};
+use tower_idempotency::{
+    IdempotencyKey, PostgresStore, Scope, Store,
+    store::{Committed, Fenced, Lease, RecordId, State, StoreTransaction, Token, TransactionalStore},
 };
 
 struct Shop {

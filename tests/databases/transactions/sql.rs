@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::join_all;
-
-use super::app::{App, each_key_is_charged_once};
-use crate::support::{
+use support::{
     calls::until,
     sql::{Home, Kind},
 };
+
+use super::app::{App, each_key_is_charged_once};
 
 /// As when they all wait for a locked table. If their leases were not renewed, other instances would run them too.
 #[tokio::test(flavor = "multi_thread")]

@@ -18,18 +18,18 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{future::join_all, stream};
+use support::{
+    calls::{DAY, answer, claimed, id, told, until},
+    sockets::PATIENCE,
+    sql::SqlPool,
+    sqlite::Folder,
+};
 use tower_idempotency::{
     Attempt, SqliteStore, SqliteTransaction, Store, StoredResponse, TransactionError,
     store::{Committed, StoreTransaction, Token, TransactionalStore},
 };
 
 use super::app::{App, Handled, Layer, Shop};
-use crate::support::{
-    calls::{DAY, answer, claimed, id, told, until},
-    sockets::PATIENCE,
-    sql::SqlPool,
-    sqlite::Folder,
-};
 
 async fn start(folder: &Folder, routes: Router<Arc<Shop>>) -> Arc<App> {
     let pool = Arc::new(folder.pool().await);

@@ -7,14 +7,14 @@ use axum::{
     http::{Extensions, StatusCode},
     routing::post,
 };
+use support::{
+    sockets::{PATIENCE, Runs},
+    sql::{Home, Kind},
+};
 use tower::BoxError;
 use tower_idempotency::{Attempt, Once, PostgresTransaction, Ran};
 
 use super::app::App;
-use crate::support::{
-    sockets::{PATIENCE, Runs},
-    sql::{Home, Kind},
-};
 
 const CHARGE: &str = "insert into charges (name) values ('k')";
 

@@ -8,18 +8,18 @@ use axum::{
     routing::post,
 };
 use sqlx::{Database, Pool};
-use tokio::time::sleep;
-use tower::BoxError;
-use tower_idempotency::{Once, Outcome, PostgresTransaction, SqlTransaction};
-
-use super::app::App;
-use crate::support::{
+use support::{
     log::Log,
     mysql, postgres,
     sockets::{PATIENCE, Runs},
     sql::{Home, Kind, Stored},
     sqlite::Folder,
 };
+use tokio::time::sleep;
+use tower::BoxError;
+use tower_idempotency::{Once, Outcome, PostgresTransaction, SqlTransaction};
+
+use super::app::App;
 
 const CHARGE: &str = "insert into charges (name) values ('k')";
 

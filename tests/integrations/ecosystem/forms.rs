@@ -16,14 +16,13 @@ use axum::{
     routing::{get, post},
 };
 use http::{Method, StatusCode};
-use tower_idempotency::{Attempt, IdempotencyLayer, KeySource, MemoryStore, Rejection};
-use tower_sessions::{Session, SessionManagerLayer};
-
-use crate::support::{
+use support::{
     charges::Charges,
     root,
     sockets::{Answer, Http, Runs, Server, serve},
 };
+use tower_idempotency::{Attempt, IdempotencyLayer, KeySource, MemoryStore, Rejection};
+use tower_sessions::{Session, SessionManagerLayer};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 const ANNA: &str = "theme=dark; __Host-visitor=anna";

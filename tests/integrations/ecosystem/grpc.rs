@@ -7,6 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 use axum::{Router, extract, routing::post};
 use futures_util::{StreamExt, stream};
 use http::uri::PathAndQuery;
+use support::{charges::Charges, sockets::PATIENCE};
 use tokio::net::TcpListener;
 use tonic::{
     Code, Request, Response, Status, Streaming, client, server,
@@ -16,8 +17,6 @@ use tonic::{
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 use tower_idempotency::{IdempotencyLayer, MemoryStore};
-
-use crate::support::{charges::Charges, sockets::PATIENCE};
 
 const CHARGE: &str = "/payments.v1.Payments/Charge";
 const WATCH: &str = "/payments.v1.Payments/Watch";

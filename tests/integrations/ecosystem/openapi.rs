@@ -14,6 +14,12 @@ use roas::{
     validation::{Options, Validate},
 };
 use serde_json::Value;
+use support::{
+    charges::Charges,
+    failing_store::FailingStore,
+    sockets::{Answer, Http, Server, VERSIONS, keyed, serve},
+    sqlite::{Folder, run},
+};
 use tower_http::limit::RequestBodyLimitLayer;
 use tower_idempotency::{
     EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Profile, SqliteTransaction,
@@ -22,15 +28,7 @@ use tower_idempotency::{
 };
 use utoipa::{Modify, OpenApi};
 
-use crate::{
-    ecosystem::other_layers::send_chunked,
-    support::{
-        charges::Charges,
-        failing_store::FailingStore,
-        sockets::{Answer, Http, Server, VERSIONS, keyed, serve},
-        sqlite::{Folder, run},
-    },
-};
+use crate::ecosystem::other_layers::send_chunked;
 
 #[derive(OpenApi)]
 #[openapi(paths(charge, list))]

@@ -17,6 +17,10 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use support::{
+    charges::{Charges, Visits},
+    sockets::{Answer, Http, PATIENCE, Runs, Server, VERSIONS, eventually, keyed, serve},
+};
 use tokio::{net::TcpStream, sync::Mutex};
 use tower::{ServiceBuilder, ServiceExt, service_fn, timeout::TimeoutLayer as ErrorTimeoutLayer};
 use tower_http::{
@@ -24,11 +28,6 @@ use tower_http::{
     trace::TraceLayer,
 };
 use tower_idempotency::{Attempt, Body, IdempotencyLayer, MemoryStore, RunToEndLayer};
-
-use crate::support::{
-    charges::{Charges, Visits},
-    sockets::{Answer, Http, PATIENCE, Runs, Server, VERSIONS, eventually, keyed, serve},
-};
 
 /// How long a request waits for a charge that is held.
 const SHORT: Duration = Duration::from_millis(300);

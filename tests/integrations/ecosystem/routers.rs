@@ -10,13 +10,12 @@ use axum::{
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
-use tower_idempotency::{
-    Attempt, Checked, IdempotencyLayer, MemoryStore, Outcome, SqliteStore, SqliteTransaction, TransactionError,
-};
-
-use crate::support::{
+use support::{
     sockets::{Answer, Http, Runs, Server, VERSIONS, keyed, serve},
     sqlite::{Folder, run},
+};
+use tower_idempotency::{
+    Attempt, Checked, IdempotencyLayer, MemoryStore, Outcome, SqliteStore, SqliteTransaction, TransactionError,
 };
 
 type Charge = BTreeMap<String, u64>;

@@ -8,9 +8,9 @@ use proptest::{
     sample::select,
     test_runner::{Config, RngSeed},
 };
+use support::{root, rounds};
 
 use super::{connection, fingerprints, key_header, semantic, stored_json, stored_response};
-use crate::support::{root, rounds};
 
 fn config() -> Config {
     Config { cases: rounds(2000) as u32, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..Config::default() }

@@ -4,12 +4,10 @@ use std::{io::Write, process::Stdio, sync::Arc, time::Duration};
 
 use http::StatusCode;
 use serde_json::{Value, json};
+use support::{mysql, postgres, redis_server, sqlite};
 use tower_idempotency::{MySqlStore, PostgresStore, RedisStore, SqliteStore, Store, StoredResponse, store::Fenced};
 
-use crate::{
-    cli::program::{Program, SCOPE, Service, claimed, id},
-    support::{mysql, postgres, redis_server, sqlite},
-};
+use crate::cli::program::{Program, SCOPE, Service, claimed, id};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -2,15 +2,13 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
+use support::{redis_server, sqlite};
 use tower_idempotency::{EncryptedStore, EncryptionKeys, Once, RedisStore, Store};
 
-use crate::{
-    cli::{
-        commands::on_sqlite,
-        findings::charge,
-        program::{Program, claimed, id},
-    },
-    support::{redis_server, sqlite},
+use crate::cli::{
+    commands::on_sqlite,
+    findings::charge,
+    program::{Program, claimed, id},
 };
 
 #[tokio::test(flavor = "multi_thread")]

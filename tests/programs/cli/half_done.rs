@@ -156,7 +156,7 @@ async fn encrypted_work_goes_on_only_with_the_key_of_the_service() {
 async fn the_steps_of_a_running_key_are_not_changed() {
     let (program, store, _folder) = on_sqlite().await;
     claimed(&store, &id(SCOPE, "payout"), Duration::from_secs(3600)).await;
-    crate::support::prelude::take_over_id(&store, &id(SCOPE, "payout")).await;
+    support::prelude::take_over_id(&store, &id(SCOPE, "payout")).await;
     let listed = program.run(&["list", "--half-done"]);
     assert!(listed.out.is_empty() && listed.error.contains("1 interrupted keys are being retried"), "{listed:?}");
     program.refuses(&on_step("settle-step", "pay out", &["--result", "7"]), 3, "still running");

@@ -17,15 +17,13 @@ use axum::{
 };
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
+use support::{calls::until, postgres, redis_server, sqlite::Folder};
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, OnAbandoned, PostgresStore, RedisStore, StepError, Store};
 
-use crate::{
-    cli::program::id,
-    support::{calls::until, postgres, redis_server, sqlite::Folder},
-};
+use crate::cli::program::id;
 
-const RUNBOOK: &str = include_str!("../../docs/operating.md");
+const RUNBOOK: &str = include_str!("../../../docs/operating.md");
 const ORDERS: usize = 2000;
 
 /// The second call of these orders loses its reply too.

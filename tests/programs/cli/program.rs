@@ -8,14 +8,13 @@ use std::{
 
 use axum::{Router, http::StatusCode, response::IntoResponse, routing::post};
 use serde_json::Value;
+use support::{
+    calls::claim,
+    sockets::{Answer, Http, Runs, Server, VERSIONS, serve},
+};
 use tower_idempotency::{
     Attempt, IdempotencyKey, IdempotencyLayer, OnAbandoned, Outcome, Scope, Store,
     store::{Claimed, RecordId, Token},
-};
-
-use crate::support::{
-    calls::claim,
-    sockets::{Answer, Http, Runs, Server, VERSIONS, serve},
 };
 
 pub(crate) const SCOPE: &str = "tenant 42";

@@ -8,18 +8,16 @@ use std::{
 use axum::{Router, http::StatusCode, routing::post};
 use futures_util::future::join_all;
 use sqlx::{SqliteConnection, SqlitePool, query, query_scalar};
+use support::{
+    calls::until,
+    sockets::{Http, Version, serve},
+    sqlite::{Folder, patient, run},
+};
 use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, OnAbandoned, Once, Settled, StepError};
 
-use crate::{
-    cli::program::{Program, id},
-    support::{
-        calls::until,
-        sockets::{Http, Version, serve},
-        sqlite::{Folder, patient, run},
-    },
-};
+use crate::cli::program::{Program, id};
 
-const RUNBOOK: &str = include_str!("../../docs/operating.md");
+const RUNBOOK: &str = include_str!("../../../docs/operating.md");
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Trouble {

@@ -9,20 +9,18 @@ use std::{
 };
 
 use nix::pty::openpty;
+use support::{
+    calls::{self, DAY},
+    postgres, redis_server,
+};
 use tower_idempotency::{
     EncryptedStore, EncryptionKeys, IdempotencyLayer, OnAbandoned, Once, Ran, Store,
     store::{Filter, Inspect},
 };
 
-use crate::{
-    cli::{
-        commands::on_sqlite,
-        program::{Program, SCOPE, Service, claimed, id},
-    },
-    support::{
-        calls::{self, DAY},
-        postgres, redis_server,
-    },
+use crate::cli::{
+    commands::on_sqlite,
+    program::{Program, SCOPE, Service, claimed, id},
 };
 
 #[tokio::test(flavor = "multi_thread")]

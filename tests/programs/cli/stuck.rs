@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use support::calls::until;
 use tower_idempotency::{OnAbandoned, Once};
 
-use crate::{cli::commands::on_sqlite, support::calls::until};
+use crate::cli::commands::on_sqlite;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_marks_a_stuck_key_until_an_operator_acts() {

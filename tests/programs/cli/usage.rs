@@ -18,17 +18,15 @@ use nix::{
     unistd::Pid,
 };
 use sqlx::SqlitePool;
+use support::{calls::claim, mysql, postgres, redis_server, root, sqlite};
 use tower_idempotency::{
     EncryptedStore, EncryptionKeys, Store, StoredResponse,
     store::{Claimed, Filter, Inspect},
 };
 
-use crate::{
-    cli::{
-        commands::on_sqlite,
-        program::{Program, SCOPE, Service, claimed, id},
-    },
-    support::{calls::claim, mysql, postgres, redis_server, root, sqlite},
+use crate::cli::{
+    commands::on_sqlite,
+    program::{Program, SCOPE, Service, claimed, id},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);

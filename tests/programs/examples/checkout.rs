@@ -17,17 +17,15 @@ use hmac::{Hmac, KeyInit, Mac};
 use reqwest::Client;
 use serde_json::{Value, json};
 use sha2::Sha256;
-
-use crate::{
-    cli::program::Program,
-    support::{
-        calls::until,
-        example::Running,
-        postgres::{Database, Server},
-        proxy::Proxy,
-        sql::SqlPool,
-    },
+use support::{
+    calls::until,
+    example::Running,
+    postgres::{Database, Server},
+    proxy::Proxy,
+    sql::SqlPool,
 };
+
+use crate::cli::program::Program;
 
 /// Each row is a difference between the gateway's ledger and the shop's tables.
 const DIFFERENCES: &str = "

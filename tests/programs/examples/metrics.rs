@@ -8,8 +8,7 @@ use std::{
 
 use reqwest::{Client, StatusCode};
 use serde_json::Value;
-
-use crate::support::{calls::until, example::Running, root};
+use support::{calls::until, example::Running, root};
 
 /// The example at work on a port of its own.
 struct Shop {

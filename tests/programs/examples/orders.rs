@@ -1,9 +1,9 @@
 //! Orders in the payments example, which are booked or refunded after a crash without a retry.
 
 use serde_json::{Value, json};
+use support::{servers::wait_until, sqlite::Folder};
 
 use super::program::{Answer, Example, JSON};
-use crate::support::{servers::wait_until, sqlite::Folder};
 
 const CRASH: &str = "demo-crash: yes\r\n";
 

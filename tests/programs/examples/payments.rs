@@ -3,9 +3,9 @@
 use std::{net::TcpStream, process::Command, time::Instant};
 
 use serde_json::{Value, json};
+use support::{calls::until, sql::SqlPool};
 
 use super::program::{Example, JSON, PATIENCE, charge, does_not_start, read, run};
-use crate::support::{calls::until, sql::SqlPool};
 
 #[test]
 fn a_charge_is_made_once_and_its_response_is_repeated_to_the_byte() {
@@ -75,8 +75,8 @@ fn an_invalid_value_is_a_usage_error() {
 
 #[tokio::test]
 async fn a_url_may_use_the_other_name_of_its_database() {
-    let postgres = crate::support::postgres::Server::shared().database().await;
-    let mysql = crate::support::mysql::Server::shared().database().await;
+    let postgres = support::postgres::Server::shared().database().await;
+    let mysql = support::mysql::Server::shared().database().await;
     for url in [postgres.url().replace("postgres:", "PostgreSQL:"), mysql.url().replace("mysql:", "mariadb:")] {
         assert!(Example::start(&["--store", &url]).charge(Some("a"), 1).is_first());
     }
@@ -84,10 +84,10 @@ async fn a_url_may_use_the_other_name_of_its_database() {
 
 #[test]
 fn a_sqlite_url_with_two_slashes_names_a_file_in_the_working_directory() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let mut command = Command::new(env!("CARGO_BIN_EXE_payments"));
     command.args(["--listen=127.0.0.1:0", "--store=sqlite://shop.db"]).current_dir(folder.path());
-    assert!(crate::support::example::Running::start(&mut command).next_line().is_some());
+    assert!(support::example::Running::start(&mut command).next_line().is_some());
     assert!(folder.file().exists());
 }
 
@@ -175,7 +175,7 @@ fn what_cannot_be_started_is_an_error_without_a_password() {
 
 #[test]
 fn a_ledger_of_its_own_keeps_the_charges_when_the_keys_are_gone() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let ledger = format!("sqlite:{}", folder.file().display());
     let first = Example::start(&["--ledger", &ledger]).charge(Some("a"), 1999).json();
     assert_eq!(Example::start(&["--ledger", &ledger]).ledger(), [first]);
@@ -183,14 +183,14 @@ fn a_ledger_of_its_own_keeps_the_charges_when_the_keys_are_gone() {
 
 #[test]
 fn on_sqlite_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let url = format!("sqlite:{}", folder.file().display());
     survives_and_is_shared(&url, true);
 }
 
 #[test]
 fn on_mysql_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
-    let server = crate::support::mysql::Server::shared();
+    let server = support::mysql::Server::shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let database = runtime.block_on(server.database());
     survives_and_is_shared(database.url(), true);
@@ -198,7 +198,7 @@ fn on_mysql_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
 
 #[test]
 fn on_postgres_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes() {
-    let server = crate::support::postgres::Server::shared();
+    let server = support::postgres::Server::shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let database = runtime.block_on(server.database());
     survives_and_is_shared(database.url(), true);
@@ -207,7 +207,7 @@ fn on_postgres_keys_and_charges_survive_a_kill_and_are_shared_by_two_processes()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_has_some() {
-    let server = crate::support::postgres::Server::shared();
+    let server = support::postgres::Server::shared();
     let database = server.database().await;
     let example = Example::start(&["--store", database.url(), "--lease-ms", "500", "--pool", "4"]);
     let pool = database.pool(2).await;
@@ -239,13 +239,13 @@ async fn a_pool_without_connections_refuses_with_503_and_serves_again_when_it_ha
 
 #[test]
 fn on_redis_keys_survive_a_kill_and_are_shared_by_two_processes() {
-    let server = crate::support::redis_server::Server::start(&["--requirepass", "sesame"]);
+    let server = support::redis_server::Server::start(&["--requirepass", "sesame"]);
     survives_and_is_shared(&server.url(), false);
 }
 
 #[test]
 fn on_a_redis_cluster_keys_survive_a_kill_and_are_shared_by_two_processes() {
-    let cluster = crate::support::redis_server::Cluster::start(false);
+    let cluster = support::redis_server::Cluster::start(false);
     let nodes: Vec<_> = cluster.primaries.iter().map(|node| format!("127.0.0.1:{}", node.port)).collect();
     let url = format!("redis+cluster://{}", nodes.join(","));
     survives_and_is_shared(&url, false);
@@ -283,7 +283,7 @@ fn survives_and_is_shared(url: &str, keeps_charges: bool) {
 #[cfg(unix)]
 #[test]
 fn the_printed_lines_work_when_pasted() {
-    crate::support::servers::installed(crate::support::servers::in_path("curl"), "curl", "curl");
+    support::servers::installed(support::servers::in_path("curl"), "curl", "curl");
     let example = Example::start(&[]);
     let run = |line: &String| {
         let output = Command::new("sh").arg("-c").arg(line).output().unwrap();
@@ -317,7 +317,7 @@ fn a_signal_lets_a_slow_charge_end() {
 #[cfg(unix)]
 #[test]
 fn a_signal_lets_a_charge_end_whose_client_went_away() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let arguments = ["--ledger", &format!("sqlite:{}", folder.file().display()), "--delay-ms", "1500"];
     let mut example = Example::start(&arguments);
     drop(example.start_charge());

@@ -3,8 +3,7 @@
 use std::{process::Command, sync::Arc};
 
 use reqwest::Client;
-
-use crate::support::{
+use support::{
     calls::until,
     example::Running,
     postgres::{Database, Server},

@@ -9,8 +9,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-
-use crate::support::example::Running;
+use support::example::Running;
 
 /// The header line of a charge.
 pub(super) const JSON: &str = "content-type: application/json\r\n";

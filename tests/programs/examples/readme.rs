@@ -7,13 +7,13 @@ use std::sync::{
 
 use axum::{Extension, Router, body::Body, http::Request, routing::post};
 use futures_util::future::join_all;
+use support::{calls::until, postgres, sql::SqlPool};
 use tokio::sync::Semaphore;
 use tower::ServiceExt;
 
 use self::printed::{UserId, layer};
-use crate::support::{calls::until, postgres, sql::SqlPool};
 
-/// `tests/docs/readme.rs` compares this with the README.
+/// `tests/behaviour/docs/readme.rs` compares this with the README.
 #[rustfmt::skip]
 #[allow(unreachable_pub, reason = "it has the text of the README")]
 mod printed {

@@ -3,8 +3,7 @@
 use std::process::Command;
 
 use reqwest::Client;
-
-use crate::support::example::Running;
+use support::example::Running;
 
 #[tokio::test]
 async fn the_examples_for_axum_and_hyper_keep_users_apart_and_refuse_strangers() {

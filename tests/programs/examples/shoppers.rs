@@ -14,9 +14,9 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use reqwest::RequestBuilder;
 use serde_json::Value;
+use support::{calls::until, rounds, sql::SqlPool};
 
 use self::shopper::{Shopper, send};
-use crate::support::{calls::until, rounds, sql::SqlPool};
 
 const FEWEST_DAYS: usize = 3;
 const MOST_DAYS: usize = 30;

@@ -4,8 +4,7 @@ use std::{process::Command, sync::Arc};
 
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
-
-use crate::support::{
+use support::{
     calls::until,
     example::Running,
     postgres::{Database, Server},
@@ -31,7 +30,7 @@ impl Tickets {
     pub(super) async fn new() -> Self {
         let database = Server::shared().database().await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(3).await);
-        pool.run(include_str!("../../examples/tickets/schema.sql")).await;
+        pool.run(include_str!("../../../examples/tickets/schema.sql")).await;
         let running = start(&database);
         Self { url: running.url(), running, http: Client::new(), pool, database }
     }
@@ -122,7 +121,7 @@ async fn send(request: RequestBuilder) -> reqwest::Result<Reply> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_request_without_a_round_pays_with_the_key_of_round_0() {
-    assert!(include_str!("../../examples/tickets/main.rs").contains(&format!("/v1/tickets --json '{CLICK}'")));
+    assert!(include_str!("../../../examples/tickets/main.rs").contains(&format!("/v1/tickets --json '{CLICK}'")));
     let shop = Tickets::new().await;
     let first = shop.click("anna", CLICK).await;
     assert_eq!(shop.click_with(0, "good").await, (201, true, first.2.clone()));

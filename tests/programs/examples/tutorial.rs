@@ -9,7 +9,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use crate::support::{example::Running, postgres::Server, root, sql::SqlPool, sqlite::Folder};
+use support::{example::Running, postgres::Server, root, sql::SqlPool, sqlite::Folder};
 
 const ADDRESS: &str = "127.0.0.1:3000";
 const SOURCE: &str = "--path ../tower-idempotency";

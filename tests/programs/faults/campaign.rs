@@ -11,21 +11,19 @@ use std::{
 };
 
 use fastrand::Rng;
+use support::servers::installed;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     task::{JoinHandle, JoinSet},
     time::{Instant, sleep, timeout},
 };
 
-use crate::{
-    faults::{
-        clients::{Client, Crowd, Manners},
-        deployment::{Deployment, Mode},
-        fault::Fault,
-        instance::{Instance, Shared, clock_off_by, faketime, with},
-        report::{Outcome, breaches, charges},
-    },
-    support::servers::installed,
+use crate::faults::{
+    clients::{Client, Crowd, Manners},
+    deployment::{Deployment, Mode},
+    fault::Fault,
+    instance::{Instance, Shared, clock_off_by, faketime, with},
+    report::{Outcome, breaches, charges},
 };
 
 /// Processes of the example on one store.

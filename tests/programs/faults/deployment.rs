@@ -6,9 +6,7 @@ use std::{
 };
 
 use sqlx::{MySql, Postgres};
-use tokio::sync::Mutex;
-
-use crate::support::{
+use support::{
     calls::until,
     databases::Hosted,
     mysql, postgres,
@@ -17,6 +15,7 @@ use crate::support::{
     replicas::{Replica, Replication},
     sqlite::Folder,
 };
+use tokio::sync::Mutex;
 
 /// Whether a charge and the answer of its key commit together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,18 +6,16 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use support::{
+    calls::until,
+    replicas::Replication::{self, Asynchronous, Synchronous},
+};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    faults::{
-        campaign::{Campaign, duration, is_long, seed},
-        clients::Manners,
-        deployment::{Deployment, Mode},
-    },
-    support::{
-        calls::until,
-        replicas::Replication::{self, Asynchronous, Synchronous},
-    },
+use crate::faults::{
+    campaign::{Campaign, duration, is_long, seed},
+    clients::Manners,
+    deployment::{Deployment, Mode},
 };
 
 mod mariadb {

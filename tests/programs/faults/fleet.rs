@@ -6,17 +6,15 @@ use std::{
 };
 
 use fastrand::Rng;
+use support::{calls::until, servers::PATIENCE};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    faults::{
-        campaign::{INSTANCES, is_long},
-        deployment::Deployment,
-        fault::Fault,
-        gateway::{GATEWAY, Gateway},
-        instance::{Address, Instance, Shared, with},
-    },
-    support::{calls::until, servers::PATIENCE},
+use crate::faults::{
+    campaign::{INSTANCES, is_long},
+    deployment::Deployment,
+    fault::Fault,
+    gateway::{GATEWAY, Gateway},
+    instance::{Address, Instance, Shared, with},
 };
 
 /// The variable with the arguments of the payments example for the store, one on each line.

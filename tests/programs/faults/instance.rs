@@ -12,9 +12,8 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use support::example;
 use tokio::task::spawn_blocking;
-
-use crate::support::example;
 
 /// How long a start may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);

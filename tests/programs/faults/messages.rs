@@ -19,16 +19,15 @@ use ::redis::{
 use fastrand::Rng;
 use futures_util::future::join_all;
 use sqlx::PgPool;
-use tower_idempotency::{
-    Attempt, IdempotencyLayer, Once, OnceError, PostgresStore, PostgresTransaction, RedisStore, StepError,
-};
-use uuid::Uuid;
-
-use crate::support::{
+use support::{
     postgres,
     redis_server::{Server, connect_patiently},
     servers::PATIENCE,
 };
+use tower_idempotency::{
+    Attempt, IdempotencyLayer, Once, OnceError, PostgresStore, PostgresTransaction, RedisStore, StepError,
+};
+use uuid::Uuid;
 
 const STREAM: &str = "orders";
 const GROUP: &str = "booking";

@@ -14,17 +14,15 @@ use std::{
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use support::calls::until;
 use tokio::time::sleep;
 
 use self::shop::Route;
-use crate::{
-    faults::{
-        campaign::{INSTANCES, duration, is_long, seed, take_turn},
-        deployment::{Deployment, Mode},
-        fleet::Fleet,
-        gateway::{self, Point},
-    },
-    support::calls::until,
+use crate::faults::{
+    campaign::{INSTANCES, duration, is_long, seed, take_turn},
+    deployment::{Deployment, Mode},
+    fleet::Fleet,
+    gateway::{self, Point},
 };
 
 /// Clients that pay all the time, beside those whose instance is killed on purpose.

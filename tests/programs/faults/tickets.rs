@@ -35,7 +35,7 @@ macro_rules! campaigns {
     ($database:ident, $alone:ident, $replicated:ident) => {
         mod $database {
             use super::*;
-            use crate::support::replicas::Replication::Synchronous;
+            use support::replicas::Replication::Synchronous;
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn the_ticket_shop_balances_its_books_under_kill_9() {

@@ -2,14 +2,12 @@
 
 use async_trait::async_trait;
 use sqlx::{AssertSqlSafe, MySql, Pool, Postgres, Row, Sqlite, mysql::MySqlDatabaseError};
+use support::sql::{Kind, Stored};
 use tower_idempotency::{Attempt, MySqlStore, PostgresStore, StepError, store::ReceiptStatement};
 
-use crate::{
-    simulation::world::{
-        SoldOut,
-        Trouble::{self, *},
-    },
-    support::sql::{Kind, Stored},
+use crate::world::{
+    SoldOut,
+    Trouble::{self, *},
 };
 
 #[async_trait]
@@ -57,7 +55,7 @@ macro_rules! dialect {
 
 dialect!(MySql, MySqlStore::new);
 dialect!(Postgres, PostgresStore::new);
-dialect!(Sqlite, crate::support::sqlite::patient);
+dialect!(Sqlite, support::sqlite::patient);
 
 /// Returns the tables of the application. A row of `writes` has no unique name, so a second write shows.
 pub(super) fn tables(kind: Kind) -> String {

@@ -6,6 +6,11 @@
 use std::{mem, ops::Range, pin::pin, sync::Arc, time::Duration};
 
 use sqlx::Pool;
+use support::{
+    is_thorough, mysql, postgres,
+    sql::Kind,
+    sqlite::{Folder, PATIENCE},
+};
 use tokio::time::{advance, pause, resume, sleep, timeout};
 use tower_idempotency::{KeyStatus, store::TransactionalStore};
 
@@ -14,22 +19,15 @@ use super::{
     world::{Database, FAILED_SAVEPOINT},
 };
 use crate::{
-    simulation::{
-        books::HOUR,
-        client::{Answer, Instance},
-        ledger::Ledger,
-        program::Shape,
-        recovery::Recovery,
-        report::{Report, seeds},
-        setup::Setup,
-        warnings,
-        world::World,
-    },
-    support::{
-        is_thorough, mysql, postgres,
-        sql::Kind,
-        sqlite::{Folder, PATIENCE},
-    },
+    books::HOUR,
+    client::{Answer, Instance},
+    ledger::Ledger,
+    program::Shape,
+    recovery::Recovery,
+    report::{Report, seeds},
+    setup::Setup,
+    warnings,
+    world::World,
 };
 
 /// How often a key is delivered while there are troubles, unless it gets a final response sooner.

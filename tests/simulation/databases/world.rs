@@ -9,18 +9,16 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::join;
 use sqlx::{Connection, Pool};
+use support::{sql::Kind, sqlite::PATIENCE};
 use tokio::{sync::Mutex as AsyncMutex, task::JoinHandle, time::sleep};
 use tower_idempotency::{Attempt, SqlTransaction, StepError, store::TransactionalStore};
 
 use super::dialect::{Closure, Dialect, hang_up, is_error_of, receipt_troubles, run_troubles};
 use crate::{
-    simulation::{
-        handler::Failure,
-        ledger::{Fate, Ledger, Row},
-        program::Line,
-        world::{Booked, SoldOut, Statement, Trouble, World, book_with_receipt},
-    },
-    support::{sql::Kind, sqlite::PATIENCE},
+    handler::Failure,
+    ledger::{Fate, Ledger, Row},
+    program::Line,
+    world::{Booked, SoldOut, Statement, Trouble, World, book_with_receipt},
 };
 
 const LOCK_FIRST: &str = "update locks set changes = changes + 1 where id = 1";

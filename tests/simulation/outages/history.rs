@@ -22,7 +22,7 @@ use super::{
     order::{KEY, Paid, Process, SCOPE},
     plan::{Mode, Plan, Policy},
 };
-use crate::simulation::{
+use crate::{
     books::{HOUR, MEMORY, booking},
     histories::on_paused_time,
     ledger::Ledger,

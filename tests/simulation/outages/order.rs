@@ -18,7 +18,7 @@ use super::{
     gateway::{Error, Gateway, Health, Request},
     plan::{Mode, Plan, Policy, Shape},
 };
-use crate::simulation::{
+use crate::{
     books::booking,
     network::Link,
     world::{SoldOut, World},

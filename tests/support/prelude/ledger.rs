@@ -17,8 +17,8 @@ use super::*;
 
 /// Records and entries, and the faults that are planned for the next calls of a transaction. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Ledger {
-    pub(crate) records: Arc<Faulty<MemoryStore>>,
+pub struct Ledger {
+    pub records: Arc<Faulty<MemoryStore>>,
     entries: Arc<Mutex<Vec<String>>>,
     events: Arc<Mutex<Vec<&'static str>>>,
     faults: Arc<Mutex<VecDeque<Trouble>>>,
@@ -26,7 +26,7 @@ pub(crate) struct Ledger {
 
 /// What goes wrong with a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub enum Trouble {
     Prepare,
     FailBefore,
     FailAfter,
@@ -40,7 +40,7 @@ pub(crate) enum Trouble {
 }
 
 impl Ledger {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             records: Arc::new(Faulty::new(MemoryStore::new())),
             entries: Arc::default(),
@@ -50,17 +50,17 @@ impl Ledger {
     }
 
     /// Plans what goes wrong next.
-    pub(crate) fn plan(&self, trouble: Trouble) {
+    pub fn plan(&self, trouble: Trouble) {
         self.faults.lock().unwrap().push_back(trouble);
     }
 
     /// What stands.
-    pub(crate) fn entries(&self) -> Vec<String> {
+    pub fn entries(&self) -> Vec<String> {
         self.entries.lock().unwrap().clone()
     }
 
     /// How transactions and claims ended, since it was asked last.
-    pub(crate) fn events(&self) -> Vec<&'static str> {
+    pub fn events(&self) -> Vec<&'static str> {
         std::mem::take(&mut self.events.lock().unwrap())
     }
 
@@ -79,7 +79,7 @@ impl Ledger {
 
 /// What a handler writes its entries with.
 #[derive(Debug, Clone)]
-pub(crate) struct Pen(Arc<Mutex<Page>>);
+pub struct Pen(Arc<Mutex<Page>>);
 
 #[derive(Debug, Default)]
 struct Page {
@@ -89,11 +89,11 @@ struct Page {
 
 impl Pen {
     /// The transaction of a request.
-    pub(crate) fn of(extensions: &Extensions) -> Result<Self, NoTransaction> {
+    pub fn of(extensions: &Extensions) -> Result<Self, NoTransaction> {
         extensions.get::<Attempt>().unwrap().transaction()
     }
 
-    pub(crate) fn write(&self, entry: impl Into<String>) {
+    pub fn write(&self, entry: impl Into<String>) {
         let mut page = self.page();
         assert!(!page.is_over, "the transaction is over");
         page.entries.push(entry.into());

@@ -17,18 +17,18 @@ use super::*;
 
 /// A memory store that a test watches.
 #[derive(Debug, Default)]
-pub(crate) struct Watched {
-    pub(crate) inner: Arc<MemoryStore>,
+pub struct Watched {
+    pub inner: Arc<MemoryStore>,
     watches: [Watch; 6],
     renewed: Mutex<Vec<RecordId>>,
     /// No record can be read.
-    pub(crate) is_damaged: AtomicBool,
+    pub is_damaged: AtomicBool,
     /// The next claim hangs, and is carried out after seventeen seconds.
-    pub(crate) claims_late: AtomicBool,
+    pub claims_late: AtomicBool,
     /// Each claim is sent twice, and the second answer counts.
-    pub(crate) claims_twice: AtomicBool,
+    pub claims_twice: AtomicBool,
     /// Renewals hang of keys that begin with `part-`.
-    pub(crate) hangs_in_part: AtomicBool,
+    pub hangs_in_part: AtomicBool,
     /// Longer responses are rejected.
     longest: Option<usize>,
 }
@@ -43,7 +43,7 @@ struct Watch {
 
 /// Where calls wait until the gate is open again, or panic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Gate {
+pub enum Gate {
     #[default]
     Open,
     BeforeEffect,
@@ -53,44 +53,44 @@ pub(crate) enum Gate {
 }
 
 impl Watched {
-    pub(crate) fn new() -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
     /// Rejects responses of more bytes.
-    pub(crate) fn up_to(longest: usize) -> Self {
+    pub fn up_to(longest: usize) -> Self {
         Self { longest: Some(longest), ..Self::default() }
     }
 
     /// Holds up all calls of a kind, or lets them go.
-    pub(crate) fn set(&self, call: Operation, gate: Gate) {
+    pub fn set(&self, call: Operation, gate: Gate) {
         self.watches[call as usize].all.send_replace(gate);
     }
 
     /// Holds up the next call of a kind alone, until the result opens its gate or is dropped.
-    pub(crate) fn hold_next(&self, call: Operation, gate: Gate) -> watch::Sender<Gate> {
+    pub fn hold_next(&self, call: Operation, gate: Gate) -> watch::Sender<Gate> {
         let (sender, receiver) = watch::channel(gate);
         self.watches[call as usize].next.lock().unwrap().push_back(receiver);
         sender
     }
 
     /// Makes so many calls panic.
-    pub(crate) fn panic_next(&self, call: Operation, gate: Gate, calls: usize) {
+    pub fn panic_next(&self, call: Operation, gate: Gate, calls: usize) {
         (0..calls).for_each(|_| drop(self.hold_next(call, gate)));
     }
 
     /// Tells whether everything that was planned for single calls has happened.
-    pub(crate) fn is_through(&self) -> bool {
+    pub fn is_through(&self) -> bool {
         self.watches.iter().all(|watch| watch.next.lock().unwrap().is_empty())
     }
 
     /// How many calls of a kind have begun.
-    pub(crate) fn calls(&self, call: Operation) -> usize {
+    pub fn calls(&self, call: Operation) -> usize {
         self.watches[call as usize].calls.load(Ordering::SeqCst)
     }
 
     /// Tells whether no call of a kind is under way.
-    pub(crate) fn idle(&self, call: Operation) -> bool {
+    pub fn idle(&self, call: Operation) -> bool {
         self.done(call) == self.calls(call)
     }
 
@@ -99,17 +99,17 @@ impl Watched {
     }
 
     /// Waits until so many calls of a kind have begun.
-    pub(crate) async fn reach(&self, call: Operation, calls: usize) {
+    pub async fn reach(&self, call: Operation, calls: usize) {
         eventually(|| self.calls(call) >= calls).await;
     }
 
     /// Waits until so many calls of a kind have had their effect.
-    pub(crate) async fn reach_end(&self, call: Operation, calls: usize) {
+    pub async fn reach_end(&self, call: Operation, calls: usize) {
         eventually(|| self.done(call) >= calls).await;
     }
 
     /// How many renewals of a record have had their effect.
-    pub(crate) fn renewals(&self, id: &RecordId) -> usize {
+    pub fn renewals(&self, id: &RecordId) -> usize {
         self.renewed.lock().unwrap().iter().filter(|renewed| *renewed == id).count()
     }
 

@@ -121,7 +121,7 @@ fn public_vectors_have_their_canonical_form() {
     assert!(checked >= 6, "only {checked} documents were checked");
 }
 
-// That all spellings of a document agree, and no two documents, is a property in `tests/properties`.
+// That all spellings of a document agree, and no two documents, is a property in `tests/integrations/properties`.
 #[test]
 fn every_finite_double_in_any_notation_agrees_with_itself() {
     let canonical = |text: &str| canonical(text.as_bytes());

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::{sync::watch, time::timeout};
-use tower_idempotency::{ManagedRedis, RedisStore, Store, store::Fenced};
-
-use crate::support::{
+use support::{
     calls::{LONG, answer, claim, claimed, completed, id, kept, told, until},
     concurrency,
     proxy::Proxy,
     redis_server::{Cluster, Server},
 };
+use tokio::{sync::watch, time::timeout};
+use tower_idempotency::{ManagedRedis, RedisStore, Store, store::Fenced};
 
 async fn behind_proxy(server: &Server) -> (RedisStore<ManagedRedis>, Proxy) {
     let proxy = Proxy::before(server.address()).await;

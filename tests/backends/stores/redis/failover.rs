@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use tower_idempotency::{ManagedRedis, RedisStore, Store};
-
-use crate::support::{
+use support::{
     calls::{claim, id, told, until},
     concurrency::{Clients, forgotten},
     redis_server::{Cluster, Server},
 };
+use tower_idempotency::{ManagedRedis, RedisStore, Store};
 
 fn waiting(store: &RedisStore<ManagedRedis>) -> RedisStore<ManagedRedis> {
     store.clone().wait_for_replicas(1, Duration::from_millis(300), store.new_connection())

@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use tower_idempotency::{RedisConnection, RedisStore, Store, store::Fenced};
-
-use crate::support::{
+use support::{
     calls::{answer, claimed, completed, id, told},
     redis_server::{Cluster, Server},
 };
+use tower_idempotency::{RedisConnection, RedisStore, Store, store::Fenced};
 
 /// Sends a small and a large write together, and returns what became of them.
 ///

@@ -4,16 +4,15 @@ use redis::{
     Cmd, Pipeline, RedisFuture, Value,
     aio::{ConnectionLike, ConnectionManager},
 };
-use tower_idempotency::{RedisStore, RedisWarning};
-
-use crate::support::{
+use support::{
     calls::{LONG, told},
     redis_server::{Cluster, Server},
 };
+use tower_idempotency::{RedisStore, RedisWarning};
 
 /// The rights that the documentation lists.
 fn documented_rights() -> Vec<String> {
-    let source = std::fs::read_to_string(crate::support::root().join("docs/redis.md")).unwrap();
+    let source = std::fs::read_to_string(support::root().join("docs/redis.md")).unwrap();
     let line = source.lines().find(|line| line.starts_with("ACL SETUSER")).unwrap();
     line.split(' ').filter(|word| word.starts_with(['+', '~'])).map(str::to_owned).collect()
 }

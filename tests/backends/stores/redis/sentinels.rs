@@ -4,14 +4,13 @@
 
 use std::cell::{Cell, RefCell};
 
-use tower_idempotency::{ManagedRedis, RedisStore, Store};
-use uuid::Uuid;
-
-use crate::support::{
+use support::{
     calls::{claim, id, told, until},
     redis_server::Server,
     servers::wait_until,
 };
+use tower_idempotency::{ManagedRedis, RedisStore, Store};
+use uuid::Uuid;
 
 /// Starts a sentinel that names this primary in this epoch, also after a restart. It has no quorum for a failover.
 fn sentinel(primary: &Server, epoch: u32) -> Server {

@@ -11,16 +11,15 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::join_all};
+use support::{
+    calls::{DAY, LONG, answer, claim, claimed, completed, id, until},
+    concurrency, rounds,
+    sql::{Home, Kind},
+};
 use tokio::runtime::Runtime;
 use tower_idempotency::{
     Store,
     store::{Claimed, Fenced},
-};
-
-use crate::support::{
-    calls::{DAY, LONG, answer, claim, claimed, completed, id, until},
-    concurrency, rounds,
-    sql::{Home, Kind},
 };
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,18 +5,17 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt, TryFutureExt, future::join_all};
 use http::Extensions;
 use sqlx::{Pool, pool::PoolOptions};
-use tokio::time::timeout;
-use tower_idempotency::{
-    Store,
-    store::{Committed, Fenced, Lease, Token},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
     databases::{Database, Hosted, Server},
     proxy::Proxy,
     sockets::PATIENCE,
     sql::{Kind, SqlPool, SqlStore, Stored},
+};
+use tokio::time::timeout;
+use tower_idempotency::{
+    Store,
+    store::{Committed, Fenced, Lease, Token},
 };
 
 macro_rules! on_each_server {

@@ -3,17 +3,16 @@
 use std::{future::poll_fn, mem, sync::Arc, task::Poll, time::Duration};
 
 use http::Extensions;
-use tokio::time::timeout;
-use tower_idempotency::{
-    RedisStore, Store,
-    store::{Claim, Filter, Inspect, Lease, RecordId, Token, TransactionalStore},
-};
-
-use crate::support::{
+use support::{
     calls::{self, DAY, LONG, answer, claim, id},
     mysql::IN_TRANSACTION,
     redis_server,
     sql::{Home, Kind, Seen, SqlPool, SqlStore},
+};
+use tokio::time::timeout;
+use tower_idempotency::{
+    RedisStore, Store,
+    store::{Claim, Filter, Inspect, Lease, RecordId, Token, TransactionalStore},
 };
 
 /// How many connections the pool of an application has.

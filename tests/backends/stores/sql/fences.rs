@@ -1,6 +1,6 @@
 //! `check` fails if the table of receipts would accept a late or repeated receipt, or forget one.
 
-use crate::support::{
+use support::{
     calls::told,
     mysql, postgres,
     sql::{Kind, SqlPool},

@@ -3,13 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
-use tokio::{task::JoinHandle, time::timeout};
-use tower_idempotency::{Store, store::StoreError};
-
-use crate::support::{
+use support::{
     calls::{claimed, completed, until},
     sql::{Home, Kind, SqlPool},
 };
+use tokio::{task::JoinHandle, time::timeout};
+use tower_idempotency::{Store, store::StoreError};
 
 /// Less than a migration waits for a lock.
 const SOON: Duration = Duration::from_secs(20);

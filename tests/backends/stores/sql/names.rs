@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use http::Extensions;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
-use tower_idempotency::{
-    MySqlStore, PostgresStore, SqliteStore,
-    store::{Claimed, Committed, Fenced, Filter, Lease, ReceiptStatement},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
     mysql, postgres,
     sql::{SqlPool, SqlStore},
     sqlite::{Folder, patient},
+};
+use tower_idempotency::{
+    MySqlStore, PostgresStore, SqliteStore,
+    store::{Claimed, Committed, Fenced, Filter, Lease, ReceiptStatement},
 };
 
 /// Placeholders of the servers and of the stores' templates, a literal, and quotes.

@@ -2,15 +2,14 @@
 
 use futures_util::future::join_all;
 use sqlx::PgPool;
-use tower_idempotency::{
-    PostgresStore, Scope, Store,
-    store::{Claimed, Filter, Inspect, RecordId},
-};
-
-use crate::support::{
+use support::{
     calls::{claim, claimed, id, told},
     postgres::Server,
     sql::{Home, Kind, SqlPool},
+};
+use tower_idempotency::{
+    PostgresStore, Scope, Store,
+    store::{Claimed, Filter, Inspect, RecordId},
 };
 
 /// Claims a key of this scope among others, which have to succeed, and then alone.

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use tower_idempotency::{Store, store::Claimed};
-
-use crate::support::{
+use support::{
     calls::{answer, claim, claimed, id, told},
     sql::{Home, Kind, SqlPool, SqlStore},
 };
+use tower_idempotency::{Store, store::Claimed};
 
 /// Claims a key and commits a receipt for it.
 async fn book(store: &Arc<dyn SqlStore>, pool: &dyn SqlPool, key: &str) {
@@ -142,7 +141,7 @@ async fn no_message_advises_an_empty_table_in_place_of_one_with_keys() {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_running_store_on_sqlite_names_a_file_that_was_replaced() {
-    let folder = crate::support::sqlite::Folder::new();
+    let folder = support::sqlite::Folder::new();
     let (store, backup) =
         (tower_idempotency::SqliteStore::open(folder.file()).await.unwrap(), folder.path().join("backup"));
     std::fs::copy(folder.file(), &backup).unwrap();

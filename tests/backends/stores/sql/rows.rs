@@ -5,16 +5,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
-use tower_idempotency::{
-    Purge, Scope, Store, StoredResponse,
-    store::{Claim, Claimed, Fenced, Filter, Inspect, Lease, RecordId, State, Token},
-};
-
-use crate::support::{
+use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, until},
     mysql::ROWS_READ,
     postgres::end_idle_sessions,
     sql::{Home, Kind, SqlPool},
+};
+use tower_idempotency::{
+    Purge, Scope, Store, StoredResponse,
+    store::{Claim, Claimed, Fenced, Filter, Inspect, Lease, RecordId, State, Token},
 };
 
 /// A lease of a record that is over at once.

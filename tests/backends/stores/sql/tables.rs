@@ -1,14 +1,13 @@
 //! The table of every store in a SQL database: it is made, found, refused and read.
 
 use futures_util::future::join_all;
+use support::{
+    calls::{DAY, answer, claim, claimed, completed, id, told},
+    sql::{Home, Kind},
+};
 use tower_idempotency::{
     Store,
     store::{Claimed, StoreError},
-};
-
-use crate::support::{
-    calls::{DAY, answer, claim, claimed, completed, id, told},
-    sql::{Home, Kind},
 };
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,7 @@
 //! `connect` never sends plain text if its URL asks for TLS, and takes the URLs of providers. The servers have no TLS.
 
+use support::{calls::told, log::Log, mysql, postgres};
 use tower_idempotency::{MySqlStore, PostgresStore};
-
-use crate::support::{calls::told, log::Log, mysql, postgres};
 
 async fn connect(url: &str) -> Result<(), String> {
     let outcome = if url.contains("mysql") {

@@ -2,14 +2,13 @@
 
 use http::Extensions;
 use sqlx::{MySqlPool, PgPool};
-use tower_idempotency::{MySqlStore, PostgresStore, store::Committed};
-
-use crate::support::{
+use support::{
     calls::{DAY, answer, claimed, completed, id},
     mysql, postgres,
     proxy::Proxy,
     sql::{SqlPool, SqlStore},
 };
+use tower_idempotency::{MySqlStore, PostgresStore, store::Committed};
 
 /// Returns whether a completion or a commit sends its response as text.
 async fn shows_response(proxy: &Proxy, pool: &dyn SqlPool, store: impl SqlStore, key: &str) -> bool {

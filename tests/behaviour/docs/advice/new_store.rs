@@ -3,13 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{Router, body::Body, extract::Request, http::StatusCode, response::IntoResponse, routing::post};
+use support::prelude::Runs;
 use tower::ServiceExt;
 use tower_idempotency::{
     Attempt, IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Outcome, Settled, StepError, Store,
     store::RecordId,
 };
-
-use crate::support::prelude::Runs;
 
 // Its lines are short enough for the page that prints it.
 #[rustfmt::skip]

@@ -7,13 +7,13 @@ use std::{
     thread,
 };
 
-use tower_idempotency::SqliteStore;
-
-use super::*;
-use crate::support::{
+use support::{
     example::Running,
     sqlite::{Folder, patient},
 };
+use tower_idempotency::SqliteStore;
+
+use super::*;
 
 const FILE: &str = "TOWER_IDEMPOTENCY_CLIENT_CRASH_FILE";
 const PAYMENTS: usize = 20;

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
+use support::root;
 use tower_idempotency::{Attempt, Outcome, Scope};
 
 use super::*;
-use crate::support::root;
 
 fn layer() -> IdempotencyLayer<MemoryStore> {
     IdempotencyLayer::new(MemoryStore::new()).store_timeout(PATIENCE).grpc()

@@ -17,15 +17,15 @@ use axum::{
 };
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
-use tokio::{net::TcpListener, task::block_in_place};
-
-use super::{Card, Kind, Ledger, Shop, go_shopping};
-use crate::support::{
+use support::{
     calls::until,
     example::Running,
     postgres::{Database, Server},
     sql::SqlPool,
 };
+use tokio::{net::TcpListener, task::block_in_place};
+
+use super::{Card, Kind, Ledger, Shop, go_shopping};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn generated_shoppers_with_challenges_pay_no_order_twice_and_can_pay_each_open_order() {

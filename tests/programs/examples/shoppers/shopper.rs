@@ -5,9 +5,9 @@ use std::mem;
 use fastrand::Rng;
 use reqwest::RequestBuilder;
 use serde_json::Value;
+use support::calls::until;
 
 use super::{Card, Ingredient, Kind, Ledger, Shop, Tally};
-use crate::support::calls::until;
 
 pub(super) struct Shopper {
     number: usize,

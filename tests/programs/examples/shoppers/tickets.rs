@@ -2,9 +2,10 @@
 
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
+use support::sql::SqlPool;
 
 use super::{Card, Kind, Ledger, Shop, go_shopping};
-use crate::{examples::tickets::Tickets, support::sql::SqlPool};
+use crate::examples::tickets::Tickets;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn generated_shoppers_pay_no_ticket_twice_and_can_pay_each_open_order() {

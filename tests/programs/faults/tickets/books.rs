@@ -3,6 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::{MySqlPool, PgPool};
+use support::{
+    calls::until,
+    sql::{Kind, SqlPool},
+};
 use tower_idempotency::store::Filter;
 
 use super::{
@@ -12,10 +16,6 @@ use super::{
 use crate::{
     cli::program::Program,
     faults::{campaign::duration, deployment::Deployment},
-    support::{
-        calls::until,
-        sql::{Kind, SqlPool},
-    },
 };
 
 /// The seats and the buyers of a public show.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use support::calls::until;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -12,13 +13,10 @@ use super::{
     plans::Plan,
     shop::Setup,
 };
-use crate::{
-    faults::{
-        campaign::{INSTANCES, duration, is_long, seed, take_turn},
-        deployment::Deployment,
-        gateway::Point,
-    },
-    support::calls::until,
+use crate::faults::{
+    campaign::{INSTANCES, duration, is_long, seed, take_turn},
+    deployment::Deployment,
+    gateway::Point,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The stores of the full test program.
+//! The stores that this build of the tests has.
 
 use std::fmt;
 
@@ -10,10 +10,14 @@ pub(super) enum Place {
     Cached,
     Encrypted,
     Wrapped,
-    MySql(crate::support::mysql::Database),
-    Postgres(crate::support::postgres::Database),
-    Redis(&'static crate::support::redis_server::Server),
-    Sqlite(crate::support::sqlite::Folder),
+    #[cfg(feature = "mysql")]
+    MySql(crate::mysql::Database),
+    #[cfg(feature = "postgres")]
+    Postgres(crate::postgres::Database),
+    #[cfg(feature = "redis")]
+    Redis(&'static crate::redis_server::Server),
+    #[cfg(feature = "sqlite")]
+    Sqlite(crate::sqlite::Folder),
 }
 
 impl fmt::Debug for Place {
@@ -29,11 +33,15 @@ impl Place {
             "cached" => Self::Cached,
             "encrypted" => Self::Encrypted,
             "wrapped" => Self::Wrapped,
-            "mysql" => Self::MySql(elsewhere(mysql(crate::support::mysql::Server::shared()))),
+            #[cfg(feature = "mysql")]
+            "mysql" => Self::MySql(elsewhere(mysql(crate::mysql::Server::shared()))),
+            #[cfg(feature = "postgres")]
             "postgres" => Self::Postgres(elsewhere(postgres())),
-            "redis" => Self::Redis(crate::support::redis_server::Server::shared()),
+            #[cfg(feature = "redis")]
+            "redis" => Self::Redis(crate::redis_server::Server::shared()),
+            #[cfg(feature = "sqlite")]
             "sqlite" => Self::Sqlite(elsewhere(sqlite())),
-            kind => panic!("there is no store {kind:?}"),
+            kind => panic!("this build has no store {kind:?}; use `scripts/test --store NAME`"),
         }
     }
 
@@ -43,12 +51,16 @@ impl Place {
             Self::Cached => Box::new(tower_idempotency::CachedStore::new(MemoryStore::new())),
             Self::Encrypted => Box::new(encrypted()),
             Self::Wrapped => Box::new(tower_idempotency::CachedStore::new(encrypted())),
+            #[cfg(feature = "mysql")]
             Self::MySql(database) => Box::new(tower_idempotency::MySqlStore::new(database.pool(8).await)),
+            #[cfg(feature = "postgres")]
             Self::Postgres(database) => Box::new(tower_idempotency::PostgresStore::new(database.pool(8).await)),
+            #[cfg(feature = "redis")]
             Self::Redis(server) => {
-                let prefix = crate::support::redis_server::prefix();
+                let prefix = crate::redis_server::prefix();
                 Box::new(tower_idempotency::RedisStore::new(redis(server).await).prefix(prefix))
             }
+            #[cfg(feature = "sqlite")]
             Self::Sqlite(folder) => Box::new(tower_idempotency::SqliteStore::new(folder.pool().await)),
         }
     }
@@ -59,33 +71,38 @@ fn encrypted() -> tower_idempotency::EncryptedStore<MemoryStore> {
     tower_idempotency::EncryptedStore::new(MemoryStore::new(), keys)
 }
 
-async fn mysql(server: &crate::support::mysql::Server) -> crate::support::mysql::Database {
+#[cfg(feature = "mysql")]
+async fn mysql(server: &crate::mysql::Server) -> crate::mysql::Database {
     let database = server.database().await;
     tower_idempotency::MySqlStore::new(database.pool(1).await).migrate().await.unwrap();
     database
 }
 
-async fn postgres() -> crate::support::postgres::Database {
-    let database = crate::support::postgres::schema().await;
+#[cfg(feature = "postgres")]
+async fn postgres() -> crate::postgres::Database {
+    let database = crate::postgres::schema().await;
     tower_idempotency::PostgresStore::new(database.pool(1).await).migrate().await.unwrap();
     database
 }
 
 /// Connects on a runtime that no test ends: the connection would end with it, and the next call would fail.
-async fn redis(server: &crate::support::redis_server::Server) -> redis::aio::ConnectionManager {
+#[cfg(feature = "redis")]
+async fn redis(server: &crate::redis_server::Server) -> redis::aio::ConnectionManager {
     static RUNTIME: std::sync::OnceLock<tokio::runtime::Runtime> = std::sync::OnceLock::new();
     let runtime = RUNTIME.get_or_init(|| tokio::runtime::Runtime::new().unwrap());
     let url = server.url();
-    runtime.spawn(async move { crate::support::redis_server::connect_patiently(&url).await }).await.unwrap()
+    runtime.spawn(async move { crate::redis_server::connect_patiently(&url).await }).await.unwrap()
 }
 
-async fn sqlite() -> crate::support::sqlite::Folder {
-    let folder = crate::support::sqlite::Folder::new();
+#[cfg(feature = "sqlite")]
+async fn sqlite() -> crate::sqlite::Folder {
+    let folder = crate::sqlite::Folder::new();
     folder.store().await;
     folder
 }
 
 /// Waits for a future, which runs on a thread and a runtime of its own.
+#[cfg(feature = "sql")]
 fn elsewhere<T: Send>(future: impl Future<Output = T> + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
