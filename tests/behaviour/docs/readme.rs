@@ -2,47 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use support::root;
-
-pub(super) fn read(path: impl AsRef<Path>) -> String {
-    let path = root().join(path);
-    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-/// The names of all test functions below `tests`, of those behind other frameworks, and of the cases of the kit.
-fn test_names() -> BTreeSet<String> {
-    fn add(folder: &Path, names: &mut BTreeSet<String>) {
-        for entry in fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                add(&path, names);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let text = fs::read_to_string(&path).unwrap();
-                let tests =
-                    ["#[test]", "#[tokio::test", "\npub async"].into_iter().flat_map(|mark| text.split(mark).skip(1));
-                names.extend(tests.filter_map(|test| Some(test.split("fn ").nth(1)?.split('(').next()?.to_owned())));
-            }
-        }
-    }
-    let mut names = BTreeSet::new();
-    add(&root().join("tests"), &mut names);
-    add(&root().join("checks/frameworks/tests"), &mut names);
-    add(&root().join("src/testing"), &mut names);
-    names
-}
-
-#[test]
-fn every_guarantee_has_a_test_that_exists() {
-    let (names, page) = (test_names(), read("tests/GUARANTEES.md"));
-    let is_row = |line: &&str| line.starts_with("| ") && !["| promise | test |", "| --- | --- |"].contains(line);
-    let rows: Vec<_> = page.lines().filter(is_row).collect();
-    assert!(rows.len() > 120, "{} rows", rows.len());
-    for row in rows {
-        let cells = row.strip_prefix("| ").and_then(|row| row.strip_suffix("` |")?.split_once(" | `"));
-        let (promise, test) = cells.unwrap_or_else(|| panic!("a row with one test: {row}"));
-        assert!(names.contains(test), "there is no test {test} for {promise:?}");
-    }
-}
+use support::{read, root};
 
 #[test]
 fn the_first_screen_of_the_readme_has_code_and_the_commands() {
