@@ -29,7 +29,29 @@ const KIND: &str = "TOWER_IDEMPOTENCY_TEST_STORE";
 /// Names a file that collects the tests which call [`fresh_store`]. `scripts/test` repeats only those on each store.
 const CALLERS: &str = "TOWER_IDEMPOTENCY_FRESH_STORE_CALLERS";
 
+/// The kinds of store that this build has, for [`Fresh::of`].
+pub const KINDS: &[&str] = &[
+    "memory",
+    "wrapped",
+    #[cfg(feature = "sqlite")]
+    "sqlite",
+    #[cfg(feature = "postgres")]
+    "postgres",
+    #[cfg(feature = "mysql")]
+    "mysql",
+    #[cfg(feature = "redis")]
+    "redis",
+];
+
+/// Returns the SQL stores among [`KINDS`].
+#[cfg(feature = "sql")]
+pub fn sql_kinds() -> impl Iterator<Item = &'static str> {
+    KINDS.iter().copied().filter(|kind| ["sqlite", "postgres", "mysql"].contains(kind))
+}
+
 /// Returns an empty store of the kind that the environment names. Clones share it.
+///
+/// Call it on the test's own thread, whose name tells `scripts/test` which test to repeat on each store.
 #[track_caller]
 pub fn fresh_store() -> Fresh {
     if let Some(file) = env::var_os(CALLERS) {
@@ -68,6 +90,7 @@ impl Fresh {
     }
 
     /// How many records there are.
+    #[allow(clippy::len_without_is_empty, reason = "tests compare the number")]
     pub async fn len(&self) -> usize {
         let claimed = self.shared.claimed.lock().unwrap().clone();
         let mut found = 0;

@@ -35,7 +35,7 @@ pub use tower_idempotency::{
 
 use std::ops::Deref;
 
-use futures_util::Stream;
+use futures_util::{Stream, future::BoxFuture};
 use http::{HeaderMap, request, response};
 use http_body_util::{StreamBody, combinators::UnsyncBoxBody};
 use tower::util::BoxCloneService;
@@ -205,16 +205,26 @@ pub fn call<F>(
 where
     F: Future<Output = Handled> + Send + 'static,
 {
+    call_boxed(layer, key, BoxCloneService::new(service_fn(handler)))
+}
+
+type BoxedHandler = BoxCloneService<Request<Body<Full<Bytes>>>, Response<Full<Bytes>>, &'static str>;
+
+fn call_boxed(
+    layer: &IdempotencyLayer<impl Store>,
+    key: &str,
+    handler: BoxedHandler,
+) -> BoxFuture<'static, Result<Answer, &'static str>> {
     let request = Request::post("/pay").header("idempotency-key", key).body(Full::from("{}")).unwrap();
-    let answer = layer.layer(BoxCloneService::new(service_fn(handler))).oneshot(request).boxed();
-    async move {
+    let answer = layer.layer(handler).oneshot(request).boxed();
+    Box::pin(async move {
         // Paused time may pass in great steps.
         let answer = timeout(3 * PATIENCE, answer).await.expect("an answer in time")?;
         let (head, body) = answer.into_parts();
         let body = body.collect().await.unwrap();
         let trailers = body.trailers().cloned();
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes(), trailers })
-    }
+    })
 }
 
 /// Lets a run of a key fail, so that nobody knows what it did.

@@ -9,8 +9,9 @@ use std::{
     time::Duration,
 };
 
+use axum::body::Body;
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Method, Request, Response, StatusCode, request};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -21,7 +22,7 @@ use hyper_util::{
     service::TowerToHyperService,
 };
 use tokio::{net::TcpListener, task::JoinHandle, time::Instant};
-use tower::Service;
+use tower::{BoxError, Service, ServiceExt, util::BoxCloneService};
 
 /// Far more than anything here takes, so that only a hang runs into it.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -49,23 +50,32 @@ pub async fn serve<S, B>(service: S) -> Server
 where
     S: Service<Request<hyper::body::Incoming>, Response = http::Response<B>> + Clone + Send + 'static,
     S::Future: Send + 'static,
-    S::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
+    S::Error: Into<BoxError> + Send,
     B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    B::Error: Into<BoxError>,
 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    let accepting = tokio::spawn(async move {
-        loop {
-            let (stream, _) = listener.accept().await.unwrap();
-            stream.set_nodelay(true).unwrap();
-            let service = TowerToHyperService::new(service.clone());
-            tokio::spawn(async move {
-                let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
-            });
-        }
-    });
-    Server { addr, accepting }
+    let service = service.map_response(|response| response.map(Body::new)).map_err(axum::Error::new);
+    listen(service.boxed_clone()).await
+}
+
+/// The service and the future are boxed so that hyper's server is compiled once, in this library.
+fn listen(service: BoxCloneService<Request<Incoming>, Response<Body>, axum::Error>) -> BoxFuture<'static, Server> {
+    Box::pin(async move {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let accepting = tokio::spawn(async move {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                stream.set_nodelay(true).unwrap();
+                let service = TowerToHyperService::new(service.clone());
+                tokio::spawn(async move {
+                    let _ =
+                        auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+                });
+            }
+        });
+        Server { addr, accepting }
+    })
 }
 
 /// Which version of HTTP a client speaks.
@@ -102,6 +112,13 @@ impl Answer {
     #[track_caller]
     pub fn text(&self) -> &str {
         str::from_utf8(&self.body).unwrap()
+    }
+
+    /// The member `detail` of a problem document.
+    #[track_caller]
+    pub fn detail(&self) -> String {
+        let document: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("{self:?}"));
+        document["detail"].as_str().unwrap_or_else(|| panic!("{self:?}")).to_owned()
     }
 
     /// The last part of the problem type, after checking that the answer is a well-formed problem document, with the status and
