@@ -13,7 +13,7 @@ mod unread_keys;
 mod webhooks;
 
 #[rustfmt::skip]
-#[path = "../../checks/senders/src/recipes/lambda.rs"]
+#[path = "../../checks/senders/recipes/lambda.rs"]
 mod lambda;
 
 /// Recipes of the guide, with lines that are short enough for its pages.

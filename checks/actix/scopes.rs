@@ -121,7 +121,7 @@ async fn a_key_in_the_body_belongs_to_its_caller() {
 async fn an_async_scope_function_refuses_with_its_own_response() {
     let layer = layer().recommended().scope_async(async |head| match head.headers.get("authorization") {
         Some(token) => Ok(Scope::new(&token.to_str().unwrap()[..4])),
-        None => Err(http_1::Response::builder().status(403).header("x-why", "guest").body("no".to_owned()).unwrap()),
+        None => Err(http::Response::builder().status(403).header("x-why", "guest").body("no".to_owned()).unwrap()),
     });
     let server = guarded(&layer, whose);
     assert_eq!(server.post("/", &format!("{KEY}{ANNA}"), "").await.body, "anna 1 ");

@@ -1,6 +1,6 @@
 //! With the default options, a quorum queue of RabbitMQ loses no message when its consumer is killed.
 
-#[path = "../../../tests/support/servers.rs"]
+#[path = "../../tests/support/servers.rs"]
 #[allow(dead_code, reason = "the other tests use the rest")]
 mod servers;
 

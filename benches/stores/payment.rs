@@ -40,7 +40,7 @@ const NAMES: [&str; 11] = [
     "the ticket shop on durare",
 ];
 
-/// The numbers of the README's shop, and of the first server that is a program of `checks/peers`.
+/// The numbers of the README's shop, and of the first server that is a program of `benches/peers`.
 pub const README: usize = 6;
 const FIRST_PEER: usize = 9;
 

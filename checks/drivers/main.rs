@@ -1,6 +1,6 @@
-//! Runs each recipe against an empty PostgreSQL database: `drivers-check URL ROOT_CERTIFICATE`.
+//! Runs each recipe against an empty PostgreSQL database: `drivers URL ROOT_CERTIFICATE`.
 //!
-//! `drivers-check --payments URL` runs those for an existing handler that calls a gateway.
+//! `drivers --payments URL` runs those for an existing handler that calls a gateway.
 
 mod existing;
 mod with_deadpool;
@@ -16,7 +16,7 @@ use std::{env, error::Error, fmt::Debug, time::Duration};
 use deadpool_postgres::{Manager, tokio_postgres::NoTls};
 use diesel::r2d2;
 use diesel_async::{AsyncConnection, AsyncPgConnection};
-use sqlx_0_9::{Executor, PgPool, query_scalar};
+use sqlx::{Executor, PgPool, query_scalar};
 use tower_idempotency::{Attempt, Once, OnceError, PostgresStore, StepError};
 
 #[tokio::main]

@@ -1,6 +1,6 @@
 //! A receipt with sqlx 0.9.
 
-use sqlx_0_9::{AssertSqlSafe, Error, PgPool, query, query_scalar};
+use sqlx::{AssertSqlSafe, Error, PgPool, query, query_scalar};
 use tower_idempotency::{Attempt, StepError};
 
 pub async fn charge(attempt: Attempt, pool: PgPool, amount: i64) -> Result<i64, StepError<Error>> {

@@ -1,4 +1,4 @@
-//! The ticket shop of `checks/bench` on the crates `dbos` and `durare`. That benchmark creates the tables and starts this.
+//! The ticket shop of `benches/stores` on the crates `dbos` and `durare`. That benchmark creates the tables and starts this.
 //!
 //! Each gets its cheapest safe form. The order is the input of the workflow, so it costs no checkpoint, and the workflow
 //! runs at once and not from a queue.

@@ -1,5 +1,12 @@
 //! The layer behind poem and salvo: what it promises, and what becomes of it when a client goes away.
 
+#[rustfmt::skip]
+#[path = "../../examples/recipes/poem.rs"]
+mod in_poem;
+#[rustfmt::skip]
+#[path = "../../examples/recipes/salvo.rs"]
+mod in_salvo;
+
 use std::{
     net::SocketAddr,
     sync::{
@@ -9,7 +16,6 @@ use std::{
     time::Duration,
 };
 
-use frameworks_check::{in_poem, in_salvo};
 use poem::{
     IntoResponse as _, Route, Server as PoemServer, endpoint::make, listener::TcpAcceptor as PoemAcceptor, post,
 };

@@ -27,7 +27,7 @@ async fn a_run_outlives_the_reset_of_its_http_2_stream() {
         h2::client::handshake(TcpStream::connect(server.address).await.unwrap()).await.unwrap();
     let mut pings = connection.ping_pong().unwrap();
     actix_web::rt::spawn(connection);
-    let request = http::Request::post("http://shop/").header("idempotency-key", "k").body(()).unwrap();
+    let request = http_0_2::Request::post("http://shop/").header("idempotency-key", "k").body(()).unwrap();
     let (_response, mut stream) = client.send_request(request, true).unwrap();
     server.gate.reached().await;
     stream.send_reset(h2::Reason::CANCEL);

@@ -7,16 +7,16 @@ mod forms;
 mod handlers;
 #[rustfmt::skip]
 #[allow(opaque_hidden_inferred_bound, reason = "it names the types of the extractors")]
-#[path = "../../../tests/api/release_0_1_2_actix.rs"]
+#[path = "../../tests/api/release_0_1_2_actix.rs"]
 mod release_0_1_2;
 #[rustfmt::skip]
-#[path = "../../../tests/api/release_0_1_3_actix.rs"]
+#[path = "../../tests/api/release_0_1_3_actix.rs"]
 mod release_0_1_3;
 #[rustfmt::skip]
-#[path = "../../../tests/api/release_0_1_4_actix.rs"]
+#[path = "../../tests/api/release_0_1_4_actix.rs"]
 mod release_0_1_4;
 #[rustfmt::skip]
-#[path = "../../../tests/api/release_0_1_5_actix.rs"]
+#[path = "../../tests/api/release_0_1_5_actix.rs"]
 mod release_0_1_5;
 mod outer;
 mod recommended;
@@ -26,7 +26,7 @@ mod support;
 mod workers;
 
 #[allow(dead_code, reason = "the tests of the crate use the rest")]
-#[path = "../../../tests/support"]
+#[path = "../../tests/support"]
 mod programs {
     pub(crate) mod example;
     pub(crate) mod postgres_program;

@@ -1,7 +1,9 @@
 //! Runs the recipes and the program against real servers.
 
+mod recipes;
+
 #[allow(dead_code, reason = "the tests of the crate use the rest")]
-#[path = "../../../tests/support"]
+#[path = "../../tests/support"]
 mod support {
     pub(crate) mod calls;
     pub(crate) mod proxy;
@@ -12,7 +14,7 @@ mod support {
 use std::{env, fs, os::unix::fs::PermissionsExt, process::Command};
 
 use bb8_redis::{RedisConnectionManager, bb8};
-use redis_check::{with_bb8, with_deadpool};
+use recipes::{with_bb8, with_deadpool};
 use support::{
     calls::{answer, claimed, completed, kept},
     proxy::Proxy,

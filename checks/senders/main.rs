@@ -1,0 +1,12 @@
+//! Runs the recipes of the guide that need other libraries: signed webhooks, gzip and AWS Lambda.
+
+mod gzip;
+mod lambda;
+mod webhooks;
+
+// Their lines are short enough for the page that prints them.
+#[rustfmt::skip]
+mod recipes {
+    pub mod lambda;
+    pub mod webhooks;
+}
