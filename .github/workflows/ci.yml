@@ -18,9 +18,21 @@ concurrency:
 env:
   CARGO_INCREMENTAL: 0
 
-# The jobs run on Debian, where the scripts install the servers themselves. The version of Rust is fixed, because each
+# Most jobs run on Debian, where the scripts install the servers themselves. The version of Rust is fixed, because each
 # release of clippy brings new warnings. `--init` collects the servers that the tests kill.
 jobs:
+  # The README's test command needs no server and no root, so it runs outside a container as the runner's user.
+  readme:
+    name: cargo test
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal
+      - run: cargo test --workspace
+
   test:
     name: test (${{ matrix.dependencies }} dependencies)
     runs-on: ubuntu-latest
@@ -59,12 +71,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, stores, lowest, newest]
+        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, stores, upgrades, lowest, newest]
     steps:
       - uses: actions/checkout@v4
         with:
-          # `releases` builds earlier releases from the history. 0 fetches all of it.
-          fetch-depth: ${{ matrix.group == 'releases' && '0' || '1' }}
+          # These two build earlier releases from the history. 0 fetches all of it.
+          fetch-depth: ${{ (matrix.group == 'releases' || matrix.group == 'upgrades') && '0' || '1' }}
       # The checkout belongs to another user than that of the container.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
