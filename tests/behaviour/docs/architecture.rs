@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use support::root;
+use support::{read, root};
 
-use super::{readme::read, rustdoc::sources};
+use super::rustdoc::sources;
 
 /// Returns each path of a `use` tree, such as `a::b` and `a::c` for `a::{b,c}`.
 fn paths(tree: &str) -> Vec<String> {

@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use support::read;
 use tower_idempotency::{Fingerprinter, IdempotencyLayer, KeySyntax, MemoryStore, OnAbandoned, OnOutage, Profile};
-
-use super::readme::read;
 
 type Layer = IdempotencyLayer<MemoryStore>;
 
@@ -105,6 +104,15 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
     })
 }
 
+/// Returns whether a text begins with this value. A duration may have any spelling, such as `30 s` or `30 seconds`.
+fn states(text: &str, value: &str) -> bool {
+    let start = Vec::from_iter(text.split([' ', ',', '.', ';']).take(2)).join(" ");
+    match humantime::parse_duration(value) {
+        Ok(duration) => humantime::parse_duration(&start) == Ok(duration),
+        Err(_) => text.starts_with(value),
+    }
+}
+
 #[test]
 fn every_option_states_its_default() {
     let options = Vec::from_iter(setters().into_keys());
@@ -122,7 +130,7 @@ fn every_documented_default_is_the_real_one() {
             let explicit = format!("{explicit:?}");
             assert_eq!(explicit, defaults, "the default of {option} is not {value}");
             // The setter of `fingerprint` spells out what its default covers.
-            let agrees = option == "fingerprint" || setters[option].starts_with(value);
+            let agrees = option == "fingerprint" || states(&setters[option], value);
             assert!(agrees, "the setter of {option} does not state {value}");
             continue;
         }

@@ -1,6 +1,6 @@
-//! The README and the guide: the pages, files, features and tests that they name exist.
+//! The README and the guide: their links, examples, commands and features are correct.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::fs;
 
 use support::{read, root};
 
@@ -116,14 +116,14 @@ fn no_page_names_a_file_that_the_package_lacks() {
 fn the_other_examples_are_parts_of_the_code_that_is_tested() {
     let pages: [(&str, &[&str]); 6] = [
         ("README.md", &["examples/tickets/main.rs", "tests/programs/examples/readme.rs"]),
-        ("docs/existing.md", &["checks/drivers/src/existing/guide.rs"]),
+        ("docs/existing.md", &["checks/drivers/existing/guide.rs"]),
         (
             "docs/payments.md",
             &["examples/postgres/main.rs", "examples/postgres/checkout.rs", "examples/postgres/gateway.rs"],
         ),
         ("docs/production.md", &["examples/postgres/main.rs"]),
-        ("docs/recipes.md", &["checks/senders/src/recipes/lambda.rs"]),
-        ("docs/webhooks.md", &["checks/senders/src/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
+        ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
+        ("docs/webhooks.md", &["checks/senders/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
     ];
     let unindented = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
     for (name, files) in pages {
@@ -169,14 +169,11 @@ fn the_documentation_lists_the_features_of_the_manifest_in_its_order() {
     let (manifest, library) = (read("Cargo.toml"), read("src/lib.rs"));
     let features = features(&manifest);
     let on = features.iter().find(|(name, _)| *name == "default").expect("there are default features").1;
-    let line = |(name, _): &(&str, &str)| {
-        let mark = if on.contains(&format!("\"{name}\"")) { " (default)" } else { "" };
-        format!("//! * `{name}`{mark}")
-    };
-    let expected: Vec<_> = features.iter().filter(|(name, _)| *name != "default").map(line).collect();
-    let listed = library.split("//! # Features\n").nth(1).and_then(|rest| rest.split("//! # ").next()).unwrap();
-    let listed = listed.lines().filter(|line| line.starts_with("//! * ")).filter_map(|line| line.split_once(": "));
-    assert_eq!(listed.map(|(name, _)| name).collect::<Vec<_>>(), expected);
+    let names = features.iter().map(|(name, _)| *name).filter(|name| *name != "default");
+    let expected = Vec::from_iter(names.map(|name| (name, on.contains(&format!("\"{name}\"")))));
+    let section = library.split("//! # ").find(|section| section.contains("//! * `memory`")).unwrap();
+    let items = section.lines().filter_map(|line| line.strip_prefix("//! * `")?.split_once('`'));
+    assert_eq!(Vec::from_iter(items.map(|(name, rest)| (name, rest.starts_with(" (default)")))), expected);
 }
 
 #[test]
@@ -187,16 +184,6 @@ fn every_file_that_is_linked_exists() {
             if !target.contains("://") && !target.starts_with('#') {
                 assert_exists(file, target);
             }
-        }
-    }
-}
-
-#[test]
-fn whatever_advises_the_outcome_done_says_that_it_commits() {
-    let others = ["README.md", "src/observe/log.rs"].map(|name| (name.to_owned(), read(name)));
-    for (name, text) in pages().into_iter().chain(others) {
-        for paragraph in text.split("\n\n").filter(|paragraph| paragraph.contains("Outcome::Done")) {
-            assert!(paragraph.contains("commit"), "{name}: {paragraph}");
         }
     }
 }

@@ -5,9 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use support::root;
+use support::{read, root};
 
-use super::readme::{anchor, read};
+use super::readme::anchor;
 
 /// Rustdoc shows about 93 columns of code without a scroll bar. The rest is a margin for narrower windows.
 const WIDTH: usize = 88;

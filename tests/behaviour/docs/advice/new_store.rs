@@ -54,7 +54,7 @@ fn the_guide_prints_these_functions() {
     assert_eq!(functions.len(), 2);
     for function in functions {
         let function = function.split("\n\n").next().unwrap().replace("pub(super) ", "");
-        assert!(crate::docs::readme::read("docs/migrating.md").contains(&function));
+        assert!(support::read("docs/migrating.md").contains(&function));
     }
 }
 
