@@ -1,10 +1,12 @@
 //! The target `behaviour`: what the layer and `Once` promise, with a folder for each subject and a file for each promise.
 //!
-//! Plain `cargo test` builds it for the memory store, without a server or a driver. The package `tests` builds it with
-//! the feature `full`, which adds the other stores. `Cargo.toml` in this folder lists the other targets.
+//! Tests that call `fresh_store` run on the store that the environment names, and those that loop over the stores run
+//! on each whose feature is on.
 
 #![cfg_attr(not(feature = "full"), allow(unused, reason = "the feature `full` uses the rest of the helpers"))]
 #![allow(unreachable_pub, reason = "the recipes have the text of the guide")]
+
+mod helpers;
 
 /// The layer over real sockets, with HTTP/1.1 and HTTP/2.
 mod layer {
@@ -94,23 +96,19 @@ mod recovery {
     mod backlog;
     mod debts;
     mod function;
-    #[cfg(feature = "full")]
+    #[cfg(any(feature = "sql", feature = "redis"))]
     mod large_stores;
-    #[cfg(feature = "full")]
     mod lifetimes;
     mod reports;
     mod search;
-    #[cfg(feature = "full")]
     mod stores;
     mod tasks;
 }
 
 /// Erasing responses, forgetting keys, and responses of which only the status is stored.
 mod forgetting {
-    #[cfg(feature = "full")]
     mod keys;
     mod marks;
-    #[cfg(feature = "full")]
     mod wrappers;
 }
 
@@ -125,7 +123,6 @@ mod observability;
 
 /// What the README and the guide state.
 mod docs {
-    #[cfg(feature = "full")]
     mod advice {
         mod gateway_keys;
         mod import;
@@ -133,12 +130,15 @@ mod docs {
         mod keyless_gateway;
         mod new_scope;
         mod new_store;
+        #[cfg(feature = "sqlite")]
         mod own_table;
+        #[cfg(feature = "sqlite")]
         mod repositories;
         mod scope;
     }
     mod architecture;
     mod defaults;
+    mod includes;
     mod readme;
     mod rustdoc;
 }

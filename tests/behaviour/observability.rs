@@ -94,12 +94,7 @@ async fn the_first_mismatch_of_a_fingerprint_of_bytes_logs_the_usual_causes() {
             let charge = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::from("charged"))));
             layer.layer(charge).oneshot(request.unwrap()).await.unwrap();
         }
-        assert_eq!(
-            log.events("key_reused", &["WARN", "reordered", "%20", "charset"]).len(),
-            warnings,
-            "{}",
-            log.text()
-        );
+        assert_eq!(log.events("key_reused", &["WARN", "%20", "charset", "semantic"]).len(), warnings, "{}", log.text());
     }
 }
 

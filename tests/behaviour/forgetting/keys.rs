@@ -6,24 +6,25 @@ use http::{Response, StatusCode};
 use support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, until},
     map_store::MapStore,
-    redis_server::Server,
     sockets::PATIENCE,
-    sql::Home,
 };
 use tower_idempotency::{
-    IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Ran, RedisStore, Rejection, Scope,
-    Settled, Store,
+    IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Ran, Rejection, Scope, Settled, Store,
     store::{Fenced, Filter, RecordId},
 };
 
-/// Checks a store of each kind.
+/// Checks a store of each kind whose feature is on.
 async fn on_each_store(check: impl AsyncFn(Arc<dyn Store>)) {
     check(Arc::new(MemoryStore::new())).await;
-    for home in Home::each().await {
+    #[cfg(feature = "sql")]
+    for home in support::sql::Home::each().await {
         check(Arc::new(home.store(4).await)).await;
     }
-    let server = Server::start(&[]);
-    check(Arc::new(RedisStore::new(server.connect_patiently().await))).await;
+    #[cfg(feature = "redis")]
+    {
+        let server = support::redis_server::Server::start(&[]);
+        check(Arc::new(tower_idempotency::RedisStore::new(server.connect_patiently().await))).await;
+    }
 }
 
 fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
@@ -129,9 +130,10 @@ async fn erasing_a_scope_reaches_every_page_and_frees_the_memory() {
     assert!(store.bytes() <= before - 600 * 1000, "{} of {before}", store.bytes());
 }
 
+#[cfg(feature = "sql")]
 #[tokio::test(flavor = "multi_thread")]
 async fn erasing_a_scope_removes_the_expired_rows_that_still_have_a_response() {
-    for home in Home::each().await {
+    for home in support::sql::Home::each().await {
         let store = home.store(4).await;
         let (id, token) = (id("k"), claimed(&store, "k").await);
         let completed = store.complete(&id, token, &answer("Anna"), Duration::from_millis(1)).await;

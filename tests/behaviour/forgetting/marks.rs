@@ -48,7 +48,7 @@ async fn of_a_marked_response_only_the_status_is_stored_and_nothing_warns() {
     assert_eq!(log.events("only_status_stored", &[]), Vec::<String>::new());
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a_marked_response_commits_its_transaction() {
     use support::sqlite::Folder;

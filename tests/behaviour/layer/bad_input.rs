@@ -1,7 +1,7 @@
 //! Bad input costs nothing: no run, no record, and a connection that is usable or closed properly.
 
 use support::{prelude::*, wire::Wire};
-use tower_idempotency::{Profile, Rejection};
+use tower_idempotency::{KeyError, Profile, Rejection};
 
 /// What a client must not send, as the value of the header: one member and more of each kind.
 fn malformed() -> Vec<Vec<u8>> {
@@ -49,8 +49,8 @@ async fn a_key_in_two_lines_is_refused_be_they_equal_or_not() {
             let request = keyed(&server, "/", "a").header("idempotency-key", second);
             let answer = http.send(request.body(Full::default()).unwrap()).await.unwrap();
             assert_eq!(answer.problem(), "key-malformed");
-            let body = answer.text();
-            assert!(body.contains("The request was not executed") && body.contains("more than one header"), "{body}");
+            assert_eq!(answer.detail(), Rejection::KeyMalformed(KeyError::Repeated).detail());
+            assert!(answer.detail().contains(&KeyError::Repeated.to_string()), "{answer:?}");
         }
         assert_eq!(server.runs_and_records().await, (0, 0));
     }
@@ -64,10 +64,10 @@ async fn one_key_under_both_header_names_is_one_key_and_two_keys_are_refused() {
             let request = keyed(&server, "/", "a").header("x-idempotency-key", second);
             http.send(request.body(Full::default()).unwrap()).await.unwrap()
         };
-        for (second, reason) in [("b", "different keys"), ("A", "different keys"), ("", "empty")] {
+        for (second, reason) in [("b", KeyError::Conflicting), ("A", KeyError::Conflicting), ("", KeyError::Empty)] {
             let refused = send(second).await;
             assert_eq!(refused.problem(), "key-malformed");
-            assert!(refused.text().contains(reason), "{refused:?}");
+            assert!(refused.detail().contains(&reason.to_string()), "{refused:?}");
         }
         assert_eq!(server.runs_and_records().await, (0, 0));
 
@@ -177,7 +177,7 @@ async fn a_corrected_body_after_a_stored_400_is_told_to_use_a_new_key() {
     assert_eq!(http.post(&server, "/", "k", "bad").await.body, "handler");
     let corrected = http.post(&server, "/", "k", "good").await;
     assert_eq!(corrected.problem(), "key-reused");
-    assert!(corrected.text().contains("Use a new key"));
+    assert!(corrected.detail().contains("new key"));
     assert_eq!(http.post(&server, "/", "k2", "good").await.status, 201);
 }
 

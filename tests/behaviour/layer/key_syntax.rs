@@ -10,14 +10,15 @@ async fn a_key_outside_of_the_syntax_is_refused_with_the_reason() {
     let (http, any, uuid) = (Http::new(Version::Http1), KeySyntax::new(), "8E03978e-40d5-43e8-bc93-6894a57f9324");
     for profile in [Profile::Default, Profile::Stripe] {
         for (syntax, good, bad, reason) in [
-            (any.max_length(3), "\"a\\\\c\"", "abcd", "longer than 3 characters."),
-            (any.max_length(1024), &"k".repeat(1024), &"k".repeat(1025), "longer than 1024 characters."),
-            (any.quoted_only(), "\"a\"", "a", "in double quotes"),
-            (any.uuid_only(), uuid, &uuid.replace('-', ""), "a UUID"),
+            (any.max_length(3), "\"a\\\\c\"", "abcd", " 3 "),
+            (any.max_length(1024), &"k".repeat(1024), &"k".repeat(1025), " 1024 "),
+            (any.quoted_only(), "\"a\"", "a", &KeyError::NotQuoted.to_string()),
+            (any.uuid_only(), uuid, &uuid.replace('-', ""), &KeyError::NotUuid.to_string()),
         ] {
             let server = counting(fresh_store(), |layer| layer.key_syntax(syntax).profile(profile)).await;
             let refused = http.post(&server, "/", bad, "").await;
-            assert!(refused.problem() == "key-malformed" && refused.text().contains(reason), "{refused:?}");
+            assert!(refused.problem() == "key-malformed" && refused.detail().contains(reason), "{refused:?}");
+            assert!(!refused.detail().contains("255"), "{refused:?}");
             twice(|| http.post(&server, "/", good, "")).await;
             assert_eq!(server.runs_and_records().await, (1, 1));
         }
@@ -31,7 +32,7 @@ async fn a_refusal_of_your_own_names_the_configured_limit_too() {
         layer.rejection_response(|rejection, response| *response.body_mut() = rejection.detail().into_owned().into())
     };
     let refused = Http::new(Version::Http1).post(&*counting(fresh_store(), own).await, "/", "abcd", "").await;
-    assert!(refused.text().ends_with("longer than 3 characters."), "{refused:?}");
+    assert!(refused.text().contains(" 3 ") && !refused.text().contains("255"), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -52,7 +52,7 @@ async fn the_key_of_an_outer_layer_is_not_replaced() {
     assert_eq!(send(&serve(app).await, Some("x-other"), "").await.text(), "k");
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sql")]
 #[tokio::test]
 async fn transactions_commit_or_roll_back_and_their_records_expire_soon() {
     use http::request::Parts;

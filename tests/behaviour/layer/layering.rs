@@ -63,7 +63,6 @@ async fn an_inner_layer_may_rewrite_uri_headers_and_body_and_strip_the_key() {
 }
 
 /// What a client that understands gzip reads.
-#[cfg(feature = "full")]
 fn decoded(answer: &Answer) -> Vec<u8> {
     use std::io::Read;
 
@@ -80,7 +79,6 @@ fn decoded(answer: &Answer) -> Vec<u8> {
     }
 }
 
-#[cfg(feature = "full")]
 #[tokio::test(flavor = "multi_thread")]
 async fn compression_outside_or_inside_codes_once() {
     use tower_http::compression::CompressionLayer;

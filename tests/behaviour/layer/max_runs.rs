@@ -137,7 +137,6 @@ fn request(key: &str, body: &'static str) -> Request<Full<Bytes>> {
     Request::post("/pay").header("idempotency-key", key).body(Full::from(body)).unwrap()
 }
 
-#[cfg(feature = "full")]
 #[tokio::test]
 async fn the_instance_that_was_ready_is_called_and_the_one_that_stays_is_not_ready() {
     let (inner, mut inner_side) = tower_test::mock::pair::<Inner, Plain>();
@@ -157,7 +156,6 @@ async fn the_instance_that_was_ready_is_called_and_the_one_that_stays_is_not_rea
     assert_eq!(body.to_bytes(), "answer");
 }
 
-#[cfg(feature = "full")]
 #[tokio::test]
 async fn an_inner_service_that_fails_before_the_call_says_so() {
     let (inner, mut inner_side) = tower_test::mock::pair::<Inner, Plain>();

@@ -99,7 +99,6 @@ async fn a_response_is_held_back_for_the_response_time_which_a_short_lease_limit
     }
 }
 
-#[cfg(feature = "full")]
 #[tokio::test(start_paused = true)]
 async fn a_stream_whose_transaction_is_untouched_starts_at_once() {
     use tower_idempotency::{CachedStore, EncryptedStore, EncryptionKeys};

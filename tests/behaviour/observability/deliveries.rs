@@ -3,21 +3,22 @@
 use axum::{Router, routing::post};
 use http::Request;
 use tower::ServiceExt;
-use tower_idempotency::{IdempotencyLayer, KeySource, MemoryStore};
+use tower_idempotency::{IdempotencyLayer, KeyError, KeySource, MemoryStore};
 
 use super::Log;
 
 #[tokio::test]
 async fn a_delivery_that_may_be_lost_or_doubled_logs_one_warning() {
     let large = " ".repeat(3 << 20);
+    let [not_json, batch] = [KeyError::NotJson, KeyError::Batch].map(|error| error.to_string());
     for (path, body, warning) in [
         ("/a", r#"{"events":[{"id":"e"}]}"#, None),
-        ("/forged", "secret", Some("failed its signature check")),
-        ("/a", "secret", Some("not valid JSON")),
-        ("/a", r#"{"events":[{"id":"secret"},{"id":"f"}]}"#, Some("several events")),
-        ("/a", &large, Some("body-too-large")),
-        ("/a", r#"{"challenge":"secret"}"#, Some("has no ID")),
-        ("/secret", r#"{"events":[{"id":"e"}]}"#, Some("several paths")),
+        ("/forged", "secret", Some(("webhook_signature_invalid", ""))),
+        ("/a", "secret", Some(("webhook_rejected", &not_json))),
+        ("/a", r#"{"events":[{"id":"secret"},{"id":"f"}]}"#, Some(("webhook_rejected", &batch))),
+        ("/a", &large, Some(("webhook_rejected", "body-too-large"))),
+        ("/a", r#"{"challenge":"secret"}"#, Some(("webhook_without_id", ""))),
+        ("/secret", r#"{"events":[{"id":"e"}]}"#, Some(("webhook_scope_shared", ""))),
     ] {
         let (log, _guard) = Log::start();
         let id = KeySource::json("/events/0/id");
@@ -28,9 +29,9 @@ async fn a_delivery_that_may_be_lost_or_doubled_logs_one_warning() {
         }
         let warnings = log.lines(&["WARN"]);
         assert_eq!(warnings.len(), usize::from(warning.is_some()), "{warnings:?}");
-        assert!(
-            warning.is_none_or(|text| warnings[0].contains(text) && !warnings[0].contains("secret")),
-            "{warnings:?}"
-        );
+        if let Some((code, reason)) = warning {
+            assert_eq!(log.events(code, &[reason]), warnings);
+            assert!(!warnings[0].contains("secret"), "{warnings:?}");
+        }
     }
 }

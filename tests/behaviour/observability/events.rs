@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use support::{fresh::Fresh, log::Log, postgres, prelude::*, root};
+use support::{fresh::Fresh, log::Log, postgres, prelude::*, read};
 use tower_idempotency::{Once, PostgresStore, Purge, StepError};
 
 const ROUTE: &str = "http.route=\"/orders/{id}\"";
@@ -36,10 +36,9 @@ async fn send(app: &Router, method: &str, order: &str) -> u16 {
 
 #[test]
 fn the_monitoring_page_lists_exactly_the_codes_of_the_source() {
-    let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
     let (table, page) = (read("src/observe/code.rs"), read("docs/observability.md"));
     let codes = BTreeSet::from_iter(table.split('"').skip(1).step_by(2).filter(|word| word.contains('_')));
-    let section = page.split("### Event codes").nth(1).unwrap().split("\n#").next().unwrap();
+    let section = page.split("\n#").find(|section| section.contains("| `key_taken_over`")).unwrap();
     let cells = section.lines().filter_map(|row| row.strip_prefix("| `")?.split(" |").next());
     assert_eq!(
         BTreeSet::from_iter(cells.flat_map(|cell| cell.split('`').step_by(2)).filter(|code| !code.is_empty())),

@@ -1,9 +1,12 @@
 //! The gauges of half-done records.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::SeqCst},
+    time::Duration,
+};
 
 use support::prelude::{Request, Router, ServiceExt, StatusCode, post};
-use tokio::time::sleep;
+use tokio::time::{advance, sleep};
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, StepError};
 
 use super::Exporter;
@@ -22,10 +25,12 @@ fn the_gauges_show_the_number_of_half_done_records_the_stuck_ones_and_the_age_of
 
 async fn stuck_ones() {
     const MINUTE: Duration = Duration::from_secs(60);
+    static FAILED_RUNS: AtomicUsize = AtomicUsize::new(0);
     let exporter = Exporter::start();
     let fulfil = async |attempt: Attempt, ()| {
         let is_lost = attempt.key().as_str().starts_with("lost");
         attempt.step("charge", async |_| if is_lost { Err(StatusCode::BAD_GATEWAY) } else { Ok(()) }).await?;
+        FAILED_RUNS.fetch_add(1, SeqCst);
         Ok::<_, StepError<StatusCode>>(StatusCode::INTERNAL_SERVER_ERROR)
     };
     let handler =
@@ -37,11 +42,14 @@ async fn stuck_ones() {
             let request = Request::post("/").header("idempotency-key", key).body(String::new()).unwrap();
             app.clone().oneshot(request).await.unwrap();
         }
-        // The recoveries of the others fail three times, and a later one may still succeed.
-        for minutes in [3, 42] {
-            sleep(minutes * MINUTE).await;
+        FAILED_RUNS.store(0, SeqCst);
+        // The recoveries of the others fail three times, and a later one may still succeed. Each jump skips a backoff.
+        for (backoff, failures) in [(1, 0), (5, 1), (10, 2), (20, 3)] {
+            advance(backoff * MINUTE).await;
+            sleep(MINUTE + MINUTE / 2).await;
             let gauges = ["", "stuck_"].map(|kind| exporter.value(&format!("idempotency_half_done_{kind}records")));
-            assert_eq!(gauges, [700, 500], "after {minutes} more minutes");
+            assert_eq!(gauges, [700, 500], "after {failures} failed recoveries");
+            assert_eq!(FAILED_RUNS.load(SeqCst), 200 * failures);
         }
     }
 
@@ -51,7 +59,8 @@ async fn stuck_ones() {
         let request = Request::post("/").header("idempotency-key", key).body(String::new()).unwrap();
         app.clone().oneshot(request).await.unwrap();
     }
-    sleep(7 * MINUTE).await;
+    advance(5 * MINUTE).await;
+    sleep(2 * MINUTE).await;
     assert_eq!(exporter.value("idempotency_half_done_stuck_records"), 555, "blocked keys without steps");
 }
 
@@ -78,7 +87,7 @@ async fn number_and_age() {
     };
 
     send("oldest").await;
-    tokio::time::advance(AGE).await;
+    advance(AGE).await;
     send("without-steps").await;
     for key in 1..RECORDS {
         send(&key.to_string()).await;

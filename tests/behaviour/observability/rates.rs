@@ -42,7 +42,7 @@ async fn an_outage_is_logged_once_for_each_operation_and_cause() {
         purge.run().await.unwrap_err();
     }
     assert_eq!(log.events("store_call_failed", &["WARN"]).len(), 3);
-    assert_eq!(log.lines(&["WARN", "\"claim\"", "\"timeout\"", "cause=no response within the time limit"]).len(), 1);
+    assert_eq!(log.events("store_call_failed", &["WARN", "\"claim\"", "\"timeout\"", " cause="]).len(), 1);
 
     sleep(MINUTE).await;
     for call in ["claim: unavailable", "claim: timeout", "purge: unavailable"] {

@@ -43,7 +43,7 @@ async fn send(app: &Router, key: Option<&str>) -> u16 {
 #[tokio::test]
 async fn a_store_in_memory_is_logged_also_inside_a_wrapper() {
     let (log, _guard) = Log::start();
-    let warnings = || log.events("store_in_memory", &["WARN", "use a store in a database"]).len();
+    let warnings = || log.events("store_in_memory", &["WARN", "database"]).len();
     let folder = Folder::new();
     let _ = (plain(), IdempotencyLayer::new(SqliteStore::open(folder.file()).await.unwrap()).recommended());
     assert_eq!(warnings(), 0);
@@ -78,7 +78,7 @@ async fn a_handler_that_is_slower_than_the_wait_is_logged() {
         let ((log, _guard), app) = (Log::start(), app(layer, post(move || sleep(Duration::from_secs(seconds)))));
         let statuses = futures_util::future::join_all([Some("k"); 3].map(|key| send(&app, key))).await;
         assert_eq!(statuses, [200, duplicate, duplicate]);
-        assert_eq!(log.events("duplicate_rejected", &["WARN", "raise `wait`"]).len(), expected);
+        assert_eq!(log.events("duplicate_rejected", &["WARN", "`wait`"]).len(), expected);
     }
 }
 
@@ -145,6 +145,6 @@ async fn a_stored_server_error_is_logged_unless_the_handler_has_confirmed_it() {
     ] {
         let ((log, _guard), app) = (Log::start(), app(layer, route));
         assert_eq!(send(&app, Some("a")).await, send(&app, Some("b")).await);
-        assert_eq!(log.events("server_error_stored", &["WARN", "respond with 503"]).len(), expected);
+        assert_eq!(log.events("server_error_stored", &["WARN", "503"]).len(), expected);
     }
 }

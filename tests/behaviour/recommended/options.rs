@@ -33,7 +33,7 @@ fn without_a_scope_it_fails_at_start_up_and_names_the_cures() {
     let layer = IdempotencyLayer::new(MemoryStore::new()).recommended();
     let panic = std::panic::catch_unwind(AssertUnwindSafe(|| hanging(layer))).unwrap_err();
     let message = panic.downcast_ref::<&str>().unwrap();
-    assert!(message.contains("scope_from") && message.contains("share their keys"), "{message}");
+    assert!(message.contains("scope_from") && message.contains(".scope(|_| Some("), "{message}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -133,7 +133,7 @@ async fn if_the_record_cannot_be_read_a_later_attempt_does_not_run() {
     assert_eq!(fate(&layer, false, 500).await, "interrupted");
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sql")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_counts_once_it_has_begun() {
     for home in support::sql::Home::each().await {
@@ -162,7 +162,7 @@ async fn a_transaction_counts_once_it_has_begun() {
     }
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sql")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
     for home in support::sql::Home::each().await {
@@ -176,11 +176,12 @@ async fn the_error_of_a_transaction_does_not_deny_the_steps_before_it() {
         let app = Router::new().route("/", post(handler)).route_layer(layer);
         let answer = send(&app, request("anna.1").header("idempotency-key", "k").body(ORDER.into()).unwrap()).await;
         assert_eq!(answer.problem(), "transaction-failed");
-        assert!(answer.text().contains("are not undone") && !answer.text().contains("Nothing"), "{}", answer.text());
+        let detail = answer.detail().to_lowercase();
+        assert!(detail.contains("steps") && !detail.contains("nothing"), "{detail}");
     }
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sql")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_booking_does_not_commit_over_the_refund_of_an_earlier_attempt_unless_it_is_skipped() {
     for home in support::sql::Home::each().await {

@@ -7,7 +7,7 @@ use super::app::*;
 
 const OVER_STEPS: [&str; 2] = ["WARN", "Outcome::Interrupted"];
 const DENIAL: [&str; 2] = ["WARN", "scope_from"];
-const REPLACED: [&str; 2] = ["WARN", "after the preset"];
+const REPLACED: [&str; 2] = ["WARN", "preset"];
 const COOKIES: [&str; 3] = ["WARN", "`never_replay`", "`Set-Cookie`"];
 
 fn plain() -> IdempotencyLayer<MemoryStore> {

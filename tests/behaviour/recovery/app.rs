@@ -9,6 +9,7 @@ pub(super) use http::Response;
 pub(super) use tokio::time::{advance, sleep};
 pub(super) use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, MemoryStore, OnAbandoned, Once, Store};
 
+pub(super) use crate::helpers::fast_forward;
 pub(super) use support::sockets::{PATIENCE, Runs};
 
 use axum::{Router, body::Body, routing::post};

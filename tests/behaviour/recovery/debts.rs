@@ -93,12 +93,12 @@ async fn an_unfinished_step_is_repeated_only_while_its_gateway_remembers_the_key
             (Log::start(), recovering(MemoryStore::new(), ["order", "charge"], Err("?")));
         let once = limit.into_iter().fold(once, Once::repeat_steps_for);
         interrupt(&once, Err(())).await;
-        sleep(limit.unwrap_or(23 * HOUR) - 2 * HOUR).await;
+        fast_forward(limit.unwrap_or(23 * HOUR) - 2 * HOUR).await;
         let early = calls.total();
         assert!(log.lines(&["ERROR"]).is_empty());
         sleep(2 * HOUR).await;
         let all = calls.total();
-        sleep(10 * DAY).await;
+        fast_forward(10 * DAY).await;
         assert!(early < all && calls.total() == all && is_half_done(&once).await);
         assert!(!log.events("step_too_old", &["ERROR", "step=\"charge\""]).is_empty());
         let retry = once.key("shop", "k").run(async |attempt| attempt.step("charge", async |_| Ok::<_, ()>(())).await);
@@ -145,8 +145,8 @@ async fn a_half_done_record_outlasts_a_long_outage_and_a_new_name() {
     pay(&refunding(layer(store.clone()), "payments").0, "k").await;
     advance(100 * DAY).await;
     let (renamed, refunds) = refunding(layer(store.clone()), "orders");
-    sleep(10 * DAY).await;
-    assert!(log.lines(&["WARN", "list --half-done"]).len() > 200);
+    fast_forward(10 * DAY).await;
+    assert!(log.events("steps_overdue", &["WARN", "list --half-done"]).len() > 200);
     assert_eq!((refunds.total(), pay(&renamed, "k").await.0), (0, 201));
 }
 
@@ -156,7 +156,7 @@ async fn a_half_done_record_that_was_kept_for_seven_days_is_kept_for_good() {
     pay(&layer(store.clone()).retention(7 * DAY), "k").await;
     let searching = layer(store).recommended();
     let _service = tower::Layer::layer(&searching, ());
-    sleep(9 * DAY).await;
+    fast_forward(9 * DAY).await;
     assert!(matches!(searching.status(&id("k")).await.unwrap(), KeyStatus::Interrupted));
 }
 
@@ -177,7 +177,7 @@ async fn a_crash_before_the_first_step_leaves_a_record_for_seven_days_unless_it_
     let claim = Claim::new(Token::random(), fingerprint, Lease { term: MINUTE, unsettled: Duration::MAX });
     let _ = store.claim(&id("to be settled"), &claim).await.unwrap();
     for (days, records) in [(6, 2), (2, 1)] {
-        sleep(days * DAY).await;
+        fast_forward(days * DAY).await;
         assert_eq!(store.list(&Filter::new(), None, 10).await.unwrap().records.len(), records);
     }
     assert!(!is_half_done(&once).await);

@@ -3,18 +3,19 @@
 use std::{collections::HashSet, sync::atomic::Ordering::SeqCst};
 
 use futures_util::future::join_all;
+#[cfg(feature = "sql")]
+use support::fresh::sql_kinds;
 use support::{
     calls::{claim, claimed, completed, until},
     fresh::Fresh,
+};
+#[cfg(feature = "postgres")]
+use support::{
     postgres::{Server, end_idle_sessions},
-    redis_server,
     sql::SqlPool,
 };
 use tower::Layer;
-use tower_idempotency::{
-    RedisStore,
-    store::{Claim, Claimed, Fenced, Inspect, Lease, RecordId, Token},
-};
+use tower_idempotency::store::{Claim, Claimed, Fenced, Inspect, Lease, RecordId, Token};
 use uuid::Uuid;
 
 use super::{app::*, paged::Paged};
@@ -42,9 +43,10 @@ async fn abandoned(store: &Listed, id: &RecordId, unsettled: Duration) -> (Token
     (claim.token, claim.lease)
 }
 
+#[cfg(feature = "sql")]
 #[tokio::test]
 async fn a_sql_store_finds_half_done_work_without_reading_its_completed_records() {
-    join_all(["sqlite", "postgres", "mysql"].map(async |kind| {
+    join_all(sql_kinds().map(async |kind| {
         let store = filled(Arc::new(Fresh::of(kind))).await;
         let paged = Arc::new(Paged::new(store.clone(), 10));
         let base = layer(paged.clone()).scope(|_| Some("zoo".into())).recover_after(SOON);
@@ -70,9 +72,10 @@ async fn a_sql_store_finds_half_done_work_without_reading_its_completed_records(
     .await;
 }
 
+#[cfg(feature = "sql")]
 #[tokio::test]
 async fn more_half_done_records_than_fit_on_a_page_are_all_found() {
-    join_all(["sqlite", "postgres", "mysql"].map(async |kind| {
+    join_all(sql_kinds().map(async |kind| {
         let base = layer(Arc::new(Paged::new(Fresh::of(kind), 4))).recover_after(SOON);
         let (serving, _) = refunding(base.clone().without_search(), "payments");
         for key in 0..20 {
@@ -87,18 +90,23 @@ async fn more_half_done_records_than_fit_on_a_page_are_all_found() {
 
 #[tokio::test]
 async fn instances_that_end_before_their_search_does_reach_every_record_in_time() {
-    // On a shared server, the pages would be full of the keys of other tests.
-    let redis = redis_server::Server::start(&[]);
-    let redis: Listed = Arc::new(RedisStore::new(redis.connect_patiently().await));
-    let nodes = redis_server::Cluster::start(false);
-    let cluster: Listed = Arc::new(RedisStore::cluster(nodes.connect_patiently().await));
-    join_all(["sqlite", "postgres", "mysql", "redis", "cluster"].map(async |kind| {
-        let (store, pages): (Listed, _) = match kind {
-            "redis" => (redis.clone(), 2),
-            // A page ends with its node, so it takes one more to read on into the next node.
-            "cluster" => (cluster.clone(), 3),
-            _ => (Arc::new(Fresh::of(kind)), 2),
-        };
+    // Each store has the number of pages that an instance reads before it ends.
+    let mut stores: Vec<(&str, Listed, usize)> = Vec::new();
+    #[cfg(feature = "sql")]
+    stores.extend(sql_kinds().map(|kind| (kind, Arc::new(Fresh::of(kind)) as Listed, 2)));
+    #[cfg(feature = "redis")]
+    let _servers = {
+        use support::redis_server::{Cluster, Server};
+        use tower_idempotency::RedisStore;
+
+        // On a shared server, the pages would be full of the keys of other tests.
+        let (redis, nodes) = (Server::start(&[]), Cluster::start(false));
+        stores.push(("redis", Arc::new(RedisStore::new(redis.connect_patiently().await)), 2));
+        // A page ends with its node, so it takes one more to read on into the next node.
+        stores.push(("cluster", Arc::new(RedisStore::cluster(nodes.connect_patiently().await)), 3));
+        (redis, nodes)
+    };
+    join_all(stores.into_iter().map(async |(kind, store, pages)| {
         let store = filled(store).await;
         // Nothing tells these from the completed records, because they are not kept any longer.
         let mut missing: HashSet<_> = (0..10).map(|key| key.to_string()).collect();
@@ -121,6 +129,7 @@ async fn instances_that_end_before_their_search_does_reach_every_record_in_time(
     .await;
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_without_steps_changes_no_index_on_postgres() {
     let database = Server::shared().database().await;
@@ -138,6 +147,7 @@ async fn a_run_without_steps_changes_no_index_on_postgres() {
     assert_eq!(admin.number(hot).await, 3);
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn while_most_runs_have_a_step_its_announcement_changes_no_index_on_postgres() {
     let database = Server::shared().database().await;

@@ -3,18 +3,16 @@
 use futures_util::future::join_all;
 use support::{
     calls::{claim, until},
-    fresh::Fresh,
-    redis_server,
+    fresh::{Fresh, KINDS},
 };
 use tower::Layer;
 use tower_idempotency::{
-    RedisStore, Settled, listing,
+    Settled, listing,
     store::{Claim, Claimed, Filter, Inspect, Lease, Phase, Summary, Token},
 };
 
 use super::{app::*, paged::Paged};
 
-const STORES: [&str; 6] = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"];
 const SOON: Duration = Duration::from_millis(100);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -51,7 +49,7 @@ async fn await_scan(store: &impl Store, age: impl Fn(&str)) {
 
 #[tokio::test]
 async fn after_seven_days_the_scan_removes_only_a_crash_before_the_first_step() {
-    join_all(STORES.map(async |kind| {
+    join_all(KINDS.iter().map(async |kind| {
         let store = Fresh::of(kind);
         let plain = || Once::new(store.clone());
         let ask = OnAbandoned::ask(async |_| tower_idempotency::Verdict::Refuse);
@@ -83,7 +81,7 @@ async fn after_seven_days_the_scan_removes_only_a_crash_before_the_first_step() 
 
 #[tokio::test]
 async fn neither_the_mark_of_a_stuck_key_nor_a_longer_lifetime_changes_its_attempt_or_age() {
-    join_all(STORES.map(async |kind| {
+    join_all(KINDS.iter().map(async |kind| {
         let store = Fresh::of(kind);
         interrupt(Once::new(store.clone()).on_abandoned(OnAbandoned::Refuse), "blocked").await;
         // Version 0.1.3 keeps half-done work for seven days.
@@ -113,10 +111,11 @@ async fn neither_the_mark_of_a_stuck_key_nor_a_longer_lifetime_changes_its_attem
 
 /// Version 0.1.5 writes a century both for ever and until the work is finished. Its scan removes a record without steps
 /// that expires in 50 to 100 years.
+#[cfg(feature = "redis")]
 #[tokio::test]
 async fn on_redis_a_blocked_key_survives_this_scan_and_that_of_0_1_5() {
-    let server = redis_server::Server::start(&[]);
-    let store = Arc::new(RedisStore::new(server.connect_patiently().await));
+    let server = support::redis_server::Server::start(&[]);
+    let store = Arc::new(tower_idempotency::RedisStore::new(server.connect_patiently().await));
     let name = |key: &str| format!("idempotency:shop:{key}");
     let left = |key: &str| Duration::from_millis(server.command(&["PTTL", &name(key)]));
     let age =

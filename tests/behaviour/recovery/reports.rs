@@ -49,7 +49,7 @@ async fn the_search_ends_with_its_layer() {
     pay(&layer, "k").await;
     sleep(2 * MINUTE).await;
     drop(layer);
-    sleep(DAY).await;
+    fast_forward(DAY).await;
     assert_eq!((refunds.total(), Arc::strong_count(&store)), (0, 1));
 }
 

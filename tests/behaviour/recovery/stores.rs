@@ -1,8 +1,10 @@
 //! Recovery on each store, with several instances.
 
 use futures_util::future::join_all;
-use support::{calls::until, fresh::Fresh, sql::Home};
-use tower_idempotency::{MySqlTransaction, PostgresTransaction, SqliteTransaction};
+use support::{
+    calls::until,
+    fresh::{Fresh, KINDS},
+};
 
 use super::app::*;
 
@@ -10,7 +12,7 @@ const SOON: Duration = Duration::from_millis(100);
 
 #[tokio::test]
 async fn three_instances_refund_each_charge_once() {
-    let stores = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"].map(Fresh::of);
+    let stores = KINDS.iter().copied().map(Fresh::of);
     join_all(stores.map(async |store| {
         let instances = [(); 3].map(|()| refunding(layer(store.clone()).recover_after(SOON), "payments"));
         let layer = &instances[0].0;
@@ -26,9 +28,10 @@ async fn three_instances_refund_each_charge_once() {
     .await;
 }
 
+#[cfg(feature = "sql")]
 #[tokio::test]
 async fn the_writes_of_the_function_commit_with_its_response() {
-    for home in Home::each().await {
+    for home in support::sql::Home::each().await {
         let (pool, store) = (home.pool(2).await, home.store(2).await);
         pool.run("create table orders (attempt integer)").await;
         let own = pool.clone();
@@ -37,9 +40,7 @@ async fn the_writes_of_the_function_commit_with_its_response() {
             let pool = own.clone();
             async move {
                 let mut extensions = http::Extensions::new();
-                let _ = attempt.transaction::<PostgresTransaction>().map(|own| extensions.insert(own));
-                let _ = attempt.transaction::<MySqlTransaction>().map(|own| extensions.insert(own));
-                let _ = attempt.transaction::<SqliteTransaction>().map(|own| extensions.insert(own));
+                extensions.insert(attempt.clone());
                 pool.write(&extensions, &format!("insert into orders values ({})", attempt.number())).await?;
                 if attempt.number() == 2 { Err("rolled back".into()) } else { Ok(Response::new("booked".into())) }
             }

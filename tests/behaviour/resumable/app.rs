@@ -9,6 +9,7 @@ pub(super) use tower_idempotency::{
     Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
 };
 
+pub(super) use crate::helpers::{fast_forward, post_boxed};
 pub(super) use support::{calls::id, log::Log, prelude::end_lease_of, sockets::Runs};
 
 use axum::body::Body;
@@ -43,7 +44,7 @@ pub(super) async fn send<const N: usize, F>(
 where
     F: Future<Output: IntoResponse> + Send + 'static,
 {
-    let (app, mut statuses) = (Router::new().route("/", post(handler)).route_layer(layer.clone()), [0; N]);
+    let (app, mut statuses) = (Router::new().route("/", post_boxed(handler)).route_layer(layer.clone()), [0; N]);
     for status in &mut statuses {
         *status = request(&app, "/", Some("k")).await;
     }

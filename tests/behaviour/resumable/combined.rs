@@ -98,7 +98,8 @@ async fn an_item_that_replaced_a_failed_one_is_logged_if_the_retry_leaves_it_out
             CREATED
         };
         assert_eq!(send(&in_memory(), handler).await, [503, 201]);
-        assert_eq!(log.lines(&["WARN", "amex", "use `step` in place of `item`"]).len(), usize::from(stops_at_success));
+        let warnings = log.events("step_left_out", &["WARN", "amex", "`step`", "`item`"]);
+        assert_eq!(warnings.len(), usize::from(stops_at_success));
     }
 }
 
@@ -115,7 +116,8 @@ async fn a_loop_comes_back_to_an_unfinished_item_if_its_list_is_a_decision_and_i
             CREATED
         };
         assert_eq!(send(&in_memory(), handler).await, [504, if is_decided { 201 } else { 503 }]);
-        assert_eq!(log.lines(&["WARN", "refund 1", "take the list of a loop"]).is_empty(), is_decided);
+        assert_eq!(log.events("step_not_replayed", &["WARN", "refund 1", "`decide`"]).is_empty(), is_decided);
+        assert_eq!(log.events("step_left_out", &[]), [""; 0]);
     }
 }
 

@@ -23,7 +23,9 @@ where
         attempt.decide("order", async || Ok::<_, StatusCode>(())).await.unwrap();
         fulfil(attempt).await
     };
-    Router::new().route("/", post(handler)).route_layer(layer.recover_from("order", move |attempt, ()| own(attempt)))
+    Router::new()
+        .route("/", post_boxed(handler))
+        .route_layer(layer.recover_from("order", move |attempt, ()| own(attempt)))
 }
 
 async fn response_of(app: &Router) -> Response {

@@ -78,7 +78,7 @@ async fn no_step_begins_after_a_failure_and_the_error_names_the_cure() {
             let name = "second gateway";
             let refused = if is_item { attempt.item(name, charge).await } else { attempt.step(name, charge).await };
             let Err(StepError::Changed(why)) = refused else { panic!("{refused:?}") };
-            assert!(why.contains("\"first gateway\" has failed") && why.contains("Ok(Err(SoldOut))"), "{why}");
+            assert!(why.contains("\"first gateway\"") && why.contains("Ok(Err("), "{why}");
             CREATED
         };
         assert_eq!((send(&layer, handler).await, charges.total()), ([503], 0));

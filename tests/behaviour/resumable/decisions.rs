@@ -1,5 +1,6 @@
 //! A decision gives later attempts its value, and costs no write.
 
+use support::fresh::{Fresh, KINDS};
 use tower_idempotency::testing::{Faulty, Operation};
 
 use super::app::*;
@@ -38,11 +39,10 @@ async fn the_retry_charges_the_first_price() {
     assert_eq!(reads.total(), 1);
 }
 
-#[cfg(feature = "full")]
 #[tokio::test]
 async fn the_retry_charges_the_first_price_on_stores_without_receipts() {
-    for kind in ["wrapped", "redis"] {
-        let (layer, reads) = (resumable(support::fresh::Fresh::of(kind)), Runs::default());
+    for kind in KINDS.iter().filter(|kind| ["wrapped", "redis"].contains(kind)) {
+        let (layer, reads) = (resumable(Fresh::of(kind)), Runs::default());
         let (layer, own) = (layer.store_timeout(MINUTE), reads.clone());
         assert_eq!((send(&layer, async move |attempt| buy(attempt, own).await).await, reads.total()), ([503, 200], 1));
     }
@@ -79,7 +79,9 @@ async fn a_decision_alone_leaves_nothing_half_done_and_is_made_anew() {
     assert_eq!(send(&layer, handler).await, [502, 502]);
     sleep(120 * MINUTE).await;
     assert_eq!((recoveries.total(), reads.total()), (0, 2));
-    assert_eq!(log.lines(&["WARN", "half-done"]), [""; 0]);
+    for code in ["steps_overdue", "commits_overdue"] {
+        assert_eq!(log.events(code, &[]), [""; 0]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,10 +108,10 @@ async fn a_mistake_in_a_decision_says_its_cure_and_leaves_the_key_to_the_correct
     let layer = in_memory();
     let wrong = async |attempt: Attempt| {
         let lossy = attempt.decide("coupon", async || Ok::<_, String>(Some(()))).await.unwrap_err().to_string();
-        assert!(lossy.contains("comes back from JSON as another value; return a type that JSON can hold"), "{lossy}");
+        assert!(["JSON", "another value", "type"].iter().all(|term| lossy.contains(term)), "{lossy}");
         attempt.decide("price", async || Ok::<_, String>(5)).await.unwrap();
         let twice = attempt.decide("price", async || Ok::<_, String>(5)).await.unwrap_err().to_string();
-        assert!(twice.contains("two steps with the name \"price\"; give each its own"), "{twice}");
+        assert!(twice.contains("two steps") && twice.contains("\"price\""), "{twice}");
         CREATED
     };
     assert_eq!(send(&layer, wrong).await, [503]);

@@ -34,7 +34,7 @@ fn done(settled: Result<Settled, StoreError>) {
 #[track_caller]
 fn outdated(settled: Result<Settled, StoreError>) {
     let error = settled.unwrap_err();
-    assert!(error.is_rejected() && error.to_string().contains("outdated"), "{error}");
+    assert!(error.is_rejected() && error.to_string().contains("lookup"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

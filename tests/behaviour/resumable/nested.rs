@@ -252,7 +252,7 @@ async fn work_that_has_outlasted_its_nested_keys_waits_for_an_operator() {
         payroll.repair();
         assert_eq!([payroll.send(&layer).await, payroll.send(&layer).await], [502; 2]);
         assert_eq!(payroll.paid(), [1, 1, 0, 0]);
-        assert!(log.text().contains("(expired Once)"));
+        assert!(!log.events("nested_keys_expired", &["step=\"(expired Once)\""]).is_empty());
 
         for person in 0..2_usize {
             payroll.once.key_from("payouts", person).run(async move |_| Ok::<_, ()>(person)).await.unwrap();

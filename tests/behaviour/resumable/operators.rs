@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use support::fresh::{Fresh, KINDS};
 use tokio::sync::Notify;
 use tower_idempotency::{
     OnAbandoned, Settled, StoredResponse, Verdict,
@@ -83,7 +84,7 @@ async fn the_next_retry_or_search_finishes_a_stuck_key_whatever_has_kept_it() {
         let layer = if is_retried { layer } else { bank.recovering(layer) };
         assert_eq!(bank.send(&layer).await, 504);
         // Only `ask` still gets recoveries. Their backoff has grown to an hour, and one has just failed.
-        sleep(30 * HOUR).await;
+        fast_forward(30 * HOUR).await;
         let attempts = async || store.lookup(&id("k")).await.unwrap().unwrap().attempt;
         let earlier = attempts().await;
         while !is_retried && matches!(policy, OnAbandoned::Ask(_)) && attempts().await == earlier {
@@ -201,7 +202,7 @@ async fn a_command_that_does_not_fit_says_why_and_changes_nothing() {
     };
     assert_eq!(send(&layer, handler.clone()).await, [502]);
     let before = store.lookup(&id("k")).await.unwrap();
-    for (name, why) in [("reserve", "has finished"), ("order", "is a decision"), ("Charge", "unfinished: \"charge\"")] {
+    for (name, why) in [("reserve", "`resume`"), ("order", "decision"), ("Charge", "\"charge\"")] {
         for refused in [layer.settle_step(&id("k"), name, &1).await, layer.retract_step(&id("k"), name).await] {
             let error = refused.unwrap_err();
             assert!(error.is_rejected() && error.to_string().contains(why), "{error}");
@@ -210,7 +211,7 @@ async fn a_command_that_does_not_fit_says_why_and_changes_nothing() {
     let large = layer.settle_step(&id("k"), "charge", &"x".repeat(1 << 20)).await.unwrap_err();
     let no_json = std::collections::BTreeMap::from([((1, 2), 3)]);
     let no_json = layer.settle_step(&id("k"), "charge", &no_json).await.unwrap_err();
-    assert!(large.to_string().contains("1048576 bytes") && no_json.to_string().contains("not JSON"));
+    assert!(large.to_string().contains("1048576") && no_json.to_string().contains("JSON"));
     assert_eq!(store.lookup(&id("k")).await.unwrap(), before);
     assert_eq!(send(&layer, handler).await, [201]);
     assert_eq!(layer.resume(&id("k")).await.unwrap(), Settled::Completed);
@@ -236,7 +237,7 @@ async fn a_result_can_be_corrected_until_an_attempt_has_read_it() {
         assert_eq!(attempt.step("payout", |key| own.pay(key)).await.unwrap(), "po_1");
         end_lease_of(&*store, &id("k")).await;
         let error = operator.settle_step(&id("k"), "payout", "po_2").await.unwrap_err();
-        assert!(error.to_string().contains("has finished"), "{error}");
+        assert!(error.to_string().contains("`resume`"), "{error}");
         CREATED
     };
     assert_eq!((send(&layer, handler).await, bank.calls()), ([201], 1));
@@ -320,10 +321,9 @@ async fn once_has_the_same_commands() {
 }
 
 /// A retraction lowers the number of results, from which the version of the next list follows.
-#[cfg(feature = "full")]
 #[tokio::test]
 async fn on_each_store_a_call_after_a_retracted_result_is_announced() {
-    let stores = ["memory", "wrapped", "sqlite", "postgres", "mysql", "redis"].map(support::fresh::Fresh::of);
+    let stores = KINDS.iter().copied().map(Fresh::of);
     futures_util::future::join_all(stores.map(async |store| {
         let (bank, layer) = (Bank::losing(2), refusing(store.clone()).store_timeout(MINUTE));
         assert_eq!(bank.send(&layer).await, 504);

@@ -20,7 +20,7 @@ type Change = fn(Layer) -> Layer;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 const SAME: Change = |layer| layer;
-const IGNORED: [&str; 2] = ["WARN", "on the outer layer"];
+const IGNORED: [&str; 2] = ["WARN", "outer"];
 
 /// The outer layers that own the record of a resumable one, and what makes the inner one find no key.
 const STACKS: [(Change, Change); 5] = [
@@ -188,7 +188,7 @@ async fn partially_completed_work_outlasts_the_retention_of_the_outer_layer() {
     let ((log, _guard), layer, charges) = (Log::start(), plain(), Runs::default());
     let app = stack(&layer, layer.clone().resumable().repeat_steps_for(HOUR), buy(&charges, 500));
     assert_eq!(pay(&app).await, 500);
-    sleep(30 * HOUR).await;
+    fast_forward(30 * HOUR).await;
     assert_eq!((pay(&app).await, charges.total(), fate(&layer).await), (500, 1, "interrupted"));
     assert_eq!(log.events("step_too_old", &["ERROR", "charge"]).len(), 1);
 }

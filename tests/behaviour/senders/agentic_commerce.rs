@@ -115,7 +115,7 @@ async fn a10_each_response_repeats_the_key() {
     }
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a11_writes_commit_with_the_record_and_a_retry_resumes_after_its_steps() {
     use support::sqlite::{self, Folder};

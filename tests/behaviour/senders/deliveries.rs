@@ -1,6 +1,6 @@
 //! What real senders of webhooks deliver: handshakes, unusual IDs, batches and large bodies.
 
-use tower_idempotency::{KeySource, KeySyntax};
+use tower_idempotency::{KeyError, KeySource, KeySyntax};
 
 use super::{recipes::teams::per_team, *};
 
@@ -77,7 +77,7 @@ async fn a_batch_is_refused_and_never_acknowledged_for_its_first_event() {
     let shop = Shop::open(webhook(KeySource::json("/statuses/0/id"))).await;
     assert_eq!(book(&shop, &[], r#"{"statuses":[{"id":"a"}]}"#).await, "a");
     let batch = shop.post(&[], r#"{"statuses":[{"id":"a"},{"id":"b"}]}"#).await;
-    assert!(batch.status == 400 && batch.text().contains("several events"), "{batch:?}");
+    assert!(batch.status == 400 && batch.detail().contains(&KeyError::Batch.to_string()), "{batch:?}");
 }
 
 #[tokio::test]

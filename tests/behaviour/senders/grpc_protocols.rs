@@ -63,7 +63,7 @@ async fn unavailable_in_the_body_is_not_stored_and_a_success_is() {
     }
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn an_error_in_the_body_rolls_the_transaction_back() {
     use tower_idempotency::SqliteTransaction;

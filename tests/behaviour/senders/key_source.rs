@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use tower_idempotency::{IdempotencyKey, KeySource, KeySyntax, Rejection};
+use tower_idempotency::{IdempotencyKey, KeyError, KeySource, KeySyntax, Rejection};
 
 use super::*;
 
@@ -36,24 +36,26 @@ async fn a_bad_body_gets_400_with_the_cause_and_leaves_no_record() {
     let shop = Shop::open(layer_on(&store).key_source(KeySource::json_fields(["/type", "/data/id"]))).await;
     let with = |id: &str| format!(r#"{{"type":"paid","data":{{"id":{id}}}}}"#);
     for (body, cause) in [
-        (" ".to_owned(), "not valid JSON"),
-        ("id=1".to_owned(), "not valid JSON"),
-        (with("1") + "x", "not valid JSON"),
-        ("[".repeat(100_000), "not valid JSON"),
-        ("[]".to_owned(), "wrong type"),
-        (with("1.5"), "wrong type"),
-        (with("true"), "wrong type"),
-        (with("{}"), "wrong type"),
-        (with(r#"1,"\u0069d":2"#), "repeated member"),
-        (with(r#"1},"data":{"id":2"#), "repeated member"),
-        (with("null"), "is missing"),
-        (with(r#""""#), "is empty"),
-        (with(r#""é""#), "not ASCII"),
-        (with(&"7".repeat(251)), "longer than 255"),
+        (" ".to_owned(), KeyError::NotJson),
+        ("id=1".to_owned(), KeyError::NotJson),
+        (with("1") + "x", KeyError::NotJson),
+        ("[".repeat(100_000), KeyError::NotJson),
+        ("[]".to_owned(), KeyError::WrongType),
+        (with("1.5"), KeyError::WrongType),
+        (with("true"), KeyError::WrongType),
+        (with("{}"), KeyError::WrongType),
+        (with(r#"1,"\u0069d":2"#), KeyError::RepeatedMember),
+        (with(r#"1},"data":{"id":2"#), KeyError::RepeatedMember),
+        (with("null"), KeyError::MissingField),
+        (with(r#""""#), KeyError::Empty),
+        (with(r#""é""#), KeyError::NotAscii),
+        (with(&"7".repeat(251)), KeyError::TooLong),
     ] {
         let refused = shop.post(&[], &body).await;
         assert_eq!(refused.problem(), "key-malformed");
-        assert!(refused.text().contains(cause), "{body}: {refused:?}");
+        // The layer puts its own limit in the place of the general text.
+        let cause = if cause == KeyError::TooLong { "255".to_owned() } else { cause.to_string() };
+        assert!(refused.detail().contains(&cause), "{body}: {refused:?}");
     }
     assert_eq!((shop.runs.total(), store.len().await), (0, 0));
 }
@@ -148,7 +150,7 @@ fn a_malformed_pointer_panics_where_it_is_set() {
     }
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "integrations")]
 #[tokio::test]
 async fn openapi_names_a_header_only_if_it_carries_the_key() {
     use utoipa::{Modify, openapi::OpenApi};

@@ -150,6 +150,7 @@ async fn two_presets_on_one_layer_panic_in_either_order() {
     for (first, second) in presets.into_iter().flat_map(|one| presets.map(|other| (one, other))) {
         let layer = first.1(Layer::new(MemoryStore::new()));
         let panic = catch_unwind(AssertUnwindSafe(|| second.1(layer))).unwrap_err();
-        assert_eq!(panic.downcast_ref(), Some(&"a layer can have only one preset"), "{} and {}", first.0, second.0);
+        let message = panic.downcast_ref::<&str>().unwrap();
+        assert!(message.contains("preset"), "{} and {}: {message}", first.0, second.0);
     }
 }

@@ -1,7 +1,7 @@
 //! Keys that are sent in an unusual way are read, refused with their cause, or logged.
 
 use support::log::Log;
-use tower_idempotency::{KeySource, KeySyntax};
+use tower_idempotency::{KeyError, KeySource, KeySyntax};
 
 use super::*;
 
@@ -65,6 +65,8 @@ async fn a_form_that_cannot_be_read_is_refused_for_that_cause() {
     const PARTS: Line<'_> = (JSON.0, "multipart/form-data; boundary=B");
     let plain = Shop::open(layer().key_source(KeySource::form("key"))).await;
     let form = Shop::open(layer().form("key").scope(caller)).await;
+    let bad_key = form.post(&[(JSON.0, FORM)], "key=%C3%A9").await;
+    assert!(bad_key.text().contains("key-malformed"), "{bad_key:?}");
     for (lines, body) in [
         (&[PARTS][..], multipart("C")),
         (&[PARTS], multipart("B").replace("--B--", "")),
@@ -72,8 +74,9 @@ async fn a_form_that_cannot_be_read_is_refused_for_that_cause() {
         (&[(JSON.0, FORM), ("content-encoding", "gzip")], "compressed".to_owned()),
     ] {
         let refused = plain.post(lines, &body).await;
-        assert!(refused.status == 400 && refused.text().contains("not a well-formed form"), "{refused:?}");
-        assert!(form.post(lines, &body).await.text().contains("could not be read"));
+        assert!(refused.status == 400 && refused.detail().contains(&KeyError::NotForm.to_string()), "{refused:?}");
+        let page = form.post(lines, &body).await;
+        assert!(page.text().contains("key-malformed") && page.body != bad_key.body, "it has its own advice: {page:?}");
     }
     assert_eq!(plain.runs.total() + form.runs.total(), 0);
     for without_fields in ["", "--B--\r\n"] {
@@ -93,7 +96,8 @@ async fn spaces_around_a_key_in_a_body_stay_and_are_logged_unless_it_is_a_uuid()
         assert_eq!(json(&shop.post(&[], &format!(r#"{{"id":"{key}"}}"#)).await)["key"], key);
         assert_eq!(log.events("key_has_spaces", &["WARN"]).len(), warnings);
     }
-    assert!(shop.post(&[], r#"{"id":"k1\n"}"#).await.text().contains("line break"));
+    let refused = shop.post(&[], r#"{"id":"k1\n"}"#).await;
+    assert!(refused.detail().contains(&KeyError::ControlCharacter.to_string()), "{refused:?}");
 }
 
 #[tokio::test]

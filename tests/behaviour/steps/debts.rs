@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use axum::{Router, body::Body, response::IntoResponse, routing::post};
+use axum::{Router, body::Body, response::IntoResponse};
 use http::{Request, StatusCode};
 use support::{calls::id, log::Log, sockets::Runs};
 use tokio::time::{advance, sleep};
@@ -11,6 +11,8 @@ use tower_idempotency::{
     Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
     store::StoredStep,
 };
+
+use crate::helpers::post_boxed;
 
 type Handled = Result<StatusCode, StatusCode>;
 
@@ -36,7 +38,7 @@ async fn send<const N: usize, F>(
 where
     F: Future<Output: IntoResponse> + Send + 'static,
 {
-    let (app, mut statuses) = (Router::new().route("/", post(handler)).route_layer(layer.clone()), [0; N]);
+    let (app, mut statuses) = (Router::new().route("/", post_boxed(handler)).route_layer(layer.clone()), [0; N]);
     for status in &mut statuses {
         let request = Request::post("/").header("idempotency-key", "k").body(Body::empty()).unwrap();
         *status = app.clone().oneshot(request).await.unwrap().status().as_u16();
@@ -144,7 +146,8 @@ async fn a_new_step_does_not_begin_over_an_unfinished_one() {
     let own = calls.clone();
     let renamed = async move |attempt: Attempt| {
         let capture = attempt.step("capture", async |_| Ok::<_, ()>(own.count())).await;
-        assert!(matches!(&capture, Err(StepError::Changed(why)) if why.contains("has begun the step \"charge\"")));
+        let Err(StepError::Changed(why)) = capture else { panic!("{capture:?}") };
+        assert!(why.contains("\"charge\"") && why.contains("\"capture\"") && !why.contains(" finished"), "{why}");
         FAILED
     };
     assert_eq!((send(&layer, renamed).await, calls.total()), ([500], 0));
@@ -166,7 +169,9 @@ async fn a_success_that_may_be_right_is_kept_and_logged() {
     for (is_item, reply) in [(false, OK), (false, LOST), (true, LOST)] {
         let ((log, _guard), layer) = (Log::start(), interrupted(is_item, reply).await);
         assert_eq!(send(&layer, async |_| CREATED).await, [201; 2]);
-        assert_eq!(log.lines(&["WARN", "step=\"charge\"", "Check this key"]).len(), 1);
+        let codes = ["step_left_out", "stored_over_unresolved_step", "step_overtaken"];
+        let warnings = codes.map(|code| log.events(code, &["WARN", "step=\"charge\""]).len());
+        assert_eq!(warnings, if reply == OK { [1, 0, 0] } else { [0, 1, 0] });
     }
 }
 

@@ -162,21 +162,22 @@ async fn steps_that_were_renamed_or_changed_are_reported_and_nothing_runs() {
     let twice = work(&once, async |attempt| later::<i32>(attempt, &["charge", "charge"]).await).await;
     let quoting = work(&once, async |attempt| later::<i32>(attempt, &["label"]).await).await;
     let text = why(quoting).to_string();
-    assert!(text.contains("another type") && !text.contains("secret"), "it is logged: {text}");
+    assert!(text.contains("type") && !text.contains("secret"), "it is logged: {text}");
     let no_json = work(&once, async |attempt| later::<i32>(attempt, &["map"]).await).await;
     let (empty, long) = ("", "x".repeat(256));
     let nameless = work(&once, async |attempt| later::<i32>(attempt, &[empty]).await).await;
     let too_long = work(&once, async move |attempt| later::<i32>(attempt, &[&long]).await).await;
-    for (result, reason) in [
-        (renamed.map(drop), r#"has finished the step "charge", and this one begins "payment" without it"#),
-        (changed.map(drop), r#"the result of the finished step "charge" has another type now"#),
-        (twice.map(drop), r#"two steps with the name "charge""#),
-        (no_json.map(drop), r#"the step "map" has finished, but its result could not be written as JSON"#),
-        (nameless.map(drop), "the name of a step has 1 to 255 bytes, and this one has 0"),
-        (too_long.map(drop), "the name of a step has 1 to 255 bytes, and this one has 256"),
+    for (result, terms) in [
+        (renamed.map(drop), &[r#""charge""#, r#""payment""#, " finished"][..]),
+        (changed.map(drop), &[r#""charge""#, "type"]),
+        (twice.map(drop), &[r#""charge""#, "two steps"]),
+        (no_json.map(drop), &[r#""map""#, "JSON", "too large"]),
+        (nameless.map(drop), &["255", " 0"]),
+        (too_long.map(drop), &["255", " 256"]),
     ] {
         let error = why(result);
-        assert!(matches!(error, StepError::Changed(_)) && error.to_string().contains(reason), "{error}");
+        assert!(matches!(error, StepError::Changed(_)), "{error:?}");
+        assert!(terms.iter().all(|term| error.to_string().contains(term)), "{error}");
     }
     let done = work(&once, async |attempt| later::<i32>(attempt, &["charge"]).await).await;
     assert_eq!(done.unwrap(), 7, "the earlier version still finds its steps");

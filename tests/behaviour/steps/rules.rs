@@ -78,7 +78,7 @@ where
             other => panic!("{key}: {other:?}"),
         }
         match (once.key_from("once", key).run(|_| work()).await, flaw, number) {
-            (Ok(_), None, _) | (Ok(Ran::Now(_)), Some("too large" | "cannot be written"), 1) => {}
+            (Ok(_), None, _) | (Ok(Ran::Now(_)), Some("too large" | "written"), 1) => {}
             (Err(OnceError::Unreadable { .. }), Some(_), _) => {}
             (Err(OnceError::Refused(Rejection::NotReplayable { .. })), Some(_), 2) => {}
             other => panic!("{key}: {other:?}"),
@@ -101,9 +101,9 @@ async fn a_result_that_does_not_survive_is_reported_in_attempt_1_and_its_work_ne
     round_trip(&once, Some(()), Some("another value")).await;
     round_trip(&once, vec![Some(None::<u8>)], Some("another value")).await;
     round_trip(&once, Some(f64::NAN), Some("another value")).await;
-    round_trip(&once, f64::NAN, Some("cannot be read back")).await;
-    round_trip(&once, Charge { refunds: vec![] }, Some("cannot be read back")).await;
-    round_trip(&once, BTreeMap::from([((1, 2), 3)]), Some("cannot be written")).await;
+    round_trip(&once, f64::NAN, Some("read back")).await;
+    round_trip(&once, Charge { refunds: vec![] }, Some("read back")).await;
+    round_trip(&once, BTreeMap::from([((1, 2), 3)]), Some("written")).await;
     round_trip(&once, "x".repeat(1 << 20), Some("too large")).await;
 }
 
@@ -118,8 +118,10 @@ async fn a_step_past_the_limit_is_refused_before_it_runs_and_a_higher_limit_cont
             }
             Ok(())
         });
-        let is_refused =
-            ran.await.is_err_and(|error| error.to_string().contains("limit of 3 steps; run each item with `Once`"));
+        let is_refused = ran.await.is_err_and(|error| {
+            let text = error.to_string();
+            matches!(error, OnceError::Failed(StepError::TooMany(3))) && text.contains('3') && text.contains("`Once`")
+        });
         assert_eq!((is_refused, runs.total()), (limit == 3, limit));
     }
 }

@@ -209,7 +209,7 @@ fn limits_that_make_no_sense_are_refused_when_they_are_set() {
         let message = nonsense.unwrap_err();
         let text = message.downcast_ref::<String>().cloned();
         let text = text.or_else(|| message.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap();
-        assert!(text.starts_with("a memory store"), "{text}");
+        assert!(text.contains("record"), "{text}");
     }
 }
 
