@@ -6,7 +6,7 @@ mod recipe;
 
 mod history;
 
-use std::{fs, process::Command, time::Duration};
+use std::{process::Command, time::Duration};
 
 use axum::{
     Router,
@@ -18,7 +18,7 @@ use axum::{
 use http::{Method, StatusCode};
 use support::{
     charges::Charges,
-    root,
+    read, root,
     sockets::{Answer, Http, Runs, Server, serve},
 };
 use tower_idempotency::{Attempt, IdempotencyLayer, KeySource, MemoryStore, Rejection};
@@ -91,10 +91,12 @@ fn cookies(response: &Answer) -> String {
 }
 
 /// Returns the title of a refusal.
-fn title(response: &Answer) -> &str {
+/// Returns whether this is a page with a heading and the name of this problem.
+fn is_page_for(response: &Answer, problem: &str) -> bool {
     assert_eq!(response.headers["content-type"], "text/html; charset=utf-8");
     assert_eq!(response.headers["cache-control"], "no-store");
-    response.text().split_once("<h1>").unwrap().1.split_once("</h1>").unwrap().0
+    let heading = response.text().split_once("<h1>").unwrap().1.split_once("</h1>").unwrap().0;
+    !heading.is_empty() && response.text().contains(problem)
 }
 
 #[tokio::test]
@@ -135,7 +137,7 @@ async fn cookies_are_replayed_only_to_their_visitor() {
     assert!(!other.is_replay() && cookies(&other).contains("receipt=2"), "{other:?}");
     for nobody in ["theme=dark", "__Host-visitor="] {
         let refused = order(nobody).await;
-        assert_eq!((title(&refused), &*cookies(&refused)), ("The form was not submitted", ""));
+        assert!(is_page_for(&refused, "unknown-caller") && cookies(&refused).is_empty(), "{refused:?}");
     }
 }
 
@@ -147,7 +149,8 @@ async fn a_form_with_errors_can_be_corrected_under_its_key_but_a_finished_one_ca
         assert_eq!(submit(&server, ANNA, FORM, &format!("key=k&item={item}")).await.status, status);
     }
     let changed = submit(&server, ANNA, FORM, "key=k&item=tea&gift=1").await;
-    assert_eq!((title(&changed), orders.runs.total()), ("This form was already submitted", 1));
+    assert!(is_page_for(&changed, "key-reused"), "{changed:?}");
+    assert_eq!(orders.runs.total(), 1);
 }
 
 #[tokio::test]
@@ -159,16 +162,11 @@ async fn refusals_are_pages() {
     let routes = routes.with_state(orders.clone());
     let server = serve(routes.clone().route_layer(layer.clone())).await;
     let _first = orders.begin(submit(&server, ANNA, FORM, "key=k")).await;
-    for (body, status, words) in [
-        ("key=k", 409, "still being processed"),
-        ("item=tea", 400, "out of date"),
-        ("key=k&item=tea", 413, "too large"),
-    ] {
+    for (body, status, problem) in
+        [("key=k", 409, "in-flight"), ("item=tea", 400, "key-missing"), ("key=k&item=tea", 413, "body-too-large")]
+    {
         let refused = submit(&server, ANNA, FORM, body).await;
-        assert!(
-            refused.status == status && !title(&refused).is_empty() && refused.text().contains(words),
-            "{refused:?}"
-        );
+        assert!(refused.status == status && is_page_for(&refused, problem), "{refused:?}");
     }
     let own = KeySource::custom(|_, _| Err(Rejection::Custom { status: StatusCode::GONE, detail: "<key> & more" }));
     let server = serve(routes.route_layer(layer.key_source(own))).await;
@@ -176,7 +174,7 @@ async fn refusals_are_pages() {
 }
 
 #[tokio::test]
-#[should_panic = "for a `form` with `scope_cookie`"]
+#[should_panic = "`scope_cookie`"]
 async fn a_form_needs_a_scope_because_it_replays_cookies() {
     let layer = IdempotencyLayer::new(MemoryStore::new()).form("key");
     let _: Router = Router::new().route("/", post(async || ())).route_layer(layer);
@@ -184,7 +182,7 @@ async fn a_form_needs_a_scope_because_it_replays_cookies() {
 
 #[test]
 fn the_example_of_the_guide_is_the_one_that_is_tested() {
-    assert!(fs::read_to_string(root().join("docs/forms.md")).unwrap().contains(include_str!("forms/recipe.rs")));
+    assert!(read("docs/forms.md").contains(include_str!("forms/recipe.rs")));
 }
 
 #[tokio::test]

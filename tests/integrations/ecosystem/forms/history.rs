@@ -26,7 +26,7 @@ async fn after_back_in_chromium_a_cart_loses_nothing_and_no_store_gives_new_keys
         let cookie = format!("cart={}{}.; Path=/", cart(&headers), body.rsplit('=').next().unwrap());
         ([("set-cookie", cookie)], Redirect::to("/cart"))
     };
-    let guide = fs::read_to_string(root().join("docs/forms.md")).unwrap();
+    let guide = read("docs/forms.md");
     let script = guide.lines().find(|line| line.starts_with("<script>")).unwrap().to_owned();
     let reloading = async move || ([("cache-control", "no-store")], Html(list().0.replace("/cart", "/kept") + &script));
     // This cart is on the server, so adding to it changes no cookie.

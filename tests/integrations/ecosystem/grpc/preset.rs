@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use support::root;
-use tower_idempotency::{Attempt, Outcome, Scope};
+use tower_idempotency::{Attempt, Outcome, Rejection, Scope};
 
 use super::*;
 
@@ -141,14 +141,14 @@ async fn a_refusal_reaches_tonic_as_a_status() {
     let mut first = client.clone();
     let first = tokio::spawn(async move { call(&mut first, keyed("7 eur")).await });
     charges.runs.reach(1).await;
-    for (request, code, text) in [
-        (keyed("7 eur"), Code::Unavailable, "still running"),
-        (keyed("8 eur"), Code::InvalidArgument, "another request"),
-        (Request::new(String::new()), Code::InvalidArgument, "is missing"),
-        (keyed(&"7".repeat(100)), Code::ResourceExhausted, "too large"),
+    for (request, code, rejection) in [
+        (keyed("7 eur"), Code::Unavailable, Rejection::InFlight),
+        (keyed("8 eur"), Code::InvalidArgument, Rejection::Mismatch),
+        (Request::new(String::new()), Code::InvalidArgument, Rejection::KeyMissing),
+        (keyed(&"7".repeat(100)), Code::ResourceExhausted, Rejection::BodyTooLarge { limit: 100 }),
     ] {
         let status = call(&mut client, request).await.unwrap_err();
-        assert!(status.code() == code && status.message().contains(text), "{status:?}");
+        assert!(status.code() == code && status.message().contains(&rejection.to_string()), "{status:?}");
         assert_eq!(status.metadata().contains_key("grpc-retry-pushback-ms"), code == Code::Unavailable);
     }
     charges.let_go(1);
