@@ -33,7 +33,7 @@ async fn a_guest_corrects_a_form_and_double_clicks_and_gets_one_order_with_its_c
     assert_eq!(other.values("set-cookie"), ["order=2"]);
     let changed = server.post("/", ANNA, "key=k&item=green+tea").await;
     assert_eq!(changed.values("content-type"), ["text/html; charset=utf-8"]);
-    assert!(changed.body.contains("already submitted"), "{changed:?}");
+    assert!(changed.body.contains("key-reused"), "{changed:?}");
 }
 
 #[actix_web::test]

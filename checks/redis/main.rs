@@ -55,17 +55,18 @@ fn the_program_reaches_a_cluster_over_tls_and_says_when_an_address_lacks_it() {
     let node = Server::start(&settings.split(' ').collect::<Vec<_>>());
     node.command::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     wait_until("the cluster is up", || node.command::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok"));
-    for (scheme, command, says) in [
-        ("rediss+cluster", "migrate", "the server was checked"),
-        ("valkeys+cluster", "list", "no records"),
-        ("rediss", "migrate", "belongs to a cluster"),
-        ("redis", "list", "If it needs TLS"),
-        ("redis+cluster", "list", "If it needs TLS"),
+    for (scheme, command, succeeds, term) in [
+        ("rediss+cluster", "migrate", true, "checked"),
+        ("valkeys+cluster", "list", true, "records"),
+        ("rediss", "migrate", false, "cluster"),
+        ("redis", "list", false, "rediss"),
+        ("redis+cluster", "list", false, "rediss"),
     ] {
         let mut program = Command::new(env!("CARGO_BIN_EXE_idempotency"));
         program.env("SSL_CERT_FILE", pem).env("IDEMPOTENCY_STORE", format!("{scheme}://127.0.0.1:{port}"));
-        let output = format!("{:?}", program.arg(command).output().unwrap());
-        assert!(output.contains(says), "{scheme}: {output}");
+        let output = program.arg(command).output().unwrap();
+        assert_eq!(output.status.success(), succeeds, "{scheme}: {output:?}");
+        assert!(format!("{output:?}").contains(term), "{scheme}: {output:?}");
     }
     fs::remove_file(pem).unwrap();
 }
