@@ -5,7 +5,7 @@ const FEATURES_OF_0_1_3: &str = "actix-web axum cache cli client encryption memo
 
 #[test]
 fn each_feature_of_0_1_3_exists_and_its_defaults_stay() {
-    let manifest = include_str!("../../Cargo.toml");
+    let manifest = support::read("Cargo.toml");
     let table = manifest.split("\n[").find_map(|table| table.strip_prefix("features]")).unwrap();
     let list_of = |name: &str| table.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "));
     for feature in FEATURES_OF_0_1_3.split(' ') {

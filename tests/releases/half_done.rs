@@ -1,4 +1,4 @@
-//! The README's handler is killed at each of its stages, and another version finishes the work.
+//! The README's handler is killed at each of its stages, and another process or version finishes the work.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, describe, report},
-    program::{Instance, SHOP, add_golden, read_golden, released, releases_since},
+    program::{Instance, SHOP, add_golden, builds_since, read_golden, released, releases_since},
 };
 
 /// Where the first attempt hangs, what an operator then does, and who has made which result in the end.
@@ -23,6 +23,12 @@ const INTERRUPTED: [Case; 5] = [
     ("in-refund", "", "charge first, refusal first, refund later"),
     ("mail-failed", "", "charge first, seat first, mail later, sms first"),
     ("mail-unsent", "", "charge first, seat first, mail later, sms first"),
+];
+
+/// The stages that no golden dump has. The open transaction comes last, because it blocks all other writes to SQLite.
+const BEFORE_BOOKING: [Case; 2] = [
+    ("after-charge", "", "charge first, seat later, mail later, sms later"),
+    ("in-book", "", "charge first, seat later, mail later, sms later"),
 ];
 
 /// These run under `Refuse`, so only the operator lets them go on.
@@ -42,6 +48,13 @@ const SPY: &str = "
     create trigger spy before insert on idempotency_keys_receipts for each row execute function spy()";
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_kill_9_at_each_stage_the_recovery_scan_of_another_process_finishes_the_order() {
+    let (database, cases) = (Database::empty("sqlite").await, [&INTERRUPTED[..], &BEFORE_BOOKING].concat());
+    let keys = kill(start(SHOP, &database), &cases).await;
+    assert_finished(&start(SHOP, &database), &database, &cases, &keys, "recovery").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn half_done_work_of_0_1_5_and_later_is_finished_from_its_dumps() {
     for release in releases_since("0.1.5") {
         let keys = serde_json::from_str(&read_golden(release, "tickets.json")).unwrap();
@@ -55,8 +68,8 @@ async fn half_done_work_of_0_1_5_and_later_is_finished_from_its_dumps() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_4_or_later_leaves_half_done_work_that_this_version_finishes() {
-    for release in releases_since("0.1.4") {
-        for (store, finisher) in STORES.into_iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+    for release in builds_since("0.1.4") {
+        for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
             let database = Database::empty(store).await;
             let new = start(SHOP, &database);
             let keys = kill(start(&released(release, "shop"), &database), &all_cases()).await;
@@ -69,8 +82,8 @@ async fn a_build_of_0_1_4_or_later_leaves_half_done_work_that_this_version_finis
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_4_or_later_finishes_the_half_done_work_of_this_version() {
-    for release in releases_since("0.1.4") {
-        for (store, finisher) in STORES.into_iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+    for release in builds_since("0.1.4") {
+        for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
             let database = Database::empty(store).await;
             let keys = kill(start(SHOP, &database), &INTERRUPTED).await;
             let old = start(&released(release, "shop"), &database);
@@ -79,18 +92,22 @@ async fn a_build_of_0_1_4_or_later_finishes_the_half_done_work_of_this_version()
     }
 }
 
+/// 0.1.4 ignores the function, and each later release calls it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_4_ignores_the_function_for_receipts_and_leaves_it_in_place() {
-    let (database, old) = (Database::empty("postgres").await, released("0.1.4", "shop"));
-    let shops = [&old, SHOP, &old].map(|program| start(program, &database));
-    let pool = database.pool().await;
-    pool.run(SPY).await;
-    for (number, way) in ["statement", "function", "statement"].into_iter().enumerate() {
-        let order = Order::new(&format!("scoped tickets unsearched {number}"), "paid");
-        let first = order.first(&shops[number]).await;
-        assert_eq!(pool.column("delete from ways returning way", 0).await, [way]);
-        assert_replays(order.retry(&shops[(number + 1) % 3], &[]).await, &describe(first));
+async fn a_build_of_0_1_4_or_later_works_beside_the_function_for_receipts_and_leaves_it_in_place() {
+    for release in builds_since("0.1.4") {
+        let (database, old) = (Database::empty("postgres").await, released(release, "shop"));
+        let shops = [&old, SHOP, &old].map(|program| start(program, &database));
+        let pool = database.pool().await;
+        pool.run(SPY).await;
+        let old_way = if release == "0.1.4" { "statement" } else { "function" };
+        for (number, way) in [old_way, "function", old_way].into_iter().enumerate() {
+            let order = Order::new(&format!("scoped tickets unsearched {number}"), "paid");
+            let first = order.first(&shops[number]).await;
+            assert_eq!(pool.column("delete from ways returning way", 0).await, [way]);
+            assert_replays(order.retry(&shops[(number + 1) % 3], &[]).await, &describe(first));
+        }
     }
 }
 

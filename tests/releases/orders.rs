@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::Request;
-use support::sockets::{Answer, Http, Version};
+use support::sockets::Answer;
 
 use super::program::{Instance, has_receipts, releases_since};
 
@@ -132,7 +132,7 @@ impl Order {
         let path = if self.options.contains("once") { "once" } else { "charges?capture=true" };
         let head = Request::post(format!("{}/{path}", shop.url));
         let head = headers.into_iter().fold(head, |head, (name, value)| head.header(name, value));
-        let response = Http::new(Version::Http2).send(head.body(body.into()).unwrap());
+        let response = shop.http.send(head.body(body.into()).unwrap());
         async { response.await.unwrap() }
     }
 }

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use support::sockets::{Answer, Http, Version};
 
 use super::{
-    dumps::{Database, SQL_STORES},
+    dumps::{Database, sql_stores},
     orders::{assert_replays, describe},
-    program::{Instance, add_golden, read_golden, released, releases, releases_since},
+    program::{Instance, add_golden, builds_since, read_golden, released, releases},
 };
 
 const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
@@ -15,7 +15,7 @@ const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
 #[tokio::test]
 async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
     for release in releases() {
-        for store in SQL_STORES {
+        for store in sql_stores() {
             let golden = |extension| read_golden(release, &format!("payments-{store}.{extension}"));
             let (responses, mut charges): ([String; 3], Vec<Value>) = serde_json::from_str(&golden("json")).unwrap();
             let database = Database::load(store, &golden("dump")).await;
@@ -41,20 +41,14 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
 /// The example runs in transactional mode.
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_1_shares_its_payments_in_both_directions() {
-    share_payments_with("0.1.1").await;
-}
-
-#[tokio::test]
-#[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_or_later_shares_its_payments_in_both_directions() {
-    for release in releases_since("0.1.2") {
+async fn a_build_of_0_1_1_or_later_shares_its_payments_in_both_directions() {
+    for release in builds_since("0.1.1") {
         share_payments_with(release).await;
     }
 }
 
 async fn share_payments_with(release: &str) {
-    for store in SQL_STORES {
+    for store in sql_stores() {
         let database = Database::empty(store).await;
         let both = [PAYMENTS, &released(release, "payments")].map(|program| start(program, &database));
         for number in 0..2 {
@@ -71,7 +65,7 @@ async fn share_payments_with(release: &str) {
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
     for release in releases() {
-        for store in SQL_STORES {
+        for store in sql_stores() {
             let database = Database::empty(store).await;
             let example = start(&released(release, "payments"), &database);
             let responses = [pay(&example, 0).await, pay(&example, 1).await, pay(&example, 2).await];

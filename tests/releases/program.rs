@@ -1,22 +1,27 @@
 //! Runs the shop and the payments example, built from today's source or from a release.
 
-use std::{env, fs, path::PathBuf, process::Command, sync::LazyLock};
+use std::{env, fs, path::PathBuf, process::Command};
 
-use support::{example::Running, root};
+use support::{
+    example::Running,
+    root,
+    sockets::{Http, Version},
+};
 
 pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
-/// A process that serves HTTP. It is killed when this is dropped.
+/// A process that serves HTTP. It is killed as by `kill -9` when this is dropped.
 pub(super) struct Instance {
     pub(super) running: Running,
     pub(super) url: String,
+    /// One connection for all orders, because a handshake costs more than most of them.
+    pub(super) http: Http,
 }
 
 impl Instance {
     pub(super) fn start(program: &str, arguments: &[&str]) -> Self {
         let running = Running::start_quietly(Command::new(program).args(arguments));
-        let line = running.next_line().expect("the program starts");
-        Self { running, url: line.strip_prefix("listening on ").unwrap().to_owned() }
+        Self { url: running.url(), running, http: Http::new(Version::Http2) }
     }
 }
 
@@ -28,7 +33,16 @@ pub(super) fn releases() -> impl Iterator<Item = &'static str> {
 /// Returns this release and the later ones.
 pub(super) fn releases_since(first: &str) -> Vec<&'static str> {
     let since = Vec::from_iter(releases().skip_while(|release| *release != first));
-    assert!(!since.is_empty(), "the table in CONTRIBUTING.md lacks {first}");
+    assert!(!since.is_empty(), "versions.txt lacks {first}");
+    since
+}
+
+/// Returns those of [`releases_since`] that `scripts/check-releases` has built, always with the previous release.
+pub(super) fn builds_since(first: &str) -> Vec<&'static str> {
+    let built = env::var("TOWER_IDEMPOTENCY_BUILDS").expect("set by scripts/check-releases");
+    let mut since = releases_since(first);
+    since.retain(|release| built.split_whitespace().any(|version| version == *release));
+    assert_eq!(since.last().copied(), releases().last(), "the previous release has not been built");
     since
 }
 
@@ -38,6 +52,7 @@ pub(super) fn has_receipts(release: &str) -> bool {
 
 /// Returns the path of a program that `scripts/check-releases` has built from a release.
 pub(super) fn released(release: &str, name: &str) -> String {
+    println!("with the {name} of {release}");
     let folder = env::var("TOWER_IDEMPOTENCY_RELEASES").expect("set by scripts/check-releases");
     format!("{folder}/{name}-{}", release.replace('.', "_"))
 }
@@ -61,8 +76,5 @@ fn golden(release: &str, name: &str) -> PathBuf {
 }
 
 fn versions_and_commits() -> impl Iterator<Item = (&'static str, &'static str)> {
-    static PAGE: LazyLock<String> = LazyLock::new(|| fs::read_to_string(root().join("CONTRIBUTING.md")).unwrap());
-    let (_, section) = PAGE.split_once("\n## Releases\n").expect("it has the table");
-    let rows = section.trim_start().lines().take_while(|line| line.starts_with('|'));
-    rows.filter_map(|row| row.strip_prefix("| ")?.strip_suffix("` |")?.split_once(" | `"))
+    include_str!("versions.txt").lines().filter_map(|line| line.split_once(' '))
 }

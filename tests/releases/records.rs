@@ -12,9 +12,12 @@ use tokio::runtime::Builder;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore, Store, store::RecordId};
 
 use super::{
-    dumps::{Database, STORES, as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers},
+    dumps::{Adjust, Database, STORES},
+    older_bytes::{as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers},
     orders::{Order, bookings, place_all, report, retry_all},
-    program::{Instance, SHOP, add_golden, has_receipts, read_golden, released, releases, releases_since},
+    program::{
+        Instance, SHOP, add_golden, builds_since, has_receipts, read_golden, released, releases, releases_since,
+    },
 };
 
 #[tokio::test]
@@ -68,17 +71,18 @@ async fn new_records_have_the_bytes_that_0_1_5_wrote() {
 
 #[tokio::test]
 async fn a_step_that_0_1_3_announced_counts_as_begun() {
-    let Database::Sqlite(folder) = load("0.1.3", "sqlite").await else { unreachable!() };
+    let database = load("0.1.3", "sqlite").await;
     let key = IdempotencyKey::new("scoped-recommended-steps-in-first-step").unwrap();
-    let record = SqliteStore::new(folder.pool().await).lookup(&RecordId::new(r"alice é:{\}".into(), key)).await;
+    let record =
+        SqliteStore::new(database.sqlite_pool().await).lookup(&RecordId::new(r"alice é:{\}".into(), key)).await;
     let steps = record.unwrap().unwrap().decode_steps().unwrap();
     assert_eq!(Vec::from_iter(steps.iter().map(|step| (step.name(), step.is_finished()))), [("charge", false)]);
 }
 
 #[tokio::test]
 async fn a_recovery_that_0_1_3_began_is_finished_by_its_function_and_not_by_a_retry() {
-    let (shop, Database::Sqlite(folder)) = shop_after("0.1.3").await else { unreachable!() };
-    let pool = folder.pool().await;
+    let (shop, database) = shop_after("0.1.3").await;
+    let pool = database.sqlite_pool().await;
     pool.run(
         "update idempotency_keys set lease_until = lease_until - 7200000 where idempotency_key like 'recovering%'",
     )
@@ -101,9 +105,9 @@ async fn a_recovery_that_0_1_3_began_is_finished_by_its_function_and_not_by_a_re
 
 #[tokio::test]
 async fn a_retry_continues_what_a_recovery_of_0_1_4_began_from_a_decision() {
-    let (shop, Database::Sqlite(folder)) = shop_after("0.1.4").await else { unreachable!() };
+    let (shop, database) = shop_after("0.1.4").await;
     let end_lease = "update idempotency_keys set lease_until = 0 where idempotency_key like 'finishing%'";
-    folder.pool().await.run(end_lease).await;
+    database.pool().await.run(end_lease).await;
     let order = Order::new("finishing steps", "after-decision");
     assert_awaits_recovery(order.retry(&shop, &[("x-options", "steps")]).await);
     let retry = report(&order.retry(&shop, &[("x-options", "unsearched finishing steps")]).await);
@@ -155,8 +159,8 @@ async fn a_record_of_0_1_0_knows_its_caller_by_authorization_alone() {
 #[tokio::test]
 async fn an_interrupted_record_can_be_settled_or_released() {
     for release in releases() {
-        let (shop, Database::Sqlite(folder)) = shop_after(release).await else { unreachable!() };
-        let layer = IdempotencyLayer::new(SqliteStore::new(folder.pool().await));
+        let (shop, database) = shop_after(release).await;
+        let layer = IdempotencyLayer::new(SqliteStore::new(database.sqlite_pool().await));
         let id = |key| RecordId::new("".into(), IdempotencyKey::new(key).unwrap());
         let _ = layer.settle(&id("refuse-interrupted"), &http::Response::new("settled".into())).await.unwrap();
         assert_eq!(report(&Order::new("refuse", "interrupted").retry(&shop, &[]).await), "settled");
@@ -191,17 +195,11 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_
     }
 }
 
+/// Each version finishes the runs that the other one interrupted after steps, and since 0.1.2 after items and receipts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_1_shares_a_store_in_both_directions() {
-    share_stores_with("0.1.1").await;
-}
-
-/// Each version finishes the runs that the other one interrupted after steps, items and receipts.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_or_later_shares_a_store_in_both_directions() {
-    for release in releases_since("0.1.2") {
+async fn a_build_of_0_1_1_or_later_shares_a_store_in_both_directions() {
+    for release in builds_since("0.1.1") {
         share_stores_with(release).await;
     }
 }
@@ -242,7 +240,7 @@ async fn retry_from_dumps(release: &str) {
     }
 }
 
-async fn compare_new_records(release: &str, count: usize, adjust: fn(&[u8]) -> Vec<u8>) {
+async fn compare_new_records(release: &str, count: usize, adjust: Adjust) {
     for store in STORES {
         let (old, new) = (load(release, store).await, Database::empty(store).await);
         let shop = start_and_migrate(SHOP, release, &new);

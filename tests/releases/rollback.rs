@@ -1,34 +1,33 @@
 //! What `docs/upgrading.md` says about going back to an earlier release, with a build of it.
 
+use std::process::Command;
+
+use serde_json::Value;
+use support::calls::until;
+
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, bookings_of, describe, report},
-    program::{Instance, SHOP, released, releases_since},
+    program::{Instance, SHOP, builds_since, released},
 };
-use crate::cli::program::Program;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_and_this_version_continue_each_others_killed_runs() {
-    continue_killed_runs("0.1.2", &["plain", "scoped encrypted", "once"]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_3_or_later_and_this_version_continue_each_others_killed_runs() {
+async fn a_build_of_0_1_2_or_later_and_this_version_continue_each_others_killed_runs() {
     let kinds = ["plain", "scoped encrypted", "once", "scoped recommended", "recoverable commit-item"];
-    for release in releases_since("0.1.3") {
-        continue_killed_runs(release, &kinds).await;
+    for release in builds_since("0.1.2") {
+        // The last two options came with 0.1.3.
+        continue_killed_runs(release, if release == "0.1.2" { &kinds[..3] } else { &kinds }).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_3_and_this_version_continue_each_others_resumable_runs() {
-    let old = released("0.1.3", "shop");
+async fn a_build_of_0_1_3_or_later_and_this_version_continue_each_others_resumable_runs() {
     let kinds = ["scoped resumable", "scoped encrypted resumable", "once scoped resumable"];
     let orders = kinds.map(|kind| Order::new(&format!("{kind} items receipts short-lease wait"), "stuck"));
-    for store in STORES {
+    for (release, store) in on_each(builds_since("0.1.3"), STORES) {
+        let old = released(release, "shop");
         for [one, other] in [[&old, SHOP], [SHOP, &old]] {
             let database = Database::empty(store).await;
             let (shop, mut results) = (start(one, &database), Vec::new());
@@ -48,19 +47,20 @@ async fn a_build_of_0_1_3_and_this_version_continue_each_others_resumable_runs()
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_4_goes_on_from_what_an_operator_has_said_of_a_step() {
-    for store in ["postgres", "sqlite"] {
+async fn a_build_of_0_1_4_or_later_resumes_a_step_that_an_operator_has_settled_or_retracted() {
+    for (release, store) in on_each(builds_since("0.1.4"), &["postgres", "sqlite"]) {
         let database = Database::empty(store).await;
-        let (old, program) = (start(&released("0.1.4", "shop"), &database), Program::on(&database.url()));
+        let old = start(&released(release, "shop"), &database);
         for (command, charged_by) in
             [(&["settle-step", "--result", r#""hand ch_1""#][..], "hand"), (&["retract-step"], "retry")]
         {
             let order = Order::new(&format!("scoped recommended steps {charged_by}"), "in-first-step");
             order.first(&old).await;
-            let listed = program.json(&["list", "--half-done"]).remove(0);
+            let listed = cli(&database, &["list", "--half-done", "--json"]);
+            let listed: Value = serde_json::from_str(listed.lines().next().unwrap()).unwrap();
             let [key, scope, sent] =
                 [&listed["key"], &listed["scope"], &listed["unfinished"][0]["key"]].map(|it| it.as_str().unwrap());
-            program.says(&[command, &[key, "charge", "--scope", scope, "--yes"]].concat());
+            cli(&database, &[command, &[key, "charge", "--scope", scope, "--yes"]].concat());
             let (retry, id) = (report(&order.retry(&old, &[]).await), if charged_by == "hand" { "ch_1" } else { sent });
             assert!(retry.starts_with(&format!("retry run 3, charge {charged_by} {id}")), "{retry}");
         }
@@ -104,9 +104,9 @@ async fn continue_killed_runs(release: &str, kinds: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_continues_what_the_new_options_have_stored() {
-    for store in STORES {
-        let (database, new, old) = both_versions(store).await;
+async fn a_build_of_0_1_2_or_later_continues_what_the_new_options_have_stored() {
+    for (release, store) in on_each(builds_since("0.1.2"), STORES) {
+        let (database, new, old) = both_versions(release, store).await;
         // The old shop ignores the options that it does not know.
         let options = ["scoped semantic recommended", "scoped extracted-scope", "recoverable", "commit-item"];
         let orders = options.map(|options| Order::new(&format!("{options} items receipts steps"), "interrupted"));
@@ -123,8 +123,14 @@ async fn a_build_of_0_1_2_continues_what_the_new_options_have_stored() {
             let first = report(&order.first(&new).await);
             // A step that was interrupted reports its key.
             let key = if first == "stumbled" { "" } else { &first };
-            let retry = report(&order.retry(&old, &[]).await);
-            assert!(retry.starts_with(&format!("retry run 2, charge {charged_by} {key}")), "{ending}: {retry}");
+            let retry = order.retry(&old, &[]).await;
+            if ending == "name-twice" && release != "0.1.2" {
+                // A later release sees that the result is void, so the shop panics as today's does.
+                assert!(retry.status == 418 && retry.text().contains("Changed("), "{retry:?}");
+            } else {
+                let retry = report(&retry);
+                assert!(retry.starts_with(&format!("retry run 2, charge {charged_by} {key}")), "{ending}: {retry}");
+            }
         }
 
         if store != "redis" {
@@ -139,9 +145,9 @@ async fn a_build_of_0_1_2_continues_what_the_new_options_have_stored() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_runs_a_forgotten_key_again_but_no_erased_one() {
-    for store in STORES {
-        let (_database, new, old) = both_versions(store).await;
+async fn a_build_of_0_1_2_or_later_runs_a_forgotten_key_again_but_no_erased_one() {
+    for (release, store) in on_each(builds_since("0.1.2"), STORES) {
+        let (_database, new, old) = both_versions(release, store).await;
         let marked = Order::new("status-only", "paid");
         assert_eq!(marked.first(&new).await.status, 201);
         assert_eq!(marked.retry(&old, &[]).await.problem(), "not-replayable");
@@ -159,7 +165,7 @@ async fn a_build_of_0_1_2_runs_a_forgotten_key_again_but_no_erased_one() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_2_refuses_a_retry_until_it_compares_as_this_version_does() {
-    let (_database, new, old) = both_versions("sqlite").await;
+    let (_database, new, old) = both_versions("0.1.2", "sqlite").await;
     for (options, adjusted) in [
         ("scoped recommended", "scoped semantic"),
         ("body-webhook semantic", "body-webhook"),
@@ -177,7 +183,7 @@ async fn a_build_of_0_1_2_refuses_a_retry_until_it_compares_as_this_version_does
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn a_build_of_0_1_2_does_not_see_that_a_recovery_has_begun() {
-    let (_database, new, old) = both_versions("sqlite").await;
+    let (_database, new, old) = both_versions("0.1.2", "sqlite").await;
     let order = Order::new("recovering steps short-lease wait", "interrupted");
     assert!(report(&order.first(&new).await).starts_with("first run 1"));
     assert_eq!(new.running.next_line().unwrap(), "refunding");
@@ -186,9 +192,38 @@ async fn a_build_of_0_1_2_does_not_see_that_a_recovery_has_begun() {
     assert!(retry.starts_with("retry run ") && retry.contains(", charge first "), "{retry}");
 }
 
-async fn both_versions(store: &str) -> (Database, Instance, Instance) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_3_or_later_sees_that_a_recovery_has_begun() {
+    for release in builds_since("0.1.3") {
+        let (_database, new, old) = both_versions(release, "sqlite").await;
+        let order = Order::new("scoped recovering steps short-lease", "interrupted");
+        assert!(report(&order.first(&new).await).starts_with("first run 1"));
+        assert_eq!(new.running.next_line().unwrap(), "refunding");
+        drop(new);
+        let status = async || order.retry(&old, &[("x-options", "scoped"), ("x-operation", "status")]).await;
+        until("the lease has ended", async || status().await.text().starts_with("Interrupted").then_some(())).await;
+        let retry = order.retry(&old, &[("x-options", "scoped steps")]).await;
+        assert!(retry.status == 409 && retry.text().contains("in-flight"), "{retry:?}");
+    }
+}
+
+/// Pairs each release with each store.
+fn on_each(releases: Vec<&'static str>, stores: &[&'static str]) -> Vec<(&'static str, &'static str)> {
+    releases.into_iter().flat_map(|release| stores.iter().map(move |store| (release, *store))).collect()
+}
+
+/// Runs a command of today's CLI that has to succeed without a warning, and returns its output.
+fn cli(database: &Database, arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+    let output = command.env("IDEMPOTENCY_STORE", database.url()).args(arguments).output().unwrap();
+    assert!(output.status.success() && output.stderr.is_empty(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn both_versions(release: &str, store: &str) -> (Database, Instance, Instance) {
     let database = Database::empty(store).await;
-    let (new, old) = (start(SHOP, &database), start(&released("0.1.2", "shop"), &database));
+    let (new, old) = (start(SHOP, &database), start(&released(release, "shop"), &database));
     (database, new, old)
 }
 

@@ -17,8 +17,7 @@ use tower_idempotency::{
     store::{Record, RecordId, State},
 };
 
-use super::dumps::without_new_headers;
-use super::program::read_golden;
+use super::{older_bytes::without_new_headers, program::read_golden};
 
 type Headers = &'static [(&'static str, &'static str)];
 type Layer = IdempotencyLayer<Arc<MemoryStore>>;
@@ -91,7 +90,7 @@ async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_rele
 
         work.clone().run(order).await.unwrap_err();
         let Record { fingerprint, steps, .. } = store.lookup(&id).await.unwrap().unwrap();
-        lines.push(format!("{inputs:?} fingerprint {}", hex(fingerprint.as_bytes())));
+        lines.push(format!("{inputs:?} fingerprint {}", hex::encode(fingerprint.as_bytes())));
         lines.push(format!("{inputs:?} steps {}", without_new_headers(steps.unwrap().as_encoded()).escape_ascii()));
 
         work.run(order).await.unwrap();
@@ -131,7 +130,7 @@ async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_0_1_2() {
     let mut lines = Vec::new();
     for (sender, set_up) in senders {
         for (name, target, headers, body) in EVENTS {
-            let (attempt, values) = run(request("POST", target, headers, body), set_up).await;
+            let (attempt, values) = run(request("POST", target, headers, body), Box::new(set_up)).await;
             let (scope, key) = (attempt.scope().as_str(), attempt.key().as_str());
             lines.push(format!("{sender} {name} {scope:?} {key:?} {values} {}", attempt.stable_key("charge é")));
         }
@@ -154,7 +153,7 @@ async fn stored_items_and_their_keys_are_those_of_0_1_2() {
     work.run(refund).await.unwrap_err();
     let steps = store.lookup(&id).await.unwrap().unwrap().steps.unwrap();
     let lines = [format!("{} {}", id.key().as_str(), without_new_headers(steps.as_encoded()).escape_ascii())];
-    let within = &hex::encode(<sha2::Sha256 as sha2::Digest>::digest("line \"é\""))[..16];
+    let within = &hex::encode(Sha256::digest("line \"é\""))[..16];
     let added = steps.to_response().unwrap().into_parts().0.headers;
     assert_eq!(added["steps-within"], format!("-,-,{within},-"));
     assert_eq!(added["steps-version"], "0000000007");
@@ -176,15 +175,15 @@ fn request(method: &str, target: &str, headers: Headers, body: &'static str) -> 
 }
 
 async fn values_of(request: Request<Body>, fingerprinter: Fingerprinter, scope: Option<&'static str>) -> String {
-    let set_up = |layer: Layer| match scope {
+    let set_up = move |layer: Layer| match scope {
         Some(scope) => layer.fingerprint(fingerprinter).scope(move |_| Some(Scope::from(scope))),
         None => layer.fingerprint(fingerprinter),
     };
-    run(request, set_up).await.1
+    run(request, Box::new(set_up)).await.1
 }
 
 /// Returns the attempt of a request, and a line with its stored fingerprint and the key of its step.
-async fn run(mut request: Request<Body>, set_up: impl FnOnce(Layer) -> Layer) -> (Attempt, String) {
+async fn run(mut request: Request<Body>, set_up: Box<dyn FnOnce(Layer) -> Layer>) -> (Attempt, String) {
     let store = Arc::new(MemoryStore::new());
     let layer = set_up(IdempotencyLayer::new(store.clone()));
     let seen = Arc::new(Mutex::new(None));
@@ -198,15 +197,11 @@ async fn run(mut request: Request<Body>, set_up: impl FnOnce(Layer) -> Layer) ->
     assert_eq!(routes.clone().nest("/v1", routes).oneshot(request).await.unwrap().status(), 200);
     let (attempt, key) = seen.lock().unwrap().take().unwrap();
     let record = store.lookup(&RecordId::new(attempt.scope().clone(), attempt.key().clone())).await.unwrap().unwrap();
-    (attempt, format!("{} {key}", hex(record.fingerprint.as_bytes())))
+    (attempt, format!("{} {key}", hex::encode(record.fingerprint.as_bytes())))
 }
 
 async fn step_key(attempt: &Attempt, name: &str) -> String {
     attempt.step(name, async |key| Ok::<_, Infallible>(key)).await.unwrap()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn assert_golden(lines: &[String], golden: &str) {

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, OnceLock};
 
 use http::HeaderMap;
-use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
+use sqlx::{AssertSqlSafe, SqlitePool};
 use tower_idempotency::{Attempt, Receipt, SqliteStore};
 
 use super::text;
@@ -11,8 +11,10 @@ use super::text;
 pub(super) static POOL: OnceLock<Pool> = OnceLock::new();
 
 pub(super) enum Pool {
-    MySql(MySqlPool),
-    Postgres(PgPool),
+    #[cfg(feature = "mysql")]
+    MySql(sqlx::MySqlPool),
+    #[cfg(feature = "postgres")]
+    Postgres(sqlx::PgPool),
     Sqlite(SqlitePool),
 }
 
@@ -39,8 +41,10 @@ pub(super) async fn open(url: &str) -> sqlx::Result<()> {
         }};
     }
     let pool = match url.split_once(':') {
-        Some(("mysql", _)) => Pool::MySql(with_table!(MySqlPool::connect(url).await?)),
-        Some(("postgres", _)) => Pool::Postgres(with_table!(PgPool::connect(url).await?)),
+        #[cfg(feature = "mysql")]
+        Some(("mysql", _)) => Pool::MySql(with_table!(sqlx::MySqlPool::connect(url).await?)),
+        #[cfg(feature = "postgres")]
+        Some(("postgres", _)) => Pool::Postgres(with_table!(sqlx::PgPool::connect(url).await?)),
         Some(("sqlite", file)) => {
             Pool::Sqlite(with_table!(SqlitePool::connect_with(SqliteStore::options(file)).await?))
         }
@@ -145,7 +149,9 @@ impl Pool {
             }};
         }
         match self {
+            #[cfg(feature = "mysql")]
             Self::MySql(pool) => commit!(pool, "insert into bookings values (?)"),
+            #[cfg(feature = "postgres")]
             Self::Postgres(pool) => commit!(pool, "insert into bookings values ($1)"),
             Self::Sqlite(pool) => commit!(pool, "insert into bookings values (?)"),
         }

@@ -12,22 +12,31 @@ mod new_options;
 #[cfg(not(feature = "before-0.1.4"))]
 mod tickets;
 
-use std::{env, future, panic::resume_unwind, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    env, future,
+    panic::resume_unwind,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use axum::{
     Router,
     body::Body,
     extract::{Request, State},
     response::{IntoResponse, Response},
+    serve::ListenerExt,
 };
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
 use tower::{BoxError, ServiceExt};
 use tower_idempotency::{
-    Attempt, EncryptedStore, EncryptionKeys, Fingerprint, Fingerprinter, IdempotencyLayer, MySqlStore, OnAbandoned,
-    PostgresStore, RedisStore, SqliteStore, Store,
+    Attempt, EncryptedStore, EncryptionKeys, Fingerprint, Fingerprinter, IdempotencyLayer, OnAbandoned, SqliteStore,
+    Store,
 };
+
+type Layer = IdempotencyLayer<Arc<dyn Store>>;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -38,6 +47,7 @@ async fn main() -> Result<(), BoxError> {
     bookings::open(&env::args().nth(1).ok_or("no URL")?).await?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("listening on http://{}", listener.local_addr()?);
+    let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
     Ok(axum::serve(listener, Router::new().fallback(serve).with_state(store)).await?)
 }
 
@@ -60,21 +70,24 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
         }};
     }
     Ok(match url.split_once(':') {
-        Some(("mysql", _)) => sql!(MySqlStore::new(sqlx::Pool::connect(url).await?)),
-        Some(("postgres", _)) => sql!(PostgresStore::new(sqlx::Pool::connect(url).await?)),
+        #[cfg(feature = "mysql")]
+        Some(("mysql", _)) => sql!(tower_idempotency::MySqlStore::new(sqlx::Pool::connect(url).await?)),
+        #[cfg(feature = "postgres")]
+        Some(("postgres", _)) => sql!(tower_idempotency::PostgresStore::new(sqlx::Pool::connect(url).await?)),
         Some(("sqlite", file)) => sql!(SqliteStore::new(sqlx::Pool::connect_with(SqliteStore::options(file)).await?)),
-        _ => {
+        #[cfg(feature = "redis")]
+        Some(("redis", _)) => {
             let patient =
                 redis::aio::ConnectionManagerConfig::new().set_response_timeout(None).set_connection_timeout(None);
-            Arc::new(RedisStore::new(redis::Client::open(url)?.get_connection_manager_with_config(patient).await?))
+            let connection = redis::Client::open(url)?.get_connection_manager_with_config(patient).await?;
+            Arc::new(tower_idempotency::RedisStore::new(connection))
         }
+        _ => return Err("the feature of this store is off".into()),
     })
 }
 
 async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Response {
     let layer = layer(store, text(request.headers(), "x-options"));
-    #[cfg(not(feature = "before-0.1.3"))]
-    let layer = new_options::configure(layer, text(request.headers(), "x-options"));
     #[cfg(not(feature = "before-0.1.3"))]
     if let Some(response) = new_options::operate(&layer, request.headers()).await {
         return response;
@@ -88,7 +101,20 @@ async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Respons
     }
 }
 
-fn layer(mut store: Arc<dyn Store>, options: &str) -> IdempotencyLayer<Arc<dyn Store>> {
+/// Keeps one layer for each set of options. Dropping a layer would cancel its recovery scan, and a call that is
+/// cancelled costs the store its connection.
+fn layer(store: Arc<dyn Store>, options: &str) -> Layer {
+    static LAYERS: Mutex<BTreeMap<String, Layer>> = Mutex::new(BTreeMap::new());
+    let new = || {
+        let layer = configure(store, options);
+        #[cfg(not(feature = "before-0.1.3"))]
+        let layer = new_options::configure(layer, options);
+        layer
+    };
+    LAYERS.lock().unwrap().entry(options.to_owned()).or_insert_with(new).clone()
+}
+
+fn configure(mut store: Arc<dyn Store>, options: &str) -> Layer {
     if options.contains("encrypted") {
         store = Arc::new(EncryptedStore::new(store, EncryptionKeys::new(7, [0x5a; 32])));
     }

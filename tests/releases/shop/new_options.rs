@@ -27,22 +27,13 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         "form-key" => layer.key_source(KeySource::form("id")),
         "form-preset" => layer.form("id"),
         "recoverable" => layer.recover("orders", refund),
-        "recovering" => {
-            let layer = layer.recover("refunds", refund).recover_after(Duration::from_millis(100));
-            // Its search would end with this request.
-            mem::forget(layer.clone());
-            layer
-        }
+        "recovering" => layer.recover("refunds", refund).recover_after(Duration::from_millis(100)),
         #[cfg(not(feature = "before-0.1.4"))]
         "tickets" => super::tickets::configure(layer),
         #[cfg(not(feature = "before-0.1.4"))]
         "unsearched" => layer.without_search(),
         #[cfg(not(feature = "before-0.1.4"))]
-        "finishing" => {
-            let layer = layer.recover_from("order", finish).recover_after(Duration::from_millis(100));
-            mem::forget(layer.clone());
-            layer
-        }
+        "finishing" => layer.recover_from("order", finish).recover_after(Duration::from_millis(100)),
         _ => layer,
     })
 }

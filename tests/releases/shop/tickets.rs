@@ -31,7 +31,8 @@ pub(super) async fn buy(attempt: Attempt, headers: &HeaderMap) -> String {
 impl Sale<'_> {
     async fn fulfil(self, ticket: String) -> String {
         let (charge, key) = self.pay("charge").await;
-        let seat = self.book().await;
+        self.reach("after-charge", &key).await;
+        let seat = self.book(&key).await;
         self.reach("after-book", &key).await;
         let rest = match seat {
             Ok(seat) => format!("seat {seat}, mail {}, sms {}", self.notify("mail").await, self.notify("sms").await),
@@ -55,19 +56,22 @@ impl Sale<'_> {
     }
 
     /// Only the attempt that is to hang in its refund finds no seat.
-    async fn book(&self) -> Result<String, String> {
+    async fn book(&self, key: &str) -> Result<String, String> {
         let seat = if self.ending == "in-refund" { Err(self.note.to_owned()) } else { Ok(self.note.to_owned()) };
         let entry = self.attempt.key().as_str().to_owned();
         macro_rules! commit {
             ($pool:expr, $insert:literal) => {
                 self.attempt.commit("book", $pool, async |tx| {
                     sqlx::query($insert).bind(entry).execute(tx).await?;
+                    self.reach("in-book", key).await;
                     Ok::<_, sqlx::Error>(seat)
                 })
             };
         }
         match POOL.get() {
+            #[cfg(feature = "mysql")]
             Some(Pool::MySql(pool)) => commit!(pool, "insert into bookings values (?)").await.unwrap(),
+            #[cfg(feature = "postgres")]
             Some(Pool::Postgres(pool)) => commit!(pool, "insert into bookings values ($1)").await.unwrap(),
             Some(Pool::Sqlite(pool)) => commit!(pool, "insert into bookings values (?)").await.unwrap(),
             None => self.attempt.step("book", async |_| Ok::<_, ()>(seat)).await.unwrap(),
