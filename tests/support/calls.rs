@@ -66,6 +66,12 @@ pub fn told(error: &StoreError) -> String {
     text
 }
 
+/// Checks that a message has these names or technical terms, which a rewording would keep.
+#[track_caller]
+pub fn assert_mentions(message: &str, terms: &[&str]) {
+    assert!(terms.iter().all(|term| message.contains(term)), "{message:?} lacks one of {terms:?}");
+}
+
 /// Repeats what fails while a server is away, until it succeeds.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
     let start = Instant::now();

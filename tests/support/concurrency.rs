@@ -4,12 +4,13 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use futures_util::future::join_all;
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::sleep};
 use tower_idempotency::{
     Store,
     store::{Claimed, Fenced, State, StoreError, Token},
@@ -82,9 +83,17 @@ pub async fn a_connection_that_ended_while_it_was_idle_fails_no_call(store: &imp
 /// Clients that claim and complete new keys until they are told to stop. Each claim that is acquired is a charge.
 pub struct Clients {
     charged: Arc<Mutex<BTreeMap<String, Charged>>>,
+    /// How many charges the test has last waited for, in all.
+    wanted: Arc<AtomicUsize>,
     over: Arc<AtomicBool>,
     running: Vec<JoinHandle<()>>,
 }
+
+/// For how many more charges than a test has waited for the clients keep their full speed, so that the fault which
+/// follows meets the full load. After those they pause between charges, because a failover takes seconds.
+const OVERRUN: usize = 500;
+
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// What a client did with one key that it claimed.
 #[derive(Debug, Clone)]
@@ -97,13 +106,16 @@ pub struct Charged {
 impl Clients {
     pub fn start<S: Store + Clone>(store: &S) -> Self {
         let charged = Arc::<Mutex<BTreeMap<String, Charged>>>::default();
-        let over = Arc::<AtomicBool>::default();
+        let (wanted, over) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
         let running = (0..16).map(|client| {
-            let (store, charged, over) = (store.clone(), Arc::clone(&charged), Arc::clone(&over));
+            let (store, charged, wanted, over) = (store.clone(), charged.clone(), wanted.clone(), over.clone());
             tokio::spawn(async move {
                 for at in 0.. {
                     if over.load(Ordering::SeqCst) {
                         return;
+                    }
+                    if charged.lock().unwrap().len() > wanted.load(Ordering::SeqCst) + OVERRUN {
+                        sleep(PAUSE).await;
                     }
                     let (key, claim) = (format!("k-{client}-{at}"), claim());
                     match store.claim(&id(&key), &claim).await {
@@ -113,6 +125,7 @@ impl Clients {
                         Ok(Claimed::Existing(record)) => panic!("{record:?}"),
                         Err(error) => {
                             assert!(error.is_unavailable(), "{}", told(&error));
+                            sleep(PAUSE).await;
                             continue;
                         }
                     }
@@ -125,11 +138,12 @@ impl Clients {
             })
         });
         let running = running.collect();
-        Self { charged, over, running }
+        Self { charged, wanted, over, running }
     }
 
     pub async fn until_charged(&self, more: usize) {
         let wanted = self.charged.lock().unwrap().len() + more;
+        self.wanted.store(wanted, Ordering::SeqCst);
         until("work goes on", async || (self.charged.lock().unwrap().len() >= wanted).then_some(())).await;
     }
 
@@ -147,8 +161,7 @@ impl Clients {
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub async fn what_was_acknowledged_survives_a_kill<DB: Hosted + Stored>(server: &Server<DB>) {
     let database = server.database().await;
-    let options =
-        sqlx::pool::PoolOptions::<DB>::new().max_connections(8).acquire_timeout(std::time::Duration::from_secs(2));
+    let options = sqlx::pool::PoolOptions::<DB>::new().max_connections(8).acquire_timeout(Duration::from_secs(2));
     let store = DB::store(options.connect(database.url()).await.unwrap());
     store.migrate().await.unwrap();
     let clients = Clients::start(&store);

@@ -75,9 +75,10 @@ kill_by() {
 wait_for() {
     tries=0
     until grep -q "$2" "$1" 2>/dev/null; do
-        if [ $tries = 6000 ] || grep -qE "$3" "$1" 2>/dev/null; then return 1; fi
+        if [ $tries = 1200 ] || grep -qE "$3" "$1" 2>/dev/null; then return 1; fi
         tries=$((tries + 1))
-        sleep 0.02 </dev/null
+        # Each try starts three processes, so a slow start gets fewer tries.
+        if [ $tries -le 5 ]; then sleep 0.02; else sleep 0.1; fi </dev/null
     done
 }
 "#;
@@ -130,7 +131,19 @@ impl Program {
     }
 
     fn supervise(&self, input: Stdio, dir: &Path, link: &Path, port: u16) -> Result<Supervisor, String> {
+        let _lock = self.lock_missing_template();
         Supervisor::start(self.shell(SUPERVISE, dir, link, port).stdin(input))
+    }
+
+    /// Lets one server create the template. Those that start meanwhile wait for it, and do not repeat that work.
+    fn lock_missing_template(&self) -> Option<File> {
+        let template = self.template();
+        if !self.script.contains("from_template") || template.exists() {
+            return None;
+        }
+        let file = File::create(template.with_extension("lock")).ok()?;
+        file.lock().ok()?;
+        (!template.exists()).then_some(file)
     }
 
     /// Ends a server whose supervisor was killed, and could remove nothing.
@@ -249,10 +262,11 @@ fn with_free_port<T>(start: impl Fn(u16) -> Result<T, String>) -> (T, u16) {
 /// Waits for what gives no sign of its own.
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let start = Instant::now();
     while !condition() {
-        assert!(Instant::now() < end, "waited in vain: {what}");
-        thread::sleep(Duration::from_millis(10));
+        assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
+        // Each try costs the other tests processor time, so a long wait makes fewer of them.
+        thread::sleep(Duration::from_millis(10) + start.elapsed() / 20);
     }
 }
 

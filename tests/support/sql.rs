@@ -24,6 +24,25 @@ pub enum Kind {
     Sqlite,
 }
 
+/// The kinds whose feature is on.
+pub const KINDS: &[Kind] = &[
+    #[cfg(feature = "mysql")]
+    Kind::MySql,
+    #[cfg(feature = "postgres")]
+    Kind::Postgres,
+    #[cfg(feature = "sqlite")]
+    Kind::Sqlite,
+];
+
+/// The same without SQLite.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub const SERVERS: &[Kind] = &[
+    #[cfg(feature = "mysql")]
+    Kind::MySql,
+    #[cfg(feature = "postgres")]
+    Kind::Postgres,
+];
+
 /// An empty database of one test, which ends with this value.
 pub struct Home {
     pub kind: Kind,
@@ -33,15 +52,35 @@ pub struct Home {
 impl Home {
     /// Returns one on each kind of database whose feature is on. A test that fails has printed on which it was.
     pub async fn each() -> impl Iterator<Item = Self> {
-        let homes = [
-            #[cfg(feature = "mysql")]
-            Self { kind: Kind::MySql, place: Box::new(crate::mysql::Server::shared().database().await) },
-            #[cfg(feature = "postgres")]
-            Self { kind: Kind::Postgres, place: Box::new(crate::postgres::Server::shared().database().await) },
-            #[cfg(feature = "sqlite")]
-            Self { kind: Kind::Sqlite, place: Box::new(crate::sqlite::Folder::new()) },
-        ];
+        Self::on_each(KINDS).await
+    }
+
+    /// The same without SQLite.
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    pub async fn servers() -> impl Iterator<Item = Self> {
+        Self::on_each(SERVERS).await
+    }
+
+    async fn on_each(kinds: &[Kind]) -> impl Iterator<Item = Self> + use<> {
+        let mut homes = Vec::new();
+        for kind in kinds {
+            homes.push(Self::on(*kind).await);
+        }
         homes.into_iter().inspect(|home| println!("on {:?}", home.kind))
+    }
+
+    pub async fn on(kind: Kind) -> Self {
+        let place: Box<dyn Place> = match kind {
+            #[cfg(feature = "mysql")]
+            Kind::MySql => Box::new(crate::mysql::Server::shared().database().await),
+            #[cfg(feature = "postgres")]
+            Kind::Postgres => Box::new(crate::postgres::Server::shared().database().await),
+            #[cfg(feature = "sqlite")]
+            Kind::Sqlite => Box::new(crate::sqlite::Folder::new()),
+            #[cfg(not(all(feature = "mysql", feature = "postgres", feature = "sqlite")))]
+            _ => panic!("the feature for {kind:?} is off"),
+        };
+        Self { kind, place }
     }
 
     /// A pool that does not look whether a connection is alive.

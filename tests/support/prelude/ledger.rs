@@ -39,6 +39,12 @@ pub enum Trouble {
     PanicInRollback,
 }
 
+impl Default for Ledger {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Ledger {
     pub fn new() -> Self {
         Self {
