@@ -9,6 +9,7 @@ use axum::body::Body;
 use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use percent_encoding::percent_decode;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_idempotency::{
     Attempt, IdempotencyLayer, OnAbandoned, Once, OnceError, Outcome, Rejection, Scope, Verdict,
@@ -253,12 +254,10 @@ impl Instance {
         let (is_replay, has_trailers) = (header("idempotent-replayed").is_some(), body.trailers().is_some());
         let body = String::from_utf8(body.to_bytes().into()).unwrap();
         ledger.lock().require(!is_grpc || header(MEANT).is_none() || has_trailers, "a response keeps its trailers");
+        let message = header("grpc-message").map(|text| percent_decode(text.as_bytes()).decode_utf8_lossy());
         match status {
-            _ if body.contains("outcome-unknown")
-                || header("grpc-message").is_some_and(|text| text.to_str().unwrap().contains("unknown.")) =>
-            {
-                Answer::OutcomeUnknown
-            }
+            _ if body.contains("outcome-unknown") => Answer::OutcomeUnknown,
+            _ if message.is_some_and(|text| text.contains(Rejection::OutcomeUnknown.title())) => Answer::OutcomeUnknown,
             _ if header("grpc-status").is_some() => Answer::TryAgain,
             401 | LOCKED | 500.. if !is_replay => Answer::TryAgain,
             409 if body.parse::<usize>().is_err() => Answer::TryAgain,

@@ -1,12 +1,11 @@
 //! Clients retry one key on several instances while things break. Then the faults stop, and the key has to finish,
 //! with the help of an operator if it needs one.
 //!
-//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test simulation` repeats one history and prints all of it if it fails. A range
+//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test --test simulation` repeats one history and prints all of it if it fails. A range
 //! such as `1000..5000` runs further seeds.
 
 use std::{
     collections::BTreeSet,
-    env,
     sync::{Arc, Mutex},
     thread,
     time::Duration,
@@ -183,9 +182,12 @@ fn resumable_handlers_finish_every_key_once_the_faults_stop() {
     judge(25_000, true, vec!["an outer layer".to_owned()]);
 }
 
-/// Runs a thousand histories, or so many in a thorough run. Each of the troubles has to occur.
+/// The histories of a short run. The README's command runs only the first of those of `scripts/test`.
+const SHORT: u64 = if cfg!(feature = "full") { 1_000 } else { 250 };
+
+/// Runs the short number of histories, or so many in a thorough run. Each of the troubles has to occur.
 fn judge(thorough: u64, is_resumable: bool, troubles: Vec<String>) {
-    let report = for_each_seed(1_000, thorough, |seed, report| {
+    let report = for_each_seed(SHORT, thorough, |seed, report| {
         let (setup, ledger) = simulate(seed, is_resumable);
         report.lock().unwrap().add(seed, &setup, &ledger);
     });
@@ -195,7 +197,7 @@ fn judge(thorough: u64, is_resumable: bool, troubles: Vec<String>) {
 
 /// Runs so many histories in a short or in a thorough run, on all processors.
 pub(super) fn for_each_seed(short: u64, thorough: u64, history: impl Fn(u64, &Mutex<Report>) + Sync) -> Report {
-    let seeds = seeds(0..if env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some() { thorough } else { short });
+    let seeds = seeds(0..if support::is_thorough() { thorough } else { short });
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let report = Mutex::new(Report::default());
     thread::scope(|scope| {

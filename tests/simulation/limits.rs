@@ -1,75 +1,55 @@
-//! The limits for which the ledger excuses a history. Each quotes the words in which docs/guarantees.md states it.
+//! The limits for which the ledger excuses a history. Each has the number of its ID in docs/guarantees.md, such as L1.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Limit {
     /// The response was sent, and the store has failed to confirm it.
-    UnsavedResponse,
-    FailureWithinStep,
+    UnsavedResponse = 1,
+    FailureWithinStep = 2,
     /// A recovery or the engine has to stop, so the key needs a retry or a person.
-    StepTooOld,
-    RerunRefused,
-    StepRenamed,
-    NoDecision,
-    RefundBegun,
+    StepTooOld = 3,
+    RerunRefused = 4,
+    StepRenamed = 5,
     /// The gateway repeats its 500, so the step never finishes.
-    CallKeepsFailing,
+    CallKeepsFailing = 6,
+    NoDecision = 7,
+    RefundBegun = 8,
     /// In plain mode, the engine cannot tell these from a correct handler, so it logs the step.
-    SuccessOverStep,
-    StatedOverStep,
-    LateRepeat,
-    ItemOvertakes,
-    RecoveryChoosesAnew,
-    CommitAfterReaction,
+    SuccessOverStep = 9,
+    StatedOverStep = 10,
+    ItemOvertakes = 11,
+    LateRepeat = 12,
+    RecoveryChoosesAnew = 13,
+    CommitAfterReaction = 14,
     /// The operator has to settle the whole key.
-    RetractionTooLate,
+    RetractionTooLate = 15,
 }
 
 impl Limit {
     const ALL: [Self; 15] = [
-        Self::FailureWithinStep,
         Self::UnsavedResponse,
+        Self::FailureWithinStep,
         Self::StepTooOld,
         Self::RerunRefused,
         Self::StepRenamed,
+        Self::CallKeepsFailing,
         Self::NoDecision,
         Self::RefundBegun,
-        Self::CallKeepsFailing,
         Self::SuccessOverStep,
         Self::StatedOverStep,
-        Self::LateRepeat,
         Self::ItemOvertakes,
+        Self::LateRepeat,
         Self::RecoveryChoosesAnew,
         Self::CommitAfterReaction,
         Self::RetractionTooLate,
     ];
-
-    fn words(self) -> &'static str {
-        match self {
-            Self::UnsavedResponse => "If the process dies before that succeeds, the retry runs as the next attempt.",
-            Self::FailureWithinStep => "a step around it returns `Ok` after it has failed",
-            Self::StepTooOld => "an unfinished step is older than `repeat_steps_for`",
-            Self::RerunRefused => "you have chosen to refuse reruns",
-            Self::StepRenamed => "a deployment has renamed a step",
-            Self::NoDecision => "the run was interrupted before its decision was saved",
-            Self::RefundBegun => "the function of `recover` has begun a step of its own",
-            Self::CallKeepsFailing => "a call keeps failing",
-            Self::SuccessOverStep => {
-                "A success is stored over an item that the attempt has left out, and over any step"
-            }
-            Self::StatedOverStep => "So is an error with `Outcome::Done`, and any result of `Once`.",
-            Self::LateRepeat => "Without a recovery, a retry repeats an unfinished step of any age.",
-            Self::ItemOvertakes => "A new item does not wait for the steps of an earlier attempt.",
-            Self::RecoveryChoosesAnew => "The function of `recover` may leave out a finished step",
-            Self::CommitAfterReaction => "A failed commit can no longer succeed once its attempt has gone on",
-            Self::RetractionTooLate => "A step that you retract is not called again if later steps have followed it",
-        }
-    }
 }
 
 #[test]
 fn each_excuse_is_a_limit_that_the_guarantees_state() {
-    let page = include_str!("../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
+    let page = support::read("docs/guarantees.md");
     for limit in Limit::ALL {
-        assert!(page.contains(limit.words()), "{limit:?}");
+        let id = format!("L{}", limit as u8);
+        let places = page.split(|letter: char| !letter.is_alphanumeric()).filter(|word| *word == id).count();
+        assert_eq!(places, 1, "the page has to state {limit:?} once, as {id}");
     }
 }

@@ -1,6 +1,6 @@
 //! The real engine on paused time, with generated handlers and faults.
 
-#![cfg_attr(not(feature = "full"), expect(dead_code, reason = "the test on real databases uses the rest"))]
+#![cfg_attr(not(feature = "full"), allow(unused, reason = "the test on real databases uses the rest"))]
 
 mod aftermath;
 pub(crate) mod books;
@@ -22,8 +22,8 @@ mod transactions;
 pub(crate) mod warnings;
 pub(crate) mod world;
 
-/// The same handlers and the same ledger on real databases.
-#[cfg(feature = "full")]
+/// The same handlers and the same ledger on real databases. On SQLite they take too long for the default features.
+#[cfg(any(feature = "integrations", feature = "mysql", feature = "postgres"))]
 mod databases {
     mod dialect;
     mod world;

@@ -1,9 +1,9 @@
 //! What differs between the databases: their drivers, their tables, and the troubles that they have.
 
 use async_trait::async_trait;
-use sqlx::{AssertSqlSafe, MySql, Pool, Postgres, Row, Sqlite, mysql::MySqlDatabaseError};
+use sqlx::{AssertSqlSafe, Pool, Row};
 use support::sql::{Kind, Stored};
-use tower_idempotency::{Attempt, MySqlStore, PostgresStore, StepError, store::ReceiptStatement};
+use tower_idempotency::{Attempt, StepError, store::ReceiptStatement};
 
 use crate::world::{
     SoldOut,
@@ -53,9 +53,12 @@ macro_rules! dialect {
     };
 }
 
-dialect!(MySql, MySqlStore::new);
-dialect!(Postgres, PostgresStore::new);
-dialect!(Sqlite, support::sqlite::patient);
+#[cfg(feature = "mysql")]
+dialect!(sqlx::MySql, tower_idempotency::MySqlStore::new);
+#[cfg(feature = "postgres")]
+dialect!(sqlx::Postgres, tower_idempotency::PostgresStore::new);
+#[cfg(feature = "integrations")]
+dialect!(sqlx::Sqlite, support::sqlite::patient);
 
 /// Returns the tables of the application. A row of `writes` has no unique name, so a second write shows.
 pub(super) fn tables(kind: Kind) -> String {
@@ -125,10 +128,9 @@ pub(super) fn is_error_of(trouble: Trouble, error: &sqlx::Error) -> bool {
     let Some(error) = error.as_database_error() else {
         return matches!((trouble, error), (LostConnection | LostReply, sqlx::Error::Io(_)));
     };
-    let code = match error.try_downcast_ref::<MySqlDatabaseError>() {
-        Some(error) => error.number().to_string(),
-        None => error.code().unwrap_or_default().into_owned(),
-    };
+    let code = error.code().unwrap_or_default().into_owned();
+    #[cfg(feature = "mysql")]
+    let code = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>().map_or(code, |it| it.number().to_string());
     let codes: &[&str] = match trouble {
         FailingStatement | OrRollback => &["23502", "1048", "1299"],
         DeferredConstraint => &["23503", "787"],

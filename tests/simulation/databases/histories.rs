@@ -1,22 +1,18 @@
 //! One client retries a generated handler while its transactions meet troubles. Then those stop, and the key has to
 //! finish. The store works and nothing crashes, so the ledger is stricter than in the simulation.
 //!
-//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test simulation::databases` repeats one history on each database.
+//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test --test simulation databases::` repeats one history on each database.
 
 use std::{mem, ops::Range, pin::pin, sync::Arc, time::Duration};
 
 use sqlx::Pool;
-use support::{
-    is_thorough, mysql, postgres,
-    sql::Kind,
-    sqlite::{Folder, PATIENCE},
-};
+use support::{is_thorough, sql::Kind};
 use tokio::time::{advance, pause, resume, sleep, timeout};
 use tower_idempotency::{KeyStatus, store::TransactionalStore};
 
 use super::{
     dialect::{Dialect, age, receipt_troubles, run_troubles, tables},
-    world::{Database, FAILED_SAVEPOINT},
+    world::{Database, FAILED_SAVEPOINT, PATIENCE},
 };
 use crate::{
     books::HOUR,
@@ -163,38 +159,44 @@ async fn report<DB: Dialect>(
 
 // A history mostly waits, so both kinds of handlers run side by side, each in a database of its own.
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn what_the_client_is_told_is_what_happened_on_postgres() {
-    let database = postgres::Server::shared().database().await;
+    let database = support::postgres::Server::shared().database().await;
     judge(database.pool(16).await, false).await;
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn what_the_client_is_told_is_what_happened_on_mysql() {
-    let database = mysql::Server::shared().database().await;
+    let database = support::mysql::Server::shared().database().await;
     judge(database.pool(16).await, false).await;
 }
 
+#[cfg(feature = "integrations")]
 #[tokio::test]
 async fn what_the_client_is_told_is_what_happened_on_sqlite() {
-    let folder = Folder::new();
+    let folder = support::sqlite::Folder::new();
     judge(folder.pool().await, false).await;
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn what_a_resumable_handler_tells_is_what_happened_on_postgres() {
-    let database = postgres::Server::shared().database().await;
+    let database = support::postgres::Server::shared().database().await;
     judge(database.pool(16).await, true).await;
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn what_a_resumable_handler_tells_is_what_happened_on_mysql() {
-    let database = mysql::Server::shared().database().await;
+    let database = support::mysql::Server::shared().database().await;
     judge(database.pool(16).await, true).await;
 }
 
+#[cfg(feature = "integrations")]
 #[tokio::test]
 async fn what_a_resumable_handler_tells_is_what_happened_on_sqlite() {
-    let folder = Folder::new();
+    let folder = support::sqlite::Folder::new();
     judge(folder.pool().await, true).await;
 }

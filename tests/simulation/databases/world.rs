@@ -9,7 +9,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::join;
 use sqlx::{Connection, Pool};
-use support::{sql::Kind, sqlite::PATIENCE};
+use support::sql::Kind;
 use tokio::{sync::Mutex as AsyncMutex, task::JoinHandle, time::sleep};
 use tower_idempotency::{Attempt, SqlTransaction, StepError, store::TransactionalStore};
 
@@ -20,6 +20,9 @@ use crate::{
     program::Line,
     world::{Booked, SoldOut, Statement, Trouble, World, book_with_receipt},
 };
+
+/// Far more than a call of the database takes, so that only a hang runs into it.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 const LOCK_FIRST: &str = "update locks set changes = changes + 1 where id = 1";
 const LOCK_SECOND: &str = "update locks set changes = changes + 1 where id = 2";
@@ -75,7 +78,9 @@ impl<DB: Dialect> Database<DB> {
         let lose = async {
             if let Some(process) = process {
                 let waits = format!("select 1 where pg_backend_pid() = any(pg_blocking_pids({process}))");
-                while DB::send(victim, &waits).await?.is_empty() {}
+                while DB::send(victim, &waits).await?.is_empty() {
+                    sleep(Duration::from_millis(1)).await;
+                }
             }
             DB::send(victim, LOCK_SECOND).await.map(drop)
         };

@@ -210,7 +210,8 @@ impl Run {
             Err(StepError::Failed(failure)) => Err(failure),
             Err(error) => {
                 // It would commit beside the refund or the other payment that has replaced it.
-                let is_replaced = matches!(&error, StepError::Changed(why) if why.contains("can no longer commit"));
+                let is_replaced =
+                    matches!(&error, StepError::Changed(why) if why.contains("commit") && why.contains("skip_step"));
                 ledger.is_held_up |= is_replaced && ledger.given_up.contains(name) && !ledger.is_resumable;
                 ledger.may_be_unknown |= !ledger.is_resumable;
                 ledger.runs[self.number].is_in_doubt = true;
