@@ -1,8 +1,12 @@
 //! `testing::crash` finds what happens twice after a crash, and nothing else.
 
 mod advice;
-mod databases;
 mod deployments;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod report;
+#[cfg(feature = "sqlite")]
+mod sqlite;
 mod tasks;
 
 use std::{
@@ -21,6 +25,8 @@ use tower_idempotency::{
     testing::crash::{self, Report, Trial},
 };
 use uuid::Uuid;
+
+use report::{DEPLOYED, IN_STEP, OUTSIDE, UNANSWERED, finding_between, findings, is_without_crash};
 
 /// What a handler can do in the world: charge at a gateway that takes keys, send mail through a service that takes none, and count
 /// in a database.
@@ -285,10 +291,9 @@ fn it_finds_every_planted_fault_and_says_when_the_process_died() {
         assert!(!report.is_safe(), "{name} was not found: {report}");
     }
     let report = trial(FAULTY[6].2, FAULTY[6].1).to_string();
-    assert!(report.contains(r#"if the process dies between the step "charge" and the response:"#), "{report}");
-    assert!(report.contains("Call other services in a step"), "{report}");
+    assert!(finding_between(&report, "\"charge\"", "response").contains(OUTSIDE), "{report}");
     let report = trial(FAULTY[2].2, FAULTY[2].1).to_string();
-    assert!(report.contains("Check that it passes its key to the service"), "{report}");
+    assert!(report.contains(IN_STEP), "{report}");
 }
 
 #[test]
@@ -309,7 +314,7 @@ fn it_tries_each_moment_of_a_retry_too() {
 
 #[test]
 fn it_reports_nothing_about_a_handler_that_is_safe() {
-    // With the one on SQLite in `databases`.
+    // With the one in `sqlite`.
     assert_eq!(SAFE.len() + 1, 10);
     for (name, expected, handler) in SAFE {
         let report = trial(*handler, *expected);

@@ -1,24 +1,42 @@
 //! The target `backends`: the stores, and the kits in `testing` with which users test their own stores and handlers.
 
+#![cfg_attr(not(feature = "full"), allow(unused, reason = "some helpers serve only the stores that are off"))]
+
 /// What is particular to each store.
 mod stores {
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    mod addresses;
+    #[cfg(any(feature = "sql", feature = "redis"))]
+    mod dropping;
+
     mod cached;
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod diagnoses;
     mod encrypted;
     mod faulty;
+    #[cfg(feature = "sql")]
     mod full_disk;
     mod late_steps;
     mod model;
+    #[cfg(feature = "mysql")]
     mod mysql;
+    #[cfg(feature = "postgres")]
     mod postgres;
+    #[cfg(feature = "postgres")]
     mod postgres_pooler;
+    #[cfg(feature = "postgres")]
     mod postgres_standby;
+    #[cfg(feature = "redis")]
     mod redis;
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
     mod round_trips;
+    #[cfg(any(feature = "sql", feature = "redis"))]
     mod runtimes;
     /// What all stores in SQL databases promise, on each of them.
+    #[cfg(feature = "sql")]
     mod sql {
         mod concurrency;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod connections;
         mod dropped_calls;
         mod fences;
@@ -28,11 +46,16 @@ mod stores {
         mod restores;
         mod rows;
         mod tables;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod urls;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod visibility;
     }
+    #[cfg(feature = "sqlite")]
     mod sqlite;
+    #[cfg(feature = "sqlite")]
     mod sqlite_files;
+    #[cfg(feature = "postgres")]
     mod test_servers;
 }
 
@@ -41,7 +64,9 @@ mod conformance {
     mod bank;
 
     mod kit;
+    #[cfg(feature = "sql")]
     mod receipts;
+    mod receipts_kit;
     mod stores;
 }
 

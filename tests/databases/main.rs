@@ -1,21 +1,37 @@
 //! The target `databases`: handlers that write to a real database.
 
+#![cfg_attr(not(feature = "full"), allow(unused, reason = "some helpers serve only the stores that are off"))]
+
+mod request;
+
 /// `Attempt::commit` on real databases.
 mod commits {
     mod app;
 
     mod differences;
     mod endings;
+    #[cfg(feature = "sqlite")]
     mod errors;
+    #[cfg(feature = "postgres")]
     mod function;
     mod guard;
+    #[cfg(feature = "sqlite")]
     mod items;
+    #[cfg(feature = "mysql")]
     mod mysql;
+    #[cfg(feature = "postgres")]
     mod partitions;
+    #[cfg(feature = "postgres")]
     mod postgres;
+    #[cfg(feature = "postgres")]
+    mod postgres_guard;
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod privileges;
+    #[cfg(feature = "postgres")]
     mod savepoints;
+    #[cfg(feature = "postgres")]
     mod statistics;
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod switchover;
 }
 
@@ -24,10 +40,14 @@ mod transactions {
     mod app;
     mod debts;
     mod endings;
+    #[cfg(feature = "mysql")]
     mod mysql;
+    #[cfg(feature = "postgres")]
     mod postgres;
+    #[cfg(feature = "postgres")]
     mod postgres_commits;
     mod sql;
+    #[cfg(feature = "sqlite")]
     mod sqlite;
     mod steps;
     mod traps;
@@ -37,6 +57,8 @@ mod transactions {
 mod receipts {
     mod app;
 
+    #[cfg(feature = "full")]
+    mod cli;
     mod commits;
     mod commits_in_doubt;
     mod crashes;
@@ -45,9 +67,15 @@ mod receipts {
     mod loops;
     mod nesting;
     mod operators;
+    #[cfg(feature = "postgres")]
+    mod postgres;
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    mod privileges;
     mod recovery;
     mod resumable;
     mod sessions;
     mod setup;
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    mod snapshots;
     mod tokens;
 }

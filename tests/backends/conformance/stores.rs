@@ -1,28 +1,32 @@
 //! The conformance kit on each store, also where sessions, poolers and the number of servers or processes are awkward.
 
-use std::sync::Arc;
+#[cfg(feature = "sql")]
+mod sql {
+    use std::sync::Arc;
 
-use support::sql::{Orders, SqlPool, SqlStore};
+    use support::sql::{Orders, SqlPool, SqlStore};
 
-/// The store that an application makes of its pool.
-async fn store(pool: impl SqlPool) -> Arc<dyn SqlStore> {
-    let store = pool.store();
-    store.migrate().await.unwrap();
-    store
+    /// The store that an application makes of its pool.
+    pub(super) async fn store(pool: impl SqlPool) -> Arc<dyn SqlStore> {
+        let store = pool.store();
+        store.migrate().await.unwrap();
+        store
+    }
+
+    pub(super) async fn orders(pool: impl SqlPool + 'static) -> Orders {
+        let pool = Arc::new(pool);
+        let store = pool.store();
+        store.migrate().await.unwrap();
+        Orders::beside(store, pool).await
+    }
 }
 
-async fn orders(pool: impl SqlPool + 'static) -> Orders {
-    let pool = Arc::new(pool);
-    let store = pool.store();
-    store.migrate().await.unwrap();
-    Orders::beside(store, pool).await
-}
-
+#[cfg(feature = "mysql")]
 mod mysql {
     use sqlx::{Executor, MySqlPool, mysql::MySqlPoolOptions};
     use tower_idempotency::MySqlStore;
 
-    use super::{orders, store};
+    use super::sql::{orders, store};
     use support::mysql::Server;
 
     async fn pool(server: &Server) -> MySqlPool {
@@ -73,11 +77,12 @@ mod mysql {
     }
 }
 
+#[cfg(feature = "postgres")]
 mod postgres {
     use sqlx::{Executor, PgPool, postgres::PgPoolOptions};
     use tower_idempotency::PostgresStore;
 
-    use super::{orders, store};
+    use super::sql::{orders, store};
     use support::{
         postgres::{PgBouncer, Server, schema},
         sockets::PATIENCE,
@@ -134,6 +139,7 @@ mod postgres {
     }
 }
 
+#[cfg(feature = "sqlite")]
 mod sqlite {
     use std::{
         sync::atomic::{AtomicUsize, Ordering},
@@ -146,7 +152,7 @@ mod sqlite {
         store::{Claim, Claimed, Fenced, Lease, Record, RecordId, StoreError, Token},
     };
 
-    use super::{orders, store};
+    use super::sql::{orders, store};
     use support::sqlite::Folder;
 
     tower_idempotency::store_tests!(store(Folder::new().into_pool().await).await);
@@ -214,6 +220,7 @@ mod sqlite {
     }
 }
 
+#[cfg(feature = "redis")]
 mod redis {
     use std::time::Duration;
 

@@ -8,8 +8,7 @@ fn resumable(handler: Handler, expected: [usize; 3]) -> String {
 
 /// Returns the only finding of a report.
 fn finding(report: &str) -> &str {
-    let is_finding = |text: &&str| text.starts_with("if the process dies") || text.starts_with("the trial fails");
-    let findings = Vec::from_iter(report.split("\n\n").filter(is_finding));
+    let findings = findings(report);
     assert_eq!(findings.len(), 1, "{report}");
     findings[0]
 }
@@ -25,8 +24,8 @@ fn a_step_whose_key_is_rejected_as_a_duplicate_gets_the_advice_to_look_it_up() {
         |world, attempt| Box::pin(async move { Ok(attempt.step("charge", |key| charge_once(&world, key)).await?) });
     for report in [trial(handler, [1, 0, 0]).to_string(), resumable(handler, [1, 0, 0])] {
         let finding = finding(&report);
-        assert!(finding.contains("no final response") && finding.contains("rejects a repeated key"), "{report}");
-        assert!(!finding.contains("Give the key") && !finding.contains("passes its key"), "{report}");
+        assert!(finding.contains(UNANSWERED) && finding.contains("look up"), "{report}");
+        assert!(!finding.contains(OUTSIDE) && !finding.contains(IN_STEP), "{report}");
     }
     let advised: Handler = |world, attempt| {
         let charge = async move |key: String| match charge_once(&world, key.clone()).await {
@@ -47,8 +46,8 @@ fn the_report_does_not_claim_to_know_what_a_step_sends() {
     };
     let report = resumable(handler, [0, 1, 0]);
     let finding = finding(&report);
-    assert!(finding.contains("cannot see what") && finding.contains("deduplicates"), "{report}");
-    assert!(!finding.contains("Give the key"), "{report}");
+    assert!(finding.contains("cannot see") && finding.contains(IN_STEP), "{report}");
+    assert!(!finding.contains(OUTSIDE), "{report}");
 }
 
 #[test]
@@ -61,9 +60,9 @@ fn a_side_effect_after_a_decision_is_not_blamed_on_a_step() {
         })
     };
     let report = resumable(handler, [1, 1, 0]);
-    let first = report.split("\n\n").nth(1).unwrap();
-    assert!(first.contains(r#"between the claim and the start of the step "charge":"#), "{report}");
-    assert!(first.contains("Call other services in a step") && !report.contains("order"), "{report}");
+    let first = findings(&report)[0];
+    assert_eq!(first, finding_between(&report, "claim", "\"charge\""));
+    assert!(first.contains(OUTSIDE) && !report.contains("\"order\""), "{report}");
 }
 
 #[test]
@@ -75,7 +74,7 @@ fn a_fault_in_the_second_step_is_not_blamed_on_the_first() {
         })
     };
     let report = resumable(handler, [2, 0, 0]);
-    assert!(finding(&report).contains(r#"between the start of the step "fee" and the step "fee":"#), "{report}");
+    assert_eq!(finding(&report), finding_between(&report, "\"fee\"", "\"fee\""));
 }
 
 #[test]
@@ -88,7 +87,7 @@ fn a_write_outside_of_a_commit_gets_the_advice_to_commit_it() {
         })
     };
     let report = resumable(handler, [1, 0, 1]);
-    assert!(finding(&report).contains("`commit` or `commit_once`"), "{report}");
+    assert!(finding(&report).contains(OUTSIDE), "{report}");
 }
 
 #[test]
@@ -97,6 +96,7 @@ fn a_business_error_that_is_retried_for_ever_gets_the_advice_to_return_it_as_a_v
         Box::pin(async move { Ok(attempt.step("charge", async |_| Err::<(), _>("invalid email")).await?) })
     };
     let report = resumable(handler, [0, 0, 0]);
-    assert!(report.starts_with("the trial fails without any crash"), "{report}");
-    assert!(finding(&report).contains("return business errors as `Ok`"), "{report}");
+    let finding = finding(&report);
+    assert!(report.starts_with(finding) && is_without_crash(finding), "{report}");
+    assert!(finding.contains("business error") && finding.contains("`Ok`"), "{report}");
 }

@@ -40,19 +40,22 @@ fn deploy(old: Handler, new: Handler) -> Report {
     })
 }
 
+fn is_blocked_by_deployment(finding: &str) -> bool {
+    finding.contains(UNANSWERED) && finding.contains(DEPLOYED)
+}
+
 #[test]
 fn it_finds_a_renamed_item_that_runs_twice() {
     assert!(trial(ITEMS, [2, 0, 0]).is_safe() && trial(RENAMED_ITEMS, [2, 0, 0]).is_safe());
     let report = deploy(ITEMS, RENAMED_ITEMS).to_string();
-    assert!(report.contains(r#"between the step "line 2" and the response"#) && report.contains("left: 4"), "{report}");
-    assert!(report.contains("keep the names") && !report.contains("passes its key"), "{report}");
+    assert!(finding_between(&report, "\"line 2\"", "response").contains("left: 4"), "{report}");
+    assert!(report.contains(DEPLOYED) && !report.contains(IN_STEP), "{report}");
 }
 
 #[test]
 fn it_finds_a_renamed_step_that_blocks_the_key() {
     let report = deploy(STEPS, |world, attempt| Box::pin(pay(world, attempt, &["amount", "fee"], false))).to_string();
-    let finding = report.split("\n\n").find(|text| text.contains(r#"between the step "price" and the step "fee""#));
-    assert!(finding.is_some_and(|text| text.contains("no final response from the next version")), "{report}");
+    assert!(is_blocked_by_deployment(finding_between(&report, "\"price\"", "\"fee\"")), "{report}");
 }
 
 #[test]
@@ -63,7 +66,7 @@ fn it_finds_a_step_whose_result_has_another_type() {
             Ok(attempt.step("fee", async |key| world.charge(key).await).await?)
         })
     });
-    assert!(report.to_string().contains("no final response from the next version"), "{report}");
+    assert!(findings(&report.to_string()).into_iter().any(is_blocked_by_deployment), "{report}");
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn only_a_crash_deploys_the_next_version() {
         Box::pin(async move { if attempt.is_rerun() { STEPS(world, attempt).await } else { Err("busy".into()) } })
     };
     let report = deploy(fails_once, |_, _| Box::pin(async { Err("broken".into()) }));
-    assert!(!report.is_safe() && !report.to_string().contains("without any crash"), "{report}");
+    assert!(!report.is_safe() && !findings(&report.to_string()).into_iter().any(is_without_crash), "{report}");
 }
 
 #[tokio::test]
@@ -148,7 +151,10 @@ fn a_field_with_a_default_lets_a_deployment_add_a_step_and_a_second_one_lets_it_
     }
     for (old, new) in [(FIRST, NEW_STEP), (FIRST, NEW_FIELD), (GUARDED, FIRST)] {
         let report = deploy(old, new).to_string();
-        assert!(report.contains("from the next version") && report.contains("`#[serde(default)]`"), "{report}");
+        assert!(
+            findings(&report).into_iter().any(is_blocked_by_deployment) && report.contains("`#[serde(default)]`"),
+            "{report}"
+        );
     }
 }
 

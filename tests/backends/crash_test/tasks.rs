@@ -2,13 +2,14 @@
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
+use support::calls::assert_mentions;
 use tokio::{runtime::Handle, task::yield_now, time::sleep};
 use tower_idempotency::{
     MemoryStore, Once,
     testing::crash::{self, AsyncTrial, Trial},
 };
 
-use super::{FAULTY, SAFE, World, random, trial};
+use super::{FAULTY, SAFE, World, finding_between, findings, random, trial};
 
 #[test]
 fn the_verdict_is_the_same_if_the_consumer_or_the_handler_spawns() {
@@ -50,7 +51,7 @@ fn it_crashes_within_a_task_that_never_calls_the_store() {
         }
     }
     let report = trial(|world, _| Box::pin(async { Ok(tokio::spawn(mail_and_mark(world)).await?) }), [0, 1, 1]);
-    assert!(report.to_string().contains("between the claim and the response"), "{report}");
+    finding_between(&report.to_string(), "claim", "response");
 }
 
 #[test]
@@ -94,7 +95,7 @@ fn a_finding_is_reported_once_even_if_its_message_varies() {
         };
         Trial::new(send, move || assert_eq!(end.count(), [1, 0, 0], "{:?}", end.charges))
     });
-    assert_eq!(report.to_string().matches("if the process dies").count(), 1, "{report}");
+    assert_eq!(findings(&report.to_string()).len(), 1, "{report}");
 }
 
 #[test]
@@ -120,7 +121,8 @@ async fn a_handler_on_a_runtime_that_does_not_crash_is_not_called_safe() {
         AsyncTrial::new(send, async || ())
     })
     .await;
-    assert!(!report.is_safe() && report.to_string().contains("start it within `send`"), "{report}");
+    assert!(!report.is_safe(), "{report}");
+    assert_mentions(findings(&report.to_string())[0], &["runtime", "`send`"]);
 }
 
 #[tokio::test]
@@ -142,5 +144,6 @@ fn of_two_steps_side_by_side_the_report_names_the_faulty_one() {
         })
     };
     let report = trial(handler, [2, 0, 0]).to_string();
-    assert!(report.contains(r#"between the claim and the step "price""#) && !report.contains("fee"), "{report}");
+    finding_between(&report, "claim", "\"price\"");
+    assert!(!report.contains("\"fee\""), "{report}");
 }

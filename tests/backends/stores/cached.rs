@@ -4,14 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{Router, http::StatusCode, routing::post};
 use http::Request;
-use support::{
-    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
-    sql::{Orders, SqlPool},
-    sqlite::{self, Folder},
-};
+use support::calls::{DAY, LONG, answer, claim, claimed, completed, id, kept};
 use tower::ServiceExt;
 use tower_idempotency::{
-    CachedStore, EncryptedStore, EncryptionKeys, Fingerprint, IdempotencyLayer, MemoryStore, SqliteTransaction, Store,
+    CachedStore, EncryptedStore, EncryptionKeys, Fingerprint, IdempotencyLayer, MemoryStore, Store,
     store::{Claim, Claimed, Fenced, Lease, Record, StoreError, Token},
     testing::{Fault, Faulty, Operation},
 };
@@ -38,8 +34,11 @@ mod around_encryption {
     }
 
     tower_idempotency::inspect_tests!(wrapped(MemoryStore::new()));
+    #[cfg(feature = "sqlite")]
     tower_idempotency::transaction_tests!({
-        let pool = Arc::new(Folder::new().into_pool().await);
+        use support::sql::{Orders, SqlPool};
+
+        let pool = Arc::new(support::sqlite::Folder::new().into_pool().await);
         pool.store().migrate().await.unwrap();
         Orders::beside(wrapped(pool.store()), pool).await
     });
@@ -176,8 +175,12 @@ async fn a_layer_refuses_another_request_with_a_remembered_key() {
     assert_eq!(send("{ }").await, (StatusCode::BAD_REQUEST, false));
 }
 
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn what_a_transaction_committed_is_remembered_and_what_it_rolled_back_is_not() {
+    use support::sqlite;
+    use tower_idempotency::SqliteTransaction;
+
     let folder = sqlite::Folder::new();
     let pool = folder.pool().await;
     sqlite::run(&pool, "create table charges (id integer)").await;

@@ -2,49 +2,41 @@
 
 use std::sync::Arc;
 
-use sqlx::{MySqlPool, PgPool};
-use support::{
-    calls::id,
-    log::Log,
-    mysql, postgres, redis_server,
-    sockets::eventually,
-    sql::{SqlPool, SqlStore},
-};
-use tower_idempotency::{IdempotencyLayer, MySqlStore, PostgresStore, RedisStore, Store};
+use support::{calls::id, log::Log, sockets::eventually};
+use tower_idempotency::{IdempotencyLayer, Store};
 
-fn store_on_pool(url: &str) -> Arc<dyn SqlStore> {
-    if url.starts_with("mysql") {
-        MySqlPool::connect_lazy(url).unwrap().store()
-    } else {
-        PgPool::connect_lazy(url).unwrap().store()
-    }
-}
+use super::addresses::{closed, connect, store_on_pool};
 
 #[tokio::test]
 async fn plain_text_to_a_server_that_is_not_local_is_logged_once_unless_the_url_asks_for_it() {
-    let (postgres, mysql) = (postgres::Server::shared().database().await, mysql::Server::shared().database().await);
-    for (local, off) in [(postgres.url(), "sslmode=disable"), (mysql.url(), "ssl-mode=disabled")] {
-        // The system resolves this name to the test server, and the store does not know it as local.
-        let named = local.replace("127.0.0.1", "127.1");
-        for (url, expected) in [(local.to_owned(), 0), (format!("{named}?{off}"), 0), (named, 1)] {
-            let (log, _guard) = Log::start();
-            let warnings = || log.events("store_configuration", &["WARN", "plain text", "`tls-rustls`"]).len();
-            let connected: Arc<dyn SqlStore> = if url.starts_with("mysql") {
-                Arc::new(MySqlStore::connect(&url).await.unwrap())
-            } else {
-                Arc::new(PostgresStore::connect(&url).await.unwrap())
-            };
-            assert_eq!(warnings(), expected, "{url}");
-            connected.migrate().await.unwrap();
-            connected.check().await.unwrap();
-            store_on_pool(&url).check().await.unwrap();
-            assert_eq!(warnings(), 2 * expected, "{url}");
-        }
+    #[cfg(feature = "postgres")]
+    log_plain_text(support::postgres::Server::shared().database().await.url(), "sslmode=disable").await;
+    #[cfg(feature = "mysql")]
+    log_plain_text(support::mysql::Server::shared().database().await.url(), "ssl-mode=disabled").await;
+}
+
+/// `off` is the parameter with which a URL asks for plain text.
+async fn log_plain_text(local: &str, off: &str) {
+    // The system resolves this name to the test server, and the store does not know it as local.
+    let named = local.replace("127.0.0.1", "127.1");
+    for (url, expected) in [(local.to_owned(), 0), (format!("{named}?{off}"), 0), (named, 1)] {
+        let (log, _guard) = Log::start();
+        let warnings = || log.events("store_configuration", &["WARN", "`tls-rustls`"]).len();
+        let connected = connect(&url).await.unwrap();
+        assert_eq!(warnings(), expected, "{url}");
+        connected.migrate().await.unwrap();
+        connected.check().await.unwrap();
+        store_on_pool(&url).check().await.unwrap();
+        assert_eq!(warnings(), 2 * expected, "{url}");
     }
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn check_warns_of_galera_and_of_a_server_that_is_not_supported() {
+    use support::mysql;
+    use tower_idempotency::MySqlStore;
+
     let (log, _guard) = Log::start();
     let usual = mysql::Server::shared().database().await;
     let store = MySqlStore::connect(usual.url()).await.unwrap();
@@ -59,13 +51,16 @@ async fn check_warns_of_galera_and_of_a_server_that_is_not_supported() {
         for _ in 0..2 {
             store.check().await.unwrap();
         }
-        assert_eq!(log.events("store_configuration", &["WARN", "Galera", "one node"]).len(), 1);
-        assert_eq!(log.events("store_configuration", &["WARN", "Vitess", "not supported"]).len(), 1);
+        assert_eq!(log.events("store_configuration", &["WARN", "Galera"]).len(), 1);
+        assert_eq!(log.events("store_configuration", &["WARN", "Vitess"]).len(), 1);
     }
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn check_warns_of_citus() {
+    use support::{postgres, sql::SqlPool};
+
     let ((log, _guard), database) = (Log::start(), postgres::Server::shared().database().await);
     let store = database.application_pool(1).await.store();
     store.migrate_receipts().await.unwrap();
@@ -76,31 +71,22 @@ async fn check_warns_of_citus() {
     for _ in 0..2 {
         store.check().await.unwrap();
     }
-    assert_eq!(log.events("store_configuration", &["WARN", "Citus", "not supported for commits"]).len(), 1);
+    assert_eq!(log.events("store_configuration", &["WARN", "Citus"]).len(), 1);
 }
 
 #[tokio::test]
 async fn a_store_that_gets_no_connection_says_why() {
-    // The port stays reserved, and nothing listens on it.
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let (log, _guard) = Log::start();
-    for scheme in ["postgres", "mysql"] {
-        let store = store_on_pool(&format!("{scheme}://shop@{}/shop", socket.local_addr().unwrap()));
+    let ((address, _socket), (log, _guard)) = (closed(), Log::start());
+    let schemes = [
+        #[cfg(feature = "postgres")]
+        "postgres",
+        #[cfg(feature = "mysql")]
+        "mysql",
+    ];
+    for scheme in schemes {
+        let store = store_on_pool(&format!("{scheme}://shop@{address}/shop"));
         let layer = IdempotencyLayer::new(store as Arc<dyn Store>);
         tokio::spawn(async move { layer.status(&id("k")).await.map(drop) });
     }
-    eventually(|| log.events("store_unreachable", &["WARN", "onnection refused"]).len() == 2).await;
-}
-
-#[tokio::test]
-async fn a_failed_call_of_redis_is_logged_with_its_cause() {
-    let ((log, _guard), server) = (Log::start(), redis_server::Server::start(&[]));
-    let layer = IdempotencyLayer::new(RedisStore::connect(server.url()).await.unwrap());
-    server.command::<()>(&["ACL", "SETUSER", "default", "resetkeys"]);
-    layer.status(&id("k")).await.unwrap_err();
-    assert_eq!(log.lines(&["WARN", "\"lookup\"", "cause=Redis error NOPERM"]).len(), 1, "{}", log.text());
-    server.kill();
-    layer.status(&id("k")).await.unwrap_err();
-    assert_eq!(log.lines(&["WARN", "\"lookup\"", "cause=connection"]).len(), 1, "{}", log.text());
+    eventually(|| log.events("store_unreachable", &["WARN", "onnection refused"]).len() == schemes.len()).await;
 }

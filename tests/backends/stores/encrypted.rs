@@ -10,7 +10,7 @@ use support::calls::{DAY, LONG, claim, claimed, id, told};
 use tower::ServiceExt;
 use tower_idempotency::{
     Attempt, EncryptedStore, EncryptionKeys, IdempotencyKey, IdempotencyLayer, MemoryStore, Once, OnceError, Ran,
-    Rejection, Scope, Settled, SqliteTransaction, StepError, Store, StoredResponse,
+    Rejection, Scope, Settled, StepError, Store, StoredResponse,
     store::{Claim, Fenced, RecordId, State, StoreError, Token},
 };
 
@@ -118,7 +118,7 @@ async fn keys_are_rotated_without_losing_a_response() {
     // Last the old one is dropped.
     let only_new = with(keys(2));
     assert_eq!(kept(&only_new, "new").await, receipt());
-    assert_damaged(read(&only_new, &id("old")).await, "encrypted with the key 1, which is missing");
+    assert_damaged(read(&only_new, &id("old")).await, "key 1");
     let claimed = only_new.claim(&id("old"), &claim()).await;
     assert!(claimed.is_err_and(|error| error.is_damaged()));
 }
@@ -128,7 +128,7 @@ async fn another_key_of_the_same_number_opens_nothing() {
     let (inner, store) = pair();
     complete(&store, "k", &receipt()).await;
     let wrong = EncryptedStore::new(inner, EncryptionKeys::new(1, [9; 32]));
-    assert_damaged(read(&wrong, &id("k")).await, "was changed, or it belongs to another record");
+    assert_damaged(read(&wrong, &id("k")).await, "another record");
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn a_response_that_was_moved_to_another_record_is_refused() {
         (text("tenantm", "ine"), token),
         (id("mine"), Token::random()),
     ] {
-        assert_damaged(read_planted(&other, token, &sealed).await, "was changed, or it belongs to another record");
+        assert_damaged(read_planted(&other, token, &sealed).await, "another record");
     }
 }
 
@@ -171,7 +171,7 @@ async fn every_changed_bit_and_every_other_status_is_noticed() {
 async fn a_response_that_is_not_encrypted_is_refused_unless_it_is_accepted() {
     let (inner, store) = pair();
     complete(&inner, "from-before", &receipt()).await;
-    assert_damaged(read(&store, &id("from-before")).await, "is not encrypted");
+    assert_damaged(read(&store, &id("from-before")).await, "not encrypted");
     let migrating = store.accept_plain();
     assert_eq!(kept(&migrating, "from-before").await, receipt());
     complete(&migrating, "new", &receipt()).await;
@@ -190,7 +190,7 @@ fn no_output_shows_a_key() {
 }
 
 #[test]
-#[should_panic(expected = "two encryption keys with the number 7")]
+#[should_panic(expected = "number 7")]
 fn two_keys_of_one_number_are_a_mistake() {
     let _ = keys(7).also_read(7, [8; 32]);
 }
@@ -243,6 +243,7 @@ async fn steps_that_cannot_be_decrypted_stop_retries_but_not_operators() {
     }
 }
 
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn each_stage_of_a_rollout_reads_what_its_neighbours_write() {
     let folder = support::sqlite::Folder::new();
@@ -260,7 +261,7 @@ async fn each_stage_of_a_rollout_reads_what_its_neighbours_write() {
                 let number = attempt.number();
                 let first = attempt.step("charge", async |_| Ok::<_, ()>(number)).await.unwrap();
                 if in_transaction {
-                    drop(attempt.transaction::<SqliteTransaction>().unwrap().begin().await.unwrap());
+                    drop(attempt.transaction::<tower_idempotency::SqliteTransaction>().unwrap().begin().await.unwrap());
                 }
                 if number == 1 { Err("interrupted") } else { Ok(first) }
             };

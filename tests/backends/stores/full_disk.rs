@@ -14,18 +14,20 @@ use bytes::Bytes;
 use http::Response;
 use support::{
     calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
-    mysql, postgres,
     sql::SqlPool,
-    sqlite,
 };
 use tower_idempotency::{
-    MySqlStore, PostgresStore, SqliteStore, Store, StoredResponse,
+    Store, StoredResponse,
     store::{Claimed, Fenced, State},
 };
 
+#[cfg(feature = "sqlite")]
+#[cfg_attr(not(feature = "full"), ignore = "only root can mount a disk")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_sqlite_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
-    let folder = sqlite::Folder::new();
+    use tower_idempotency::SqliteStore;
+
+    let folder = support::sqlite::Folder::new();
     let disk = Disk::mount(folder.path().join("disk"), "3m");
     let file = disk.path().join("shop.db");
     assert_goes_on(&SqliteStore::open(&file).await.unwrap(), &disk).await;
@@ -33,30 +35,34 @@ async fn a_full_disk_under_sqlite_fails_writes_and_when_there_is_room_again_the_
     assert_eq!(pool.text("select integrity_check from pragma_integrity_check").await, "ok");
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_postgresql_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
-    let server = postgres::Server::own();
+    let server = support::postgres::Server::own();
     let database = server.database().await;
     let pool = database.pool(4).await;
     let data = pool.text("show data_directory").await;
     // Only the table: PostgreSQL stops itself when there is no room for its log, as it must.
     let disk = Disk::mount(format!("{data}/../small"), "3m");
-    let store = PostgresStore::new(pool.clone());
+    let store = pool.store();
     store.migrate().await.unwrap();
     pool.run(&format!("create tablespace small location '{}'", disk.path().canonicalize().unwrap().display())).await;
     pool.run("alter table idempotency_keys set tablespace small").await;
     assert_goes_on(&store, &disk).await;
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_mariadb_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
-    assert!(!mysql::Server::is_mysql(), "this test needs MariaDB: MySQL crashes when there is no room for a table");
-    let server = mysql::Server::own();
+    use support::mysql::Server;
+
+    assert!(!Server::is_mysql(), "this test needs MariaDB: MySQL crashes when there is no room for a table");
+    let server = Server::own();
     let database = server.database().await;
     let pool = database.pool(4).await;
     let folder = pool.text("select concat(@@datadir, database())").await;
     let disk = Disk::mount(folder, "3m");
-    let store = MySqlStore::new(pool);
+    let store = pool.store();
     store.migrate().await.unwrap();
     assert_goes_on(&store, &disk).await;
 }

@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use http::Response;
-use sqlx::{MySqlPool, PgPool};
 use support::{
     calls::{LONG, answer, claim, claimed, id},
-    fresh::Fresh,
-    mysql, postgres,
+    fresh::{Fresh, KINDS},
     proxy::Proxy,
-    redis_server,
     sockets::PATIENCE,
 };
 use tower_idempotency::{
-    MySqlStore, PostgresStore, RedisStore, Store, StoredResponse,
+    Store, StoredResponse,
     store::{Claimed, Fenced, Lease, State},
 };
 
@@ -25,7 +22,7 @@ fn steps(version: u32) -> StoredResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_steps_renew_the_lease_but_replace_nothing() {
-    for kind in ["memory", "wrapped", "postgres", "mysql", "sqlite", "redis"] {
+    for kind in KINDS {
         let store = Fresh::of(kind);
         let (id, ended) = (id("k"), Lease { term: Duration::ZERO, ..LONG });
         let write = async |token, lease, steps: StoredResponse| {
@@ -67,25 +64,40 @@ async fn overtake(direct: impl Store, delayed: impl Store, proxy: &Proxy) {
     assert_eq!((late.unwrap(), record.steps), (Fenced::Applied, Some(newer)));
 }
 
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_the_network_holds_back_erases_no_newer_step() {
-    let server = postgres::Server::shared();
-    let database = server.database().await;
-    let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
-    let delayed = PgPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
-    let direct = PostgresStore::new(pool);
-    direct.migrate().await.unwrap();
-    overtake(direct, PostgresStore::new(delayed).statement_time(PATIENCE), &proxy).await;
-    let server = mysql::Server::shared();
-    let database = server.database().await;
-    let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
-    let delayed = MySqlPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
-    let direct = MySqlStore::new(pool);
-    direct.migrate().await.unwrap();
-    overtake(direct, MySqlStore::new(delayed).statement_time(PATIENCE), &proxy).await;
-    let server = redis_server::Server::shared();
-    let (proxy, prefix) = (Proxy::before(server.address()).await, redis_server::prefix());
-    let delayed = redis_server::connect_patiently(&format!("redis://127.0.0.1:{}", proxy.port())).await;
-    let direct = RedisStore::new(server.connect_patiently().await).prefix(prefix.clone());
-    overtake(direct, RedisStore::new(delayed).prefix(prefix), &proxy).await;
+    #[cfg(feature = "postgres")]
+    {
+        use tower_idempotency::PostgresStore;
+
+        let database = support::postgres::Server::shared().database().await;
+        let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
+        let delayed = sqlx::PgPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
+        let direct = PostgresStore::new(pool);
+        direct.migrate().await.unwrap();
+        overtake(direct, PostgresStore::new(delayed).statement_time(PATIENCE), &proxy).await;
+    }
+    #[cfg(feature = "mysql")]
+    {
+        use tower_idempotency::MySqlStore;
+
+        let database = support::mysql::Server::shared().database().await;
+        let (pool, proxy) = (database.pool(2).await, Proxy::before(([127, 0, 0, 1], database.port).into()).await);
+        let delayed = sqlx::MySqlPool::connect_lazy_with((*pool.connect_options()).clone().port(proxy.port()));
+        let direct = MySqlStore::new(pool);
+        direct.migrate().await.unwrap();
+        overtake(direct, MySqlStore::new(delayed).statement_time(PATIENCE), &proxy).await;
+    }
+    #[cfg(feature = "redis")]
+    {
+        use support::redis_server;
+        use tower_idempotency::RedisStore;
+
+        let server = redis_server::Server::shared();
+        let (proxy, prefix) = (Proxy::before(server.address()).await, redis_server::prefix());
+        let delayed = redis_server::connect_patiently(&format!("redis://127.0.0.1:{}", proxy.port())).await;
+        let direct = RedisStore::new(server.connect_patiently().await).prefix(prefix.clone());
+        overtake(direct, RedisStore::new(delayed).prefix(prefix), &proxy).await;
+    }
 }

@@ -45,21 +45,25 @@ fn a_store_whose_responses_are_encrypted_behaves_as_the_model_does() {
     check("encrypted");
 }
 
+#[cfg(feature = "postgres")]
 #[test]
 fn a_store_in_postgresql_behaves_as_the_model_does() {
     check("postgres");
 }
 
+#[cfg(feature = "mysql")]
 #[test]
 fn a_store_in_mariadb_behaves_as_the_model_does() {
     check("mysql");
 }
 
+#[cfg(feature = "redis")]
 #[test]
 fn a_store_in_redis_behaves_as_the_model_does() {
     check("redis");
 }
 
+#[cfg(feature = "sqlite")]
 #[test]
 fn a_store_in_sqlite_behaves_as_the_model_does() {
     check("sqlite");

@@ -9,7 +9,7 @@ use sqlx::{
     mysql::{MySqlConnectOptions, MySqlPoolOptions},
 };
 use support::{
-    calls::{DAY, answer, claim, claimed, completed, id, kept, told, until},
+    calls::{DAY, answer, assert_mentions, claim, claimed, completed, id, kept, told, until},
     concurrency,
     mysql::{Database, IN_TRANSACTION, ROWS_READ, Server},
     proxy::Proxy,
@@ -19,6 +19,8 @@ use tower_idempotency::{
     Isolation, MySqlStore, MySqlTransaction, Store, StoredResponse,
     store::{Claimed, Committed, Fenced, Filter, Inspect, Token, TransactionalStore},
 };
+
+use super::addresses::closed;
 
 async fn migrated(database: &Database, connections: u32) -> (MySqlStore, MySqlPool) {
     let pool = database.pool(connections).await;
@@ -31,11 +33,11 @@ async fn migrated(database: &Database, connections: u32) -> (MySqlStore, MySqlPo
 async fn what_keeps_a_store_from_its_server_is_told() {
     let server = Server::shared();
     let database = server.database().await;
-    let (name, port) = (&database.name, database.port);
+    let (name, port, (closed, _socket)) = (&database.name, database.port, closed());
     for (url, says) in [
         (format!("mysql://root:wrong@127.0.0.1:{port}/{name}"), "Access denied"),
         (format!("mysql://root@127.0.0.1:{port}/no_such_database"), "Unknown database"),
-        (format!("mysql://root@127.0.0.1:1/{name}"), "refused"),
+        (format!("mysql://root@{closed}/{name}"), "refused"),
         (format!("mysql://root@no-such-host.invalid:{port}/{name}"), "lookup"),
     ] {
         let options = MySqlPoolOptions::new().acquire_timeout(Duration::from_secs(5));
@@ -126,7 +128,8 @@ async fn a_session_of_the_application_gets_back_what_it_had() {
     let pool = options.connect(database.url()).await.unwrap();
     pool.run("set session innodb_lock_wait_timeout = 37, wait_timeout = 4321").await;
     // The store can open no connection of its own.
-    pool.set_connect_options((*pool.connect_options()).clone().port(1));
+    let (closed, _socket) = closed();
+    pool.set_connect_options((*pool.connect_options()).clone().port(closed.port()));
     let store = MySqlStore::new(pool.clone());
     store.migrate().await.unwrap();
     let token = claimed(&store, "k").await;
@@ -234,7 +237,7 @@ async fn a_table_of_another_engine_is_refused() {
     let store = MySqlStore::new(pool);
     let claimed = store.claim(&id("k"), &claim()).await.map(drop);
     for outcome in [store.check().await, store.migrate().await, claimed] {
-        assert!(told(&outcome.unwrap_err()).contains("change it to InnoDB"));
+        assert_mentions(&told(&outcome.unwrap_err()), &["MyISAM", "InnoDB"]);
     }
 }
 

@@ -46,7 +46,7 @@ async fn ten_instances_may_make_the_schema_at_the_same_time_whatever_the_default
     let name = pool.text("select current_database()").await;
     pool.run(&format!("alter database {name} set default_transaction_isolation = serializable")).await;
     let store = PostgresStore::new(database.pool(12).await);
-    assert!(store.clone().schema("a.b").unwrap_err().to_string().contains("is not a valid table or schema name"));
+    assert!(store.clone().schema("a.b").unwrap_err().to_string().contains("\"a.b\""));
     let store = store.schema("shop").unwrap();
     for outcome in join_all((0..10).map(|_| store.migrate())).await {
         outcome.unwrap();
@@ -78,7 +78,7 @@ async fn the_table_that_a_store_saw_first_stays_its_table_whatever_new_sessions_
     assert!(matches!(theirs.claim(&id("k"), &claim()).await.unwrap(), Claimed::Existing(_)));
     pool.run("drop table idempotency_keys").await;
     see("\"Tenant $1\"").await;
-    assert!(told(&store.claim(&id("k"), &claim()).await.unwrap_err()).contains("run `PostgresStore::migrate`"));
+    assert!(told(&store.claim(&id("k"), &claim()).await.unwrap_err()).contains("PostgresStore::migrate"));
     store.migrate().await.unwrap();
     assert_eq!(pool.number("select count(*) from public.idempotency_keys").await, 0);
 }

@@ -15,6 +15,7 @@ use tower_idempotency::{
 };
 
 mod connections;
+mod dropped_calls;
 mod failover;
 mod pipelining;
 mod rights;
@@ -351,7 +352,7 @@ async fn promote(wait: bool) -> (usize, usize) {
     if wait {
         until("writes are refused", async || {
             let error = store.claim(&id(&uuid::Uuid::new_v4().to_string()), &claim()).await.err()?;
-            told(&error).contains("0 of 1 replicas").then_some(())
+            told(&error).contains("0 of 1").then_some(())
         })
         .await;
     } else {

@@ -8,9 +8,7 @@ use futures_util::{FutureExt, future::join_all};
 use http::Extensions;
 use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
-    redis_server::{Server, prefix},
     sockets::PATIENCE,
-    sql::{Home, Kind},
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -18,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 use tower_idempotency::{
-    RedisStore, Store,
+    Store,
     store::{Committed, Fenced, Token},
 };
 
@@ -32,24 +30,34 @@ fn run<T>(worker: &Runtime, work: impl Future<Output = T>) -> T {
     worker.block_on(async { timeout(PATIENCE, work).await.expect("the worker is not stalled") })
 }
 
-/// Runs a test with each kind of store that has connections. `None` stands for Redis.
-fn on_each_store(test: impl Fn(&dyn Fn(&Runtime) -> Shared, Option<Kind>)) {
-    let main = Runtime::new().unwrap();
-    for home in main.block_on(Home::each()) {
-        // After a slow login the store would borrow a connection, which belongs to a runtime of the application.
-        let pool = main.block_on(home.pool(1));
-        let held = main.block_on(pool.hold("select 1"));
-        let open = async || {
-            let store = pool.store();
-            store.migrate_receipts().await.unwrap();
-            store
-        };
-        test(&|runtime| runtime.block_on(open()), Some(home.kind));
-        main.block_on(async { drop(held) });
+/// Runs a test with each kind of store that has connections. Its second argument says whether that is SQLite.
+fn on_each_store(test: impl Fn(&dyn Fn(&Runtime) -> Shared, bool)) {
+    #[cfg(feature = "sql")]
+    {
+        use support::sql::{Home, Kind};
+
+        let main = Runtime::new().unwrap();
+        for home in main.block_on(Home::each()) {
+            // After a slow login the store would borrow a connection, which belongs to a runtime of the application.
+            let pool = main.block_on(home.pool(1));
+            let held = main.block_on(pool.hold("select 1"));
+            let open = async || {
+                let store = pool.store();
+                store.migrate_receipts().await.unwrap();
+                store
+            };
+            test(&|runtime| runtime.block_on(open()), home.kind == Kind::Sqlite);
+            main.block_on(async { drop(held) });
+        }
     }
-    let server = Server::shared();
-    println!("on Redis");
-    test(&|runtime| Arc::new(runtime.block_on(RedisStore::connect(server.url())).unwrap().prefix(prefix())), None);
+    #[cfg(feature = "redis")]
+    {
+        use support::redis_server::{Server, prefix};
+
+        println!("on Redis");
+        let open = async || tower_idempotency::RedisStore::connect(Server::shared().url()).await.unwrap();
+        test(&|runtime| Arc::new(runtime.block_on(open()).prefix(prefix())), false);
+    }
 }
 
 /// Takes some records through their lives, side by side.
@@ -112,12 +120,12 @@ fn a_blocked_worker_stalls_no_other() {
 
 #[test]
 fn the_only_worker_so_far_can_be_blocked_when_a_second_one_comes() {
-    on_each_store(|open, kind| {
+    on_each_store(|open, is_sqlite| {
         let (blocked, healthy) = (worker(), worker());
         let store = open(&blocked);
         run(&blocked, serve(&store, "first"));
         // Nothing can take the write lock of SQLite from a batch that has begun.
-        let calls = run(&blocked, begin_calls(&store, kind != Some(Kind::Sqlite)));
+        let calls = run(&blocked, begin_calls(&store, !is_sqlite));
         run(&healthy, serve(&store, "healthy"));
         calls.abort();
         run(&blocked, serve(&store, "again"));
@@ -135,8 +143,11 @@ fn a_worker_that_ends_fails_no_call_of_another() {
     });
 }
 
+#[cfg(feature = "sql")]
 #[test]
 fn the_transactions_of_a_blocked_worker_leave_no_stalled_connection_in_the_pool() {
+    use support::sql::{Home, Kind};
+
     let main = Runtime::new().unwrap();
     for home in main.block_on(Home::each()) {
         let (blocked, healthy, pool) = (worker(), worker(), main.block_on(home.pool(3)));
@@ -166,8 +177,12 @@ fn the_transactions_of_a_blocked_worker_leave_no_stalled_connection_in_the_pool(
     }
 }
 
+#[cfg(feature = "redis")]
 #[test]
 fn a_store_that_follows_sentinels_outlives_the_runtime_that_has_created_it() {
+    use support::redis_server::Server;
+    use tower_idempotency::RedisStore;
+
     let primary = Server::start(&[]);
     let (_replica, sentinel, first) = (primary.replica(), primary.sentinel(), worker());
     let store = first.block_on(RedisStore::connect_sentinel([sentinel.url()], "redis://shop")).unwrap();

@@ -163,14 +163,14 @@ async fn a_lock_that_is_held_for_too_long_fails_writes_and_not_reads_and_heals_b
         store.release(&id("held"), token).await.unwrap_err(),
         store.purge(1).await.unwrap_err(),
     ] {
-        assert!(error.is_unavailable() && told(&error).contains("held its write lock"), "{}", told(&error));
+        assert!(error.is_unavailable() && told(&error).contains("write lock"), "{}", told(&error));
     }
     // Those that wait together fail together, and not one after the other.
     let start = Instant::now();
     let keys: Vec<_> = (0..200).map(|at| id(&at.to_string())).collect();
     let claims = keys.iter().map(|key| async { store.claim(key, &claim()).await.unwrap_err() });
     for error in join_all(claims).await {
-        assert!(error.is_unavailable() && told(&error).contains("held its write lock"), "{}", told(&error));
+        assert!(error.is_unavailable() && told(&error).contains("write lock"), "{}", told(&error));
     }
     assert!(start.elapsed() < Duration::from_secs(15), "{:?}", start.elapsed());
     assert!(store.lookup(&id("held")).await.unwrap().is_some());

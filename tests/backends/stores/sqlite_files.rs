@@ -20,7 +20,7 @@ use sqlx::{
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous},
 };
 use support::{
-    calls::{DAY, answer, claim, claimed, id, told},
+    calls::{DAY, answer, assert_mentions, claim, claimed, id, told},
     sql::SqlPool,
     sqlite::Folder,
 };
@@ -30,19 +30,19 @@ use tower_idempotency::{
 };
 
 #[track_caller]
-fn assert_told<T: std::fmt::Debug>(outcome: Result<T, StoreError>, fault: &str) {
+fn assert_told<T: std::fmt::Debug>(outcome: Result<T, StoreError>, terms: &[&str]) {
     let error = outcome.unwrap_err();
     assert!(error.is_unavailable(), "{error:?}");
-    assert!(told(&error).contains(fault), "{}", told(&error));
+    assert_mentions(&told(&error), terms);
 }
 
 #[tokio::test]
 async fn a_database_in_memory_is_refused() {
     for options in [SqliteStore::options(":memory:"), SqliteStore::options(""), "sqlite::memory:".parse().unwrap()] {
         let store = SqliteStore::new(SqlitePool::connect_with(options).await.unwrap());
-        assert_told(store.migrate().await, "the database is in memory");
-        assert_told(store.check().await, "the database is in memory");
-        assert_told(store.claim(&id("k"), &claim()).await, "the database is in memory");
+        assert_told(store.migrate().await, &["in memory"]);
+        assert_told(store.check().await, &["in memory"]);
+        assert_told(store.claim(&id("k"), &claim()).await, &["in memory"]);
     }
     assert!(!Path::new(":memory:").exists());
 }
@@ -51,18 +51,18 @@ async fn a_database_in_memory_is_refused() {
 async fn a_path_that_leads_to_no_database_is_told() {
     let folder = Folder::new();
     let missing = folder.path().join("missing/shop.db");
-    assert_told(SqliteStore::open(&missing).await, "missing/shop.db cannot be opened; its directory does not exist");
-    assert_told(SqliteStore::open(folder.path()).await, "cannot be opened; does it exist");
-    assert_told(SqliteStore::open("support").await, "cannot be opened; does it exist");
+    assert_told(SqliteStore::open(&missing).await, &["missing/shop.db", "directory", "not exist"]);
+    assert_told(SqliteStore::open(folder.path()).await, &["open", "this process"]);
+    assert_told(SqliteStore::open("support").await, &["open", "this process"]);
     fs::write(folder.file(), "This is a text, and it is longer than the head of a database would be. ".repeat(50))
         .unwrap();
-    assert_told(SqliteStore::open(folder.file()).await, "shop.db is not a SQLite database: error");
+    assert_told(SqliteStore::open(folder.file()).await, &["shop.db", "SQLite database", "not a database"]);
     // Mended, it works for a store that met the fault.
     fs::remove_file(folder.file()).unwrap();
     let store = SqliteStore::new(SqlitePoolOptions::new().connect_lazy_with(SqliteStore::options(&missing)));
     let store = store.lock_time(Duration::from_secs(3600));
     let told = tokio::time::timeout(Duration::from_secs(60), store.migrate()).await;
-    assert_told(told.expect("waiting heals it not, and is not tried"), "its directory does not exist");
+    assert_told(told.expect("waiting heals it not, and is not tried"), &["directory", "not exist"]);
     fs::create_dir(folder.path().join("missing")).unwrap();
     store.migrate().await.unwrap();
     claimed(&store, "k").await;
@@ -74,8 +74,8 @@ async fn a_file_that_can_only_be_read_is_told_at_the_start() {
     drop(folder.store().await);
     let options = SqliteConnectOptions::new().filename(folder.file()).read_only(true);
     let store = SqliteStore::new(SqlitePool::connect_with(options).await.unwrap());
-    assert_told(store.check().await, "shop.db cannot be written");
-    assert_told(store.claim(&id("k"), &claim()).await, "shop.db cannot be written");
+    assert_told(store.check().await, &["shop.db", "read-only"]);
+    assert_told(store.claim(&id("k"), &claim()).await, &["shop.db", "read-only"]);
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn a_database_in_another_journal_mode_is_refused_until_it_is_migrated() {
     pool.run(&SqliteStore::new(pool.clone()).ddl()).await;
     pool.close().await;
     let store = SqliteStore::new(folder.pool().await);
-    assert_told(store.check().await, "journal mode \"delete\", but the store needs WAL; run `SqliteStore::migrate`");
+    assert_told(store.check().await, &["\"delete\"", "WAL", "SqliteStore::migrate"]);
     store.migrate().await.unwrap();
     claimed(&store, "k").await;
 }
@@ -102,8 +102,8 @@ async fn what_a_pool_has_for_synchronous_does_not_matter_but_what_it_sets_later_
         Box::pin(async move { sqlx::raw_sql("pragma synchronous = normal").execute(connection).await.map(drop) })
     });
     let store = SqliteStore::new(options.connect_with(careless).await.unwrap());
-    assert_told(store.check().await, "lowers `pragma synchronous`");
-    assert_told(store.claim(&id("k"), &claim()).await, "lowers `pragma synchronous`");
+    assert_told(store.check().await, &["after_connect", "pragma synchronous"]);
+    assert_told(store.claim(&id("k"), &claim()).await, &["after_connect", "pragma synchronous"]);
 }
 
 #[tokio::test]
@@ -115,8 +115,8 @@ async fn a_file_that_somebody_holds_locked_is_told_and_can_be_used_when_it_is_fr
     let lazy = SqlitePoolOptions::new().connect_lazy_with(SqliteStore::options(folder.file()));
     // Time enough to open a connection on a busy machine.
     let store = SqliteStore::new(lazy).lock_time(Duration::from_secs(3));
-    assert_told(store.migrate().await, "another connection has held its write lock for too long");
-    assert_told(store.claim(&id("k"), &claim()).await, "another connection has held its write lock for too long");
+    assert_told(store.migrate().await, &["write lock"]);
+    assert_told(store.claim(&id("k"), &claim()).await, &["write lock"]);
     pool.run("rollback").await;
     store.migrate().await.unwrap();
     claimed(&store, "k").await;
@@ -137,8 +137,8 @@ async fn a_damaged_file_is_told() {
     let file = fs::OpenOptions::new().write(true).open(folder.file()).unwrap();
     file.write_all_at(&[0xa5; 4096], (root as u64 - 1) * 4096).unwrap();
     let store = SqliteStore::new(folder.pool().await);
-    assert_told(store.claim(&id("k"), &claim()).await, "shop.db is damaged");
-    assert_told(store.lookup(&id("k")).await, "shop.db is damaged");
+    assert_told(store.claim(&id("k"), &claim()).await, &["shop.db", "integrity_check"]);
+    assert_told(store.lookup(&id("k")).await, &["shop.db", "integrity_check"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,11 +158,11 @@ async fn a_full_database_refuses_what_has_no_room_keeps_what_it_has_and_heals_by
     let long = StoredResponse::of(&Response::new(Bytes::from(vec![7; 300_000])));
     let token = claimed(&store, "k").await;
     let small = claimed(&store, "small").await;
-    assert_told(store.complete(&id("k"), token, &long, DAY).await, "the disk is full");
+    assert_told(store.complete(&id("k"), token, &long, DAY).await, &["shop.db", "disk is full"]);
     assert!(matches!(store.lookup(&id("k")).await.unwrap().unwrap().state, State::InFlight { .. }));
     assert_eq!(store.complete(&id("small"), small, &answer("x"), DAY).await.unwrap(), Fenced::Applied);
     pages.store(1 << 30, Ordering::SeqCst);
-    assert_told(store.complete(&id("k"), token, &long, DAY).await, "the disk is full");
+    assert_told(store.complete(&id("k"), token, &long, DAY).await, &["shop.db", "disk is full"]);
     assert_eq!(store.complete(&id("k"), token, &long, DAY).await.unwrap(), Fenced::Applied);
     assert_eq!(store.lookup(&id("k")).await.unwrap().unwrap().state, State::Completed(long));
 }

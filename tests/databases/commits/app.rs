@@ -3,19 +3,18 @@
 use std::{any::Any, sync::Arc};
 
 use async_trait::async_trait;
-use axum::{Router, body::Body, response::IntoResponse, routing::post};
+use axum::response::IntoResponse;
 use futures_util::future::BoxFuture;
-use http::{Extensions, Request, StatusCode};
-use sqlx::{AssertSqlSafe, Connection, MySqlPool, PgPool, SqlitePool, raw_sql};
+use http::{Extensions, StatusCode};
+use sqlx::{AssertSqlSafe, Connection, raw_sql};
 use support::{
     calls::id,
-    mysql, postgres,
     sockets::PATIENCE,
-    sql::{Kind, SqlPool, SqlStore},
-    sqlite::Folder,
+    sql::{KINDS, Kind, SqlPool, SqlStore},
 };
-use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, StepError, Store};
+
+pub(super) use crate::request::send;
 
 /// What a transaction returns: the number of its attempt, or a refusal.
 pub(super) type Booked = Result<Result<u32, String>, StepError<sqlx::Error>>;
@@ -56,7 +55,7 @@ pub(super) trait Driver: SqlPool {
 }
 
 macro_rules! driver {
-    ($($pool:ty: $connection:ty),*) => {$(
+    ($pool:ty: $connection:ty) => {
         const _: () = {
             fn run<'a>(
                 tx: &'a mut $connection,
@@ -67,7 +66,9 @@ macro_rules! driver {
                     for part in script {
                         match part {
                             Do::Insert(row) => {
-                                raw_sql(AssertSqlSafe(format!("insert into writes values ('{row}')"))).execute(&mut *tx).await?;
+                                raw_sql(AssertSqlSafe(format!("insert into writes values ('{row}')")))
+                                    .execute(&mut *tx)
+                                    .await?;
                             }
                             Do::Sql(text) => _ = raw_sql(AssertSqlSafe(text.clone())).execute(&mut *tx).await?,
                             Do::Nested(parts) => {
@@ -79,7 +80,7 @@ macro_rules! driver {
                             Do::CancelBegin => drop(futures_util::FutureExt::now_or_never(tx.begin())),
                             Do::Item => {
                                 let refused = attempt.item("line", |_| run(tx, attempt, &[Do::Insert("line")])).await;
-                                assert!(refused.unwrap_err().to_string().contains("was called within a transaction"));
+                        assert!(matches!(refused, Err(StepError::Changed(why)) if why.contains("transaction")));
                             }
                             Do::Refuse => return Ok(Err("sold out".to_owned())),
                             Do::Hang => std::future::pending().await,
@@ -103,10 +104,15 @@ macro_rules! driver {
                 }
             }
         };
-    )*};
+    };
 }
 
-driver!(PgPool: sqlx::PgConnection, MySqlPool: sqlx::MySqlConnection, SqlitePool: sqlx::SqliteConnection);
+#[cfg(feature = "postgres")]
+driver!(sqlx::PgPool: sqlx::PgConnection);
+#[cfg(feature = "mysql")]
+driver!(sqlx::MySqlPool: sqlx::MySqlConnection);
+#[cfg(feature = "sqlite")]
+driver!(sqlx::SqlitePool: sqlx::SqliteConnection);
 
 #[derive(Clone)]
 pub(super) struct Shop {
@@ -129,21 +135,26 @@ impl Shop {
 
     /// Returns one of each kind, and one at a level at which PostgreSQL has another guard.
     pub(super) async fn each_guard() -> impl Iterator<Item = Self> {
-        let strict = [Self::postgres_at("repeatable read").await];
+        let strict = [
+            #[cfg(feature = "postgres")]
+            Self::postgres_at("repeatable read").await,
+        ];
         Self::each().await.chain(strict.into_iter().inspect(|_| println!("on Postgres, at repeatable read")))
     }
 
     /// Returns a shop whose transactions have this isolation level by default.
+    #[cfg(feature = "postgres")]
     pub(super) async fn postgres_at(level: &str) -> Self {
-        let database = postgres::schema().await;
+        let database = support::postgres::schema().await;
         let other = database.pool(4).await;
         let options = (*other.connect_options()).clone().options([("default_transaction_isolation", level)]);
         let pool = other.options().clone().max_connections(1).connect_lazy_with(options);
         Self::with_receipts(pool, other, database).await
     }
 
+    #[cfg(feature = "mysql")]
     pub(super) async fn mysql_at(level: &'static str) -> Self {
-        let database = mysql::Server::shared().database().await;
+        let database = support::mysql::Server::shared().database().await;
         let other = database.pool(4).await;
         let options = other.options().clone().max_connections(1).after_connect(move |connection, _| {
             let set = raw_sql(AssertSqlSafe(format!("set session transaction isolation level {level}")));
@@ -162,20 +173,29 @@ impl Shop {
         shop
     }
 
+    #[cfg(feature = "sqlite")]
     pub(super) async fn sqlite() -> Self {
-        let folder = Folder::new();
+        let folder = support::sqlite::Folder::new();
         let any = folder.pool().await;
         let single = any.options().clone().max_connections(1).connect_lazy_with((*any.connect_options()).clone());
         Self::create(single, any, folder).await
     }
 
-    pub(super) async fn without_receipts() -> [Self; 3] {
-        let (postgres, mysql) = (postgres::schema().await, mysql::Server::shared().database().await);
-        [
-            Self::create(postgres.pool(1).await, postgres.pool(4).await, postgres).await,
-            Self::create(mysql.pool(1).await, mysql.pool(4).await, mysql).await,
-            Self::sqlite().await,
-        ]
+    pub(super) async fn without_receipts() -> Vec<Self> {
+        let mut shops = Vec::with_capacity(KINDS.len());
+        #[cfg(feature = "postgres")]
+        {
+            let database = support::postgres::schema().await;
+            shops.push(Self::create(database.pool(1).await, database.pool(4).await, database).await);
+        }
+        #[cfg(feature = "mysql")]
+        {
+            let database = support::mysql::Server::shared().database().await;
+            shops.push(Self::create(database.pool(1).await, database.pool(4).await, database).await);
+        }
+        #[cfg(feature = "sqlite")]
+        shops.push(Self::sqlite().await);
+        shops
     }
 
     pub(super) async fn create<P: Driver + 'static>(pool: P, other: P, database: impl Any + Send + Sync) -> Self {
@@ -256,22 +276,6 @@ pub(super) fn respond(booked: Booked) -> StatusCode {
         Err(StepError::Failed(_)) => StatusCode::UNPROCESSABLE_ENTITY,
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
     }
-}
-
-pub(super) async fn send<F>(
-    layer: IdempotencyLayer<impl Store>,
-    key: &str,
-    handler: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
-) -> u16
-where
-    F: Future<Output: IntoResponse> + Send + 'static,
-{
-    let handler = move |attempt| {
-        let response = handler(attempt);
-        Box::pin(async { response.await.into_response() }) as BoxFuture<'static, _>
-    };
-    let request = Request::post("/").header("idempotency-key", key).body(Body::empty()).unwrap();
-    Router::new().route("/", post(handler)).route_layer(layer).oneshot(request).await.unwrap().status().as_u16()
 }
 
 pub(super) async fn call(attempt: &Attempt, name: &str) -> Result<(), StepError<String>> {

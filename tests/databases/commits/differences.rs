@@ -10,27 +10,25 @@ use tower_idempotency::{Attempt, StepError};
 
 use super::app::{Booked, Do, Do::*, Shop, fail, sql};
 
-const GUIDE: &str = include_str!("../../../docs/receipts.md");
-
 const LEVELS: [&str; 4] = ["read uncommitted", "read committed", "repeatable read", "serializable"];
 
 /// How many scripts are generated for each database and level.
 const GENERATED: usize = 25;
 
-/// How `commit` may differ, with the words of the guide that say so.
+/// How `commit` may differ, with the terms of the table row or list item in the guide that says so.
 #[derive(Debug, Clone, Copy)]
 enum Expected {
     Same,
     /// It fails, and nothing is written.
-    Fails(&'static str),
+    Fails(&'static [&'static str]),
     /// It fails, but the closure has committed its writes.
-    CommitsAlone(&'static str),
+    CommitsAlone(&'static [&'static str]),
 }
 
 use Expected::*;
 
-const ENDS: Expected = Fails("sends `commit` or `rollback`");
-const IGNORES: Expected = Fails("ignores an error outside of a savepoint");
+const ENDS: Expected = Fails(&["`commit`", "`rollback`"]);
+const IGNORES: Expected = Fails(&["PostgreSQL", "error", "savepoint"]);
 
 /// What a transaction has returned and left behind.
 #[derive(Debug, PartialEq)]
@@ -78,13 +76,20 @@ async fn run_both(shop: &Shop, script: &[Do]) -> (Seen, Seen) {
     seen.lock().unwrap().take().expect("the handler has run to its end")
 }
 
+/// Returns whether one paragraph, table row or list item has all these terms.
+fn is_in_guide(terms: &[&str]) -> bool {
+    let guide = support::read("docs/receipts.md").replace("\n|", "\n\n").replace("\n* ", "\n\n");
+    let mut parts = guide.split("\n\n").map(|part| Vec::from_iter(part.split_whitespace()).join(" "));
+    parts.any(|part| terms.iter().all(|term| part.contains(term)))
+}
+
 fn is_as_expected(expected: Expected, ordinary: &Seen, guarded: &Seen) -> bool {
     let (reason, rows) = match expected {
         Same => return ordinary == guarded,
         Fails(reason) => (reason, &[][..]),
         CommitsAlone(reason) => (reason, &ordinary.rows[..]),
     };
-    assert!(Vec::from_iter(GUIDE.split_whitespace()).join(" ").contains(reason), "the guide does not say: {reason}");
+    assert!(is_in_guide(reason), "no part of the guide mentions {reason:?}");
     ordinary.result.is_ok() && guarded.result.is_err() && guarded.rows == rows && guarded.session == ordinary.session
 }
 
@@ -142,6 +147,7 @@ fn ignores_error(script: &[Do]) -> bool {
     script.iter().any(|part| matches!(part, Try(parts) if matches!(parts[..], [Sql(_)])))
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn on_postgres() {
     join_all(LEVELS.map(async |level| {
@@ -149,8 +155,8 @@ async fn on_postgres() {
         let tables = "create table parent (n int primary key); create table child (n int references parent initially deferred)";
         shop.other.run(tables).await;
         let by_level = |low, high| if level.starts_with("read") { low } else { high };
-        let sets_level = by_level(Fails("sets its isolation level or `deferrable`"), Same);
-        let commits = by_level(ENDS, CommitsAlone("Above read committed on PostgreSQL, a `commit` statement"));
+        let sets_level = by_level(Fails(&["isolation level", "`deferrable`"]), Same);
+        let commits = by_level(ENDS, CommitsAlone(&["PostgreSQL", "read committed", "`commit` statement"]));
         let note_level = "insert into writes values (current_setting('transaction_isolation'))";
         let schema = shop.other.text("select current_schema()::text").await;
         let listed = [
@@ -159,7 +165,7 @@ async fn on_postgres() {
             (&format!("set transaction isolation level serializable|{note_level}"), sets_level),
             ("set transaction deferrable|W", sets_level),
             ("set session characteristics as transaction isolation level serializable|W", Same),
-            ("W|set transaction read only", Fails("makes the transaction read-only")),
+            ("W|set transaction read only", Fails(&["transaction", "read-only"])),
             ("lock table writes|W", Same),
             ("insert into child values (1)|insert into parent values (1)|W|set constraints all immediate|truncate child, parent", Same),
             ("W|insert into child values (2)", Same),
@@ -173,11 +179,11 @@ async fn on_postgres() {
             ("W|set role pg_monitor", Same),
             ("W|set local session authorization pg_monitor", Same),
             ("W|set session authorization pg_monitor|set role pg_read_all_stats", Same),
-            ("W|set local session_replication_role = replica", Fails("`session_replication_role = replica`")),
+            ("W|set local session_replication_role = replica", Fails(&["`session_replication_role = replica`"])),
             ("create temp table cart on commit drop as select 'seat' as name|insert into writes table cart", Same),
             (&format!("truncate writes|alter table {schema}.parent add if not exists m int|W"), Same),
             ("declare own cursor for select 1|fetch own|close own|W", Same),
-            ("W|close all", by_level(Fails("sends `close all`"), Same)),
+            ("W|close all", by_level(Fails(&["`close all`"]), Same)),
             ("W|reset all", Same),
             ("W|reset all|rollback", ENDS),
             ("W|?select 1 / 0", IGNORES),
@@ -191,6 +197,7 @@ async fn on_postgres() {
     .await;
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn on_mysql() {
     join_all(LEVELS.map(async |level| {
@@ -198,7 +205,7 @@ async fn on_mysql() {
         shop.other.run("create table other (n int)").await;
         shop.other.run("create procedure plain() insert into writes values ('called')").await;
         shop.other.run("create procedure own() begin start transaction; call plain(); commit; end").await;
-        let commits = Fails("a statement that commits implicitly");
+        let commits = Fails(&["MySQL", "implicit"]);
         let listed = [
             ("set transaction isolation level serializable|W", Same),
             ("do get_lock(database(), 0)|W|do release_lock(database())", Same),
@@ -221,6 +228,7 @@ async fn on_mysql() {
     .await;
 }
 
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn on_sqlite() {
     let shop = Shop::sqlite().await;
@@ -235,7 +243,7 @@ async fn on_sqlite() {
         ("create temp table cart as select 'seat'|insert into writes select * from cart|drop table cart", Same),
         ("create table extra (n int)|W|drop table extra", Same),
         ("W|?insert into writes values (null)|W", Same),
-        ("W|pragma query_only = on", Fails("makes the transaction read-only")),
+        ("W|pragma query_only = on", Fails(&["transaction", "read-only"])),
         ("W|commit|begin", ENDS),
         ("W|rollback|begin|W", ENDS),
     ];

@@ -138,7 +138,7 @@ async fn a_missing_table_of_receipts_shows_before_the_charge() {
         let own = charges.clone();
         let handler =
             async move |_, attempt: Attempt| match attempt.step("charge", async |_| Ok::<_, ()>(own.count())).await {
-                Err(StepError::NoReceipt(why)) if why.contains("call `migrate_receipts`") => FAILED,
+                Err(StepError::NoReceipt(why)) if why.contains("migrate_receipts") => FAILED,
                 charged => charged.map(|_| StatusCode::CREATED).unwrap(),
             };
         assert_eq!((shop.post("k", handler.clone()).await, charges.total()), (500, 0));
@@ -147,16 +147,17 @@ async fn a_missing_table_of_receipts_shows_before_the_charge() {
     }
 }
 
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
 #[tokio::test]
 async fn a_pool_of_another_kind_of_database_is_named() {
-    let shops = Vec::from_iter(Shop::each().await);
-    let other = shops[2].clone();
+    let (postgres, sqlite) = (Shop::postgres_at("read committed").await, Shop::sqlite().await);
+    let other = sqlite.clone();
     let handler = async move |_, attempt: Attempt| {
         let error = other.pool.commit(&attempt, "book", &[Insert("seat")]).await.unwrap_err();
-        assert!(error.to_string().contains("its pool is one of SQLite, and the store is not"), "{error}");
+        assert!(matches!(&error, StepError::NoReceipt(why) if why.contains("SQLite")), "{error}");
         FAILED
     };
-    assert_eq!((shops[0].post("k", handler).await, shops[2].take_rows().await.len()), (500, 0));
+    assert_eq!((postgres.post("k", handler).await, sqlite.take_rows().await.len()), (500, 0));
 }
 
 #[tokio::test]

@@ -3,23 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join, select};
-use http::StatusCode;
-use sqlx::{PgPool, postgres::PgPoolOptions};
 use support::{
     calls::{id, until},
-    log::Log,
-    mysql,
-    postgres::{self, PgBouncer},
     prelude::take_over_id,
-    proxy::Proxy,
     sql::Kind,
 };
-use tower_idempotency::{Attempt, IdempotencyLayer, Isolation, PostgresStore};
+use tower_idempotency::{Attempt, IdempotencyLayer};
 
-use super::app::{Do, Do::*, Shop, call, fail, layer, respond, send, sql};
+use super::app::{Do, Do::*, Shop, fail, respond, send, sql};
 
 /// Sends a script three times with one key. Returns the rows, of which there are none unless a response is 201.
-async fn rows_of(shop: &Shop, script: Vec<Do>) -> Vec<String> {
+pub(super) async fn rows_of(shop: &Shop, script: Vec<Do>) -> Vec<String> {
     let key = uuid::Uuid::new_v4().to_string();
     let mut statuses = Vec::new();
     for _ in 0..3 {
@@ -32,7 +26,7 @@ async fn rows_of(shop: &Shop, script: Vec<Do>) -> Vec<String> {
 }
 
 /// A batch that reports failed lines and goes on. One line fails within its savepoint, and one after it.
-fn batch(refused: usize, failing: usize) -> Vec<Do> {
+pub(super) fn batch(refused: usize, failing: usize) -> Vec<Do> {
     let or_fail = |fails: bool, part| if fails { fail() } else { part };
     let line = |line| {
         Try(vec![Nested(vec![or_fail(line == refused, Insert("payout"))]), or_fail(line == failing, sql("select 1"))])
@@ -53,20 +47,6 @@ async fn savepoints_of_which_sqlx_loses_count_commit_all_or_nothing() {
         rows_of(&shop, vec![Insert("debit"), Try(vec![Nested(vec![CancelBegin])]), Try(vec![Insert("payout")])]).await;
         rows_of(&shop, vec![Insert("debit"), CancelBegin, Try(vec![sql("select 1")]), Try(vec![Insert("payout")])])
             .await;
-    }
-}
-
-#[tokio::test]
-async fn with_one_snapshot_any_number_of_dropped_begins_commits_all_or_nothing() {
-    let shop = Shop::postgres_at("repeatable read").await;
-    let lose = [CancelBegin, Try(vec![sql("select 1")]), Try(vec![sql("select 1")]), Try(vec![Insert("payout")])];
-    for drops in 1..=4 {
-        let lost = Nested(vec![lose.to_vec(); drops].concat());
-        for nested in [lost.clone(), Nested(vec![lost])] {
-            // The server may reply before a `begin` is dropped, and then nothing is lost.
-            let rows = rows_of(&shop, vec![Insert("debit"), Try(vec![nested])]).await;
-            assert!(rows.is_empty() || rows.len() == 1 + drops, "{rows:?}");
-        }
     }
 }
 
@@ -96,9 +76,10 @@ async fn a_refusal_after_the_transaction_was_lost_is_not_remembered() {
     }
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn an_ignored_deadlock_commits_nothing() {
-    let database = mysql::Server::shared().database().await;
+    let database = support::mysql::Server::shared().database().await;
     let (pool, other) = (database.pool(1).await, database.pool(4).await);
     let shop = Shop::create(pool, other.clone(), database).await;
     shop.store.migrate_receipts().await.unwrap();
@@ -137,25 +118,6 @@ async fn a_step_within_the_transaction_fails_and_nothing_commits_in_any_set_up()
 }
 
 #[tokio::test]
-async fn resumable_work_calls_no_step_within_its_other_transactions_either() {
-    use tower_idempotency::{PostgresTransaction, Receipt};
-
-    let database = postgres::schema().await;
-    let store = PostgresStore::new(database.pool(2).await);
-    store.migrate_receipts().await.unwrap();
-    let layer = IdempotencyLayer::transactional(store).resumable().scope(|_| Some("tenant".into()));
-    let handler = async |attempt: Attempt| {
-        let own = attempt.commit_once("book", async |_: Receipt<()>| call(&attempt, "line").await).await;
-        assert!(own.unwrap_err().to_string().contains("\"line\" was called within a transaction"));
-        let _open = attempt.transaction::<PostgresTransaction>().unwrap().begin().await.unwrap();
-        let refused = call(&attempt, "charge").await.unwrap_err().to_string();
-        assert!(refused.contains("call other services before the transaction or after it"), "{refused}");
-        StatusCode::CREATED
-    };
-    assert_eq!(send(layer.store_timeout(Duration::from_secs(60)), "k", handler).await, 503);
-}
-
-#[tokio::test]
 async fn a_run_that_has_lost_its_key_neither_commits_nor_refuses() {
     for shop in Shop::each_guard().await {
         for (key, ending) in [("commits", Insert("payout")), ("refuses", Refuse)] {
@@ -181,55 +143,5 @@ async fn a_dropped_call_rolls_back_and_restores_its_connection() {
             respond(shop.pool.commit(&attempt, "book", &[Insert("debit")]).await)
         };
         assert_eq!((shop.post("k", handler).await, shop.take_rows().await.len()), (201, 1));
-    }
-}
-
-#[tokio::test]
-async fn the_receipt_and_the_commit_share_a_message_whose_reply_may_be_lost() {
-    let database = postgres::Server::shared().database().await;
-    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
-    let url = database.url().replace(&database.port.to_string(), &proxy.port().to_string());
-    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
-    let shop = Shop::create(pool, database.pool(4).await, database).await;
-    shop.store.migrate_receipts().await.unwrap();
-
-    proxy.lose_answers_to(Some(b"close tower_idempotency; savepoint tower_idempotency_receipt; /*"));
-    let (log, _guard) = Log::start();
-    assert_eq!((shop.book("secret", vec![Insert("debit")]).await, proxy.broken()), (201, 1));
-    assert_eq!(shop.take_rows().await, ["debit"]);
-    assert!(
-        log.text().contains("insert into writes") && !log.text().contains(&hex::encode("secret")),
-        "{}",
-        log.text()
-    );
-}
-
-#[tokio::test]
-async fn the_transaction_follows_the_settings_of_the_store() {
-    let database = postgres::schema().await;
-    let pool: PgPool = database.pool(1).await;
-    let store = PostgresStore::new(database.pool(2).await).isolation(Isolation::Serializable).hide_values();
-    store.migrate_receipts().await.unwrap();
-    let own = pool.clone();
-    let handler = async move |attempt: Attempt| {
-        let level = async |tx: &mut _| sqlx::query_scalar("show transaction_isolation").fetch_one(tx).await;
-        let level: String = attempt.commit("book", &own, level).await.unwrap();
-        assert_eq!(level, "serializable");
-    };
-    assert_eq!(send(layer(store), "k", handler).await, 200);
-    let bound = "select count(*) from pg_prepared_statements where statement like '%insert into%' || '_receipts%'";
-    assert_eq!(sqlx::query_scalar::<_, i64>(bound).persistent(false).fetch_one(&pool).await.unwrap(), 1);
-}
-
-#[tokio::test]
-async fn behind_a_pooler_no_session_stays_read_only_and_no_stray_commit_succeeds() {
-    let database = postgres::Server::shared().database().await;
-    let pooler = PgBouncer::with_settings(&database, "default_pool_size = 1");
-    let pool = PgPoolOptions::new().max_connections(1).connect(pooler.url()).await.unwrap();
-    let shop = Shop::create(pool, database.pool(4).await, database).await;
-    shop.store.migrate_receipts().await.unwrap();
-    assert_eq!(rows_of(&shop, batch(1, 0)).await.len(), 4);
-    for ending in ["commit", "rollback"] {
-        assert_eq!(rows_of(&shop, vec![Insert("debit"), Try(vec![sql(ending)])]).await, [""; 0]);
     }
 }

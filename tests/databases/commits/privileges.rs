@@ -3,10 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
-use sqlx::{MySqlPool, PgPool};
 use support::{
     calls::{id, until},
-    mysql, postgres,
     sockets::PATIENCE,
     sql::Kind,
 };
@@ -14,15 +12,14 @@ use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, Purge};
 
 use super::app::{Do::*, Driver, Shop, call, fail, respond, send};
 
-const GUIDE: &str = include_str!("../../../docs/sql.md");
-
 /// Grants what the table lists for the store and for `commit`, and lets both users write to the shop's own table.
 async fn grant(shop: &Shop, users: &[String; 2]) {
-    let section = GUIDE.split("\n## ").find(|section| section.starts_with("For database administrators")).unwrap();
+    let guide = support::read("docs/sql.md");
+    let table = guide.split("\n\n").find(|part| part.starts_with('|') && part.contains("`select`")).unwrap();
     let database = if shop.kind() == Kind::MySql { "MariaDB" } else { "PostgreSQL" };
-    for row in section.lines().filter(|line| line.starts_with('|')).skip(2) {
+    for row in table.lines().skip(2) {
         let cells = Vec::from_iter(row.replace('`', "").split('|').map(|cell| cell.trim().to_owned()));
-        let object = cells[1].replace("of the tables", "public");
+        let object = if cells[1].starts_with("schema") { "schema public" } else { &cells[1] };
         for (user, privileges) in users.iter().zip(&cells[3..5]) {
             if !privileges.is_empty() && (cells[2] == "all" || cells[2].contains(database)) {
                 shop.other.run(&format!("grant {privileges} on {object} to {user}")).await;
@@ -64,9 +61,10 @@ async fn use_everything(mut shop: Shop, of_store: impl Driver, of_commit: impl D
     assert_eq!(shop.other.column("select 'left' from idempotency_keys_receipts", 0).await, [""; 0]);
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn the_documented_privileges_are_enough_on_postgres() {
-    let database = postgres::Server::shared().database().await;
+    let database = support::postgres::Server::shared().database().await;
     let shop = Shop::with_receipts(database.pool(1).await, database.pool(2).await, ()).await;
     let users = ["store", "commit"].map(|user| format!("{}_{user}", database.name));
     let set_up = format!(
@@ -76,17 +74,18 @@ async fn the_documented_privileges_are_enough_on_postgres() {
     );
     shop.other.run(&set_up).await;
     grant(&shop, &users).await;
-    let pool = |user| PgPool::connect_lazy(&database.url().replace("postgres@", &format!("{user}@"))).unwrap();
+    let pool = |user| sqlx::PgPool::connect_lazy(&database.url().replace("postgres@", &format!("{user}@"))).unwrap();
     use_everything(shop, pool(&users[0]), pool(&users[1])).await;
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn the_documented_privileges_are_enough_on_mysql() {
-    let database = mysql::Server::shared().database().await;
+    let database = support::mysql::Server::shared().database().await;
     let shop = Shop::with_receipts(database.pool(1).await, database.pool(2).await, ()).await;
     let users = ["store", "commit"].map(|user| format!("{}_{user}", &database.name[..24]));
     shop.other.run(&format!("create user {}", users.join(", "))).await;
     grant(&shop, &users).await;
-    let pool = |user| MySqlPool::connect_lazy(&database.url().replace("root@", &format!("{user}@"))).unwrap();
+    let pool = |user| sqlx::MySqlPool::connect_lazy(&database.url().replace("root@", &format!("{user}@"))).unwrap();
     use_everything(shop, pool(&users[0]), pool(&users[1])).await;
 }

@@ -5,15 +5,12 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use sqlx::{Database, MySql, MySqlPool, PgPool, Pool, pool::PoolOptions};
+use sqlx::{Database, Pool, pool::PoolOptions};
 use support::{
-    databases::Hosted,
-    mysql, postgres,
     sockets::PATIENCE,
     sql::{Kind, SqlPool, SqlStore},
 };
 use tokio::task::JoinSet;
-use tower_idempotency::{Isolation, MySqlStore, PostgresStore};
 
 use super::app::{Do::Insert, Driver, Shop};
 
@@ -65,8 +62,13 @@ async fn failures(shop: &Shop, pool: impl Driver + 'static, store: impl SqlStore
     failures
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
+    use sqlx::{MySql, MySqlPool};
+    use support::{databases::Hosted, mysql};
+    use tower_idempotency::MySqlStore;
+
     let server = mysql::Server::of(MySql::program(false));
     let database = server.database().await;
     let root = database.pool(4).await;
@@ -89,8 +91,13 @@ async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
     assert_eq!(failed, [0; 3]);
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_saturated_postgres_pool_leaves_the_old_primary_after_one_failed_request() {
+    use sqlx::PgPool;
+    use support::postgres;
+    use tower_idempotency::{Isolation, PostgresStore};
+
     let database = postgres::Server::shared().database().await;
     let (root, admin) = (database.pool(4).await, database.pool(1).await);
     let shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;

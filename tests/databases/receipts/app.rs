@@ -3,20 +3,21 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use axum::{Router, body::Body, response::IntoResponse, routing::post};
-use http::Request;
-use sqlx::{AssertSqlSafe, MySql, Pool, Postgres, Sqlite, pool::PoolOptions};
+use axum::response::IntoResponse;
+use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
 use support::{
     calls::{LONG, answer, id},
-    mysql, postgres,
-    sql::{Kind, SqlPool, SqlStore, Stored},
-    sqlite::{Folder, PATIENCE},
+    sql::{KINDS, Kind, SqlPool, SqlStore, Stored},
 };
-use tower::ServiceExt;
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, MySqlStore, PostgresStore, Receipt, Scope, SqliteStore, Store,
-    store::{Fenced, Lease, ReceiptStatement, StoreError, Token},
+    Attempt, IdempotencyLayer, Receipt, Scope, Store,
+    store::{Fenced, Lease, ReceiptStatement, Token},
 };
+
+pub(super) use crate::request::send;
+
+/// How long a connection, a lock or a call of the store may take on a busy machine.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct Shop {
@@ -28,27 +29,53 @@ pub(super) struct Shop {
 
 impl Shop {
     pub(super) async fn each() -> impl Iterator<Item = Self> {
-        let shops = Self::without_receipts().await;
-        for shop in &shops {
-            shop.pool.migrate_receipts().await.unwrap();
+        Self::on_each(KINDS).await
+    }
+
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    pub(super) async fn servers() -> impl Iterator<Item = Self> {
+        Self::on_each(support::sql::SERVERS).await
+    }
+
+    /// Returns one for a test to which the database does not matter. It is on SQLite if that feature is on.
+    pub(super) async fn any() -> Self {
+        Self::on(*KINDS.last().unwrap()).await
+    }
+
+    async fn on_each(kinds: &[Kind]) -> impl Iterator<Item = Self> + use<> {
+        let mut shops = Vec::new();
+        for kind in kinds {
+            shops.push(Self::on(*kind).await);
         }
         shops.into_iter().inspect(|shop| println!("on {:?}", shop.pool.kind()))
     }
 
-    pub(super) async fn servers() -> impl Iterator<Item = Self> {
-        Self::each().await.filter(|shop| shop.pool.kind() != Kind::Sqlite)
+    pub(super) async fn on(kind: Kind) -> Self {
+        let shop = Self::without_receipts(kind).await;
+        shop.pool.store().migrate_receipts().await.unwrap();
+        shop
     }
 
-    pub(super) async fn without_receipts() -> Vec<Self> {
-        let folder = Folder::new();
-        let mut shops = vec![Self::create(format!("sqlite:{}", folder.file().display()), folder).await];
-        let server = postgres::Server::shared();
-        let database = server.database().await;
-        shops.push(Self::create(database.url().to_owned(), database).await);
-        let server = mysql::Server::shared();
-        let database = server.database().await;
-        shops.push(Self::create(database.url().to_owned(), database).await);
-        shops
+    pub(super) async fn without_receipts(kind: Kind) -> Self {
+        match kind {
+            #[cfg(feature = "mysql")]
+            Kind::MySql => {
+                let database = support::mysql::Server::shared().database().await;
+                Self::create(database.url().to_owned(), database).await
+            }
+            #[cfg(feature = "postgres")]
+            Kind::Postgres => {
+                let database = support::postgres::Server::shared().database().await;
+                Self::create(database.url().to_owned(), database).await
+            }
+            #[cfg(feature = "sqlite")]
+            Kind::Sqlite => {
+                let folder = support::sqlite::Folder::new();
+                Self::create(format!("sqlite:{}", folder.file().display()), folder).await
+            }
+            #[cfg(not(feature = "full"))]
+            _ => panic!("the feature for {kind:?} is off"),
+        }
     }
 
     pub(super) async fn create(url: String, database: impl Any + Send + Sync) -> Self {
@@ -64,11 +91,16 @@ impl Shop {
             PoolOptions::new().max_connections(4).acquire_timeout(PATIENCE)
         }
         let pool: Arc<dyn Driver> = match url.split_once(':').unwrap() {
+            #[cfg(feature = "sqlite")]
             ("sqlite", file) => {
-                Arc::new(options::<Sqlite>().connect_lazy_with(SqliteStore::options(file).busy_timeout(PATIENCE)))
+                let file = tower_idempotency::SqliteStore::options(file).busy_timeout(PATIENCE);
+                Arc::new(options::<sqlx::Sqlite>().connect_lazy_with(file))
             }
-            ("mysql", _) => Arc::new(options::<MySql>().connect_lazy(url).unwrap()),
-            _ => Arc::new(options::<Postgres>().connect_lazy(url).unwrap()),
+            #[cfg(feature = "mysql")]
+            ("mysql", _) => Arc::new(options::<sqlx::MySql>().connect_lazy(url).unwrap()),
+            #[cfg(feature = "postgres")]
+            ("postgres", _) => Arc::new(options::<sqlx::Postgres>().connect_lazy(url).unwrap()),
+            _ => panic!("this build has no store for {url}"),
         };
         Self { url: url.to_owned(), store: pool.store(), pool, database: Arc::new(()) }
     }
@@ -120,6 +152,20 @@ impl Shop {
         Ok(tx)
     }
 
+    /// Returns an instance whose user may use only the table of records, and the name of that user.
+    pub(super) async fn clerk(&self) -> (Self, String) {
+        let ((scheme, rest), user) = (self.url.split_once("://").unwrap(), format!("clerk{}", fastrand::u64(..)));
+        let account = if scheme == "mysql" { format!("{user}@'127.0.0.1'") } else { user.clone() };
+        let grant =
+            format!("create user {account}; grant select, insert, update, delete on idempotency_keys to {account}");
+        self.pool.run(&grant).await;
+        (Self::open(&format!("{scheme}://{user}@{}", rest.split_once('@').unwrap().1)), account)
+    }
+
+    pub(super) async fn count_receipts(&self) -> i64 {
+        self.pool.number("select count(*) from idempotency_keys_receipts").await
+    }
+
     pub(super) async fn end_lease(&self, key: &str) {
         let token = self.store.lookup(&id(key)).await.unwrap().unwrap().token;
         let ended = self.store.renew(&id(key), token, Lease { term: Duration::ZERO, ..LONG }, None).await;
@@ -129,18 +175,6 @@ impl Shop {
 
 pub(super) fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
     IdempotencyLayer::new(store).scope(|_| Some(Scope::new("tenant"))).lease(10 * PATIENCE).store_timeout(PATIENCE)
-}
-
-pub(super) async fn send<F>(
-    layer: IdempotencyLayer<impl Store>,
-    key: &str,
-    handler: impl Fn(Attempt) -> F + Clone + Send + Sync + 'static,
-) -> u16
-where
-    F: Future<Output: IntoResponse> + Send + 'static,
-{
-    let request = Request::post("/").header("idempotency-key", key).body(Body::empty()).unwrap();
-    Router::new().route("/", post(handler)).route_layer(layer).oneshot(request).await.unwrap().status().as_u16()
 }
 
 /// A correct handler. Its charge has the name of the key.
@@ -158,7 +192,6 @@ pub(super) async fn charge_and_fail(shop: Shop, attempt: Attempt) -> http::Statu
 #[async_trait]
 pub(super) trait Driver: SqlPool {
     async fn start(&self, statements: String) -> sqlx::Result<Box<dyn Transaction>>;
-    async fn migrate_receipts(&self) -> Result<(), StoreError>;
     /// Returns a pool like this one with one connection.
     fn single(&self) -> Arc<dyn Driver>;
 }
@@ -170,15 +203,11 @@ pub(super) trait Transaction: Send {
 }
 
 macro_rules! driver {
-    ($database:ty, $store:expr) => {
+    ($database:ty) => {
         #[async_trait]
         impl Driver for Pool<$database> {
             async fn start(&self, statements: String) -> sqlx::Result<Box<dyn Transaction>> {
                 Ok(Box::new(self.begin_with(AssertSqlSafe(statements)).await?))
-            }
-
-            async fn migrate_receipts(&self) -> Result<(), StoreError> {
-                $store(self.clone()).migrate_receipts().await
             }
 
             fn single(&self) -> Arc<dyn Driver> {
@@ -201,6 +230,9 @@ macro_rules! driver {
     };
 }
 
-driver!(MySql, MySqlStore::new);
-driver!(Postgres, PostgresStore::new);
-driver!(Sqlite, support::sqlite::patient);
+#[cfg(feature = "mysql")]
+driver!(sqlx::MySql);
+#[cfg(feature = "postgres")]
+driver!(sqlx::Postgres);
+#[cfg(feature = "sqlite")]
+driver!(sqlx::Sqlite);

@@ -6,14 +6,13 @@ use http::{Extensions, StatusCode};
 use support::{
     calls::{id, kept},
     log::Log,
-    sqlite::PATIENCE,
 };
 use tower_idempotency::{
     Attempt, IdempotencyLayer, Once, OnceError, Outcome, Ran, Receipt, Rejection, StepError, Store,
     store::ReceiptStatement,
 };
 
-use super::app::{Shop, charge, layer, send};
+use super::app::{PATIENCE, Shop, charge, layer, send};
 
 /// Makes a statement, and reports an error without executing it. So it may still be on its way.
 async fn lose_statement(attempt: &Attempt) -> ReceiptStatement {
@@ -157,7 +156,7 @@ async fn the_transaction_of_the_run_commits_once_the_other_can_no_longer() {
 
 #[tokio::test]
 async fn a_receipt_that_overrides_an_error_is_logged() {
-    let shop = Shop::each().await.next().unwrap();
+    let shop = Shop::any().await;
     let (log, _guard) = Log::start();
     shop.post("quiet", charge).await;
     assert!(log.events("commit_despite_error", &[]).is_empty());
@@ -171,7 +170,7 @@ async fn a_receipt_that_overrides_an_error_is_logged() {
 /// A handler that decides within a step, and the same handler without that step. The seat is free from the second attempt on.
 #[tokio::test]
 async fn a_refund_stays_final_if_a_step_keeps_the_decision_and_is_logged_otherwise() {
-    let shop = Shop::each().await.next().unwrap();
+    let shop = Shop::any().await;
     let (log, _guard) = Log::start();
     for (key, retry, warnings) in [("decided", 410, 0), ("undecided", 201, 1)] {
         let handler = move |shop: Shop, attempt: Attempt| async move {

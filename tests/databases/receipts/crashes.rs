@@ -12,7 +12,7 @@ use std::{
 use futures_util::{StreamExt, stream};
 use support::{
     calls::{kept, until},
-    sqlite::Folder,
+    sql::Kind,
 };
 use tower_idempotency::{
     Attempt, Once, StepError,
@@ -24,6 +24,7 @@ use super::app::{Shop, layer};
 
 const STORE: &str = "TEST_RECEIPTS_STORE";
 
+#[cfg(feature = "sqlite")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_crash_test_passes_a_receipt_and_fails_a_step_around_the_same_transaction() {
     async fn pay(shop: Shop, attempt: Attempt, has_receipt: bool) -> Result<(), StepError<sqlx::Error>> {
@@ -35,9 +36,7 @@ async fn the_crash_test_passes_a_receipt_and_fails_a_step_around_the_same_transa
     }
     for has_receipt in [true, false] {
         let report = crash::test_async(async |process| {
-            let folder = Folder::new();
-            let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
-            shop.pool.migrate_receipts().await.unwrap();
+            let shop = Shop::on(Kind::Sqlite).await;
             let url = shop.url.clone();
             let send = move || {
                 let shop = Shop::open(&url);
@@ -53,7 +52,7 @@ async fn the_crash_test_passes_a_receipt_and_fails_a_step_around_the_same_transa
 
 /// Returns the numbers of keys and kills.
 fn size() -> (i64, i64) {
-    if env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some() { (10_000, 100) } else { (150, 6) }
+    if support::is_thorough() { (10_000, 100) } else { (150, 6) }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -76,7 +76,7 @@ async fn a_booking_that_was_refunded_can_fail_again_but_not_commit() {
 
 #[tokio::test]
 async fn a_failed_booking_does_not_commit_over_the_refund_of_a_later_attempt() {
-    let shop = Shop::each().await.next().unwrap();
+    let shop = Shop::any().await;
     let handler = async |shop: Shop, attempt: Attempt| {
         attempt.step("charge", async |_| Ok::<_, ()>(())).await.unwrap();
         let is_done = match attempt.number() {
@@ -109,7 +109,7 @@ async fn a_transaction_that_has_only_failed_is_no_debt() {
 
 #[tokio::test]
 async fn a_step_within_a_receipt_is_logged_when_it_is_saved_and_when_it_is_skipped() {
-    let ((log, _guard), shop) = (Log::start(), Shop::each().await.next().unwrap());
+    let ((log, _guard), shop) = (Log::start(), Shop::any().await);
     let handler = async |_, attempt: Attempt| {
         let book = async |_| attempt.item("line 1", async |_| Ok(())).await.and(Err::<(), _>(StepError::Failed(())));
         attempt.commit_once("book", book).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)

@@ -19,7 +19,7 @@ where
     match once.key("tenant", "k").run(work).await {
         Ok(_) => true,
         Err(OnceError::Failed(error)) => {
-            assert!(["two steps with the name", "crash"].iter().any(|why| error.to_string().contains(why)), "{error}");
+            assert!(["two steps", "crash"].iter().any(|why| error.to_string().contains(why)), "{error}");
             false
         }
         Err(other) => panic!("{other}"),

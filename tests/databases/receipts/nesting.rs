@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use http::{Extensions, StatusCode};
-use support::sqlite::PATIENCE;
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Once, Outcome, Scope};
 
-use super::app::{Shop, send};
+use super::app::{PATIENCE, Shop, send};
 
 async fn write(shop: Shop, attempt: Attempt) -> Result<(), String> {
     let mut extensions = Extensions::new();

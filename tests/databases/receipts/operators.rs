@@ -1,14 +1,13 @@
 //! What operators and other releases do with receipts.
 
-use std::{env, fs, process::Command};
+use std::{env, process::Command};
 
 use http::Request;
-use serde_json::{Value, json};
 use support::{
-    calls::{answer, claimed, id},
+    calls::{answer, id},
     example::Running,
-    root,
     sockets::{Http, Version},
+    sql::Kind,
 };
 use tower_idempotency::{
     EncryptedStore, EncryptionKeys, IdempotencyKey, Scope, Settled, Store,
@@ -17,51 +16,11 @@ use tower_idempotency::{
 
 use super::app::{Shop, charge, charge_and_fail, layer, send};
 
-/// Returns all that the program prints.
-fn idempotency(shop: &Shop, arguments: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
-    let output = command.env("IDEMPOTENCY_STORE", &shop.url).args(arguments.split(' ')).output().unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
-    for shop in Shop::without_receipts().await {
-        shop.pool.run(&idempotency(&shop, "schema --receipts")).await;
-        shop.pool.run("drop table idempotency_keys_receipts").await;
-        assert!(idempotency(&shop, "migrate --receipts").contains("so does the table for receipts"));
-        shop.post("k", charge_and_fail).await;
-        let shown = idempotency(&shop, "show k --scope tenant");
-        assert!(shown.contains("receipt   charge: committed"), "{shown}");
-        let shown: Value = idempotency(&shop, "show k --scope tenant --json --body").parse().unwrap();
-        assert_eq!(shown["receipts"], json!([{ "name": "charge", "is_finished": true, "result": "k" }]));
-        assert!(idempotency(&shop, "release k --scope tenant --erase-steps --yes").contains("not released"));
-        assert_eq!(shop.layer().release(&id("k")).await.unwrap(), Settled::HasReceipt);
-        assert_eq!((shop.post("k", charge).await, shop.charges().await.len()), (200, 1));
-
-        claimed(&shop.store, "empty").await;
-        shop.end_lease("empty").await;
-        assert!(idempotency(&shop, "release empty --scope tenant --yes").starts_with("released"));
-        assert_eq!(shop.store.lookup(&id("empty")).await.unwrap(), None);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_program_releases_no_key_with_a_receipt_that_it_may_not_read() {
-    for shop in Shop::servers().await {
-        shop.post("k", charge_and_fail).await;
-        let printed =
-            idempotency(&super::sessions::clerk(&shop).await.0, "release k --scope tenant --erase-steps --yes");
-        assert!(printed.contains("idempotency_keys_receipts"), "{printed}");
-        assert_eq!((shop.post("k", charge).await, shop.charges().await.len()), (200, 1));
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn erasing_and_forgetting_remove_receipts_without_a_right_on_them() {
     for shop in Shop::each().await {
         let is_file = shop.url.starts_with("sqlite");
-        let clerk = if is_file { shop.clone() } else { super::sessions::clerk(&shop).await.0 };
+        let clerk = if is_file { shop.clone() } else { shop.clerk().await.0 };
         for key in ["erased", "forgotten", "other"] {
             assert_eq!(shop.post(key, charge).await, 200);
         }
@@ -80,39 +39,14 @@ async fn erasing_and_forgetting_remove_receipts_without_a_right_on_them() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_receipt_alone_makes_a_record_half_done_and_shows_which_encryption_key_may_settle_it() {
-    let folder = support::sqlite::Folder::new();
-    let file = folder.path().join("key");
-    let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
-    shop.pool.migrate_receipts().await.unwrap();
-    let (store, first) = (EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32])), shop.clone());
-    send(layer(store.clone()), "k", move |attempt| charge_and_fail(first.clone(), attempt)).await;
-    // As after a crash that follows the commit.
-    shop.pool.run("update idempotency_keys set response_body = null").await;
-    let with_key = |key, command: &str| {
-        fs::write(&file, [key; 32]).unwrap();
-        idempotency(&shop, &format!("{command} --encryption-key 1:{}", file.display()))
-    };
-    assert!(idempotency(&shop, "list --half-done").ends_with(" (encrypted or unreadable)\n"));
-    assert!(with_key(7, "list --half-done").ends_with(" charge\n"));
-    let settle = "settle k --scope tenant --status 201 --yes";
-    assert!(idempotency(&shop, settle).contains("add --encryption-key"));
-    assert!(with_key(8, settle).contains("does not decrypt"));
-    assert!(with_key(7, settle).starts_with("settled"));
-    assert_eq!(send(layer(store), "k", async |_| ()).await, 201);
-}
-
+#[cfg(feature = "sqlite")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_receipts_keep_their_names_and_can_be_read() {
-    let folder = support::sqlite::Folder::new();
-    let shop = Shop::create(format!("sqlite:{}", folder.file().display()), folder).await;
-    shop.pool.migrate_receipts().await.unwrap();
+    let shop = Shop::on(Kind::Sqlite).await;
     let store = EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32]));
     let (first, retry) = (shop.clone(), shop.clone());
     send(layer(store.clone()), "k", move |attempt| charge_and_fail(first.clone(), attempt)).await;
-    let path = root().join("tests/golden/encrypted-receipt.txt");
-    let golden = fs::read_to_string(path).unwrap();
+    let golden = support::read("tests/golden/encrypted-receipt.txt");
     let (name_hash, receipt) = golden.trim().split_once(' ').unwrap();
     assert_eq!(shop.pool.text("select hex(name_hash) from idempotency_keys_receipts").await, name_hash);
     shop.pool.run(&format!("update idempotency_keys_receipts set receipt = x'{receipt}'")).await;

@@ -2,11 +2,11 @@
 
 use std::{future::pending, time::Duration};
 
-use support::{calls::until, log::Log, sql::Kind, sqlite::PATIENCE};
+use support::{calls::until, log::Log, sql::Kind};
 use tokio::sync::oneshot;
 use tower_idempotency::{Attempt, KeyStatus, Once};
 
-use super::app::Shop;
+use super::app::{PATIENCE, Shop};
 
 fn instance(shop: &Shop) -> Once {
     let once = Once::new(shop.store.clone()).store_timeout(PATIENCE).lease(Duration::from_secs(1));
@@ -68,7 +68,7 @@ async fn the_record_stands_out_in_the_index_before_its_first_receipt_commits() {
 
 #[tokio::test]
 async fn the_warning_speaks_of_a_charge_only_if_there_is_a_step_besides_receipts() {
-    let shop = Shop::each().await.next().unwrap();
+    let shop = Shop::any().await;
     let (log, _guard) = Log::start();
     let once = Once::new(shop.store.clone()).recommended().store_timeout(PATIENCE);
     let once = once.recover_after(Duration::from_millis(100));
@@ -83,7 +83,10 @@ async fn the_warning_speaks_of_a_charge_only_if_there_is_a_step_besides_receipts
         };
         once.key("orders", key).run(work).await.unwrap_err();
         let count = format!("records={} ", 1 + usize::from(has_step));
-        let warning = until("it warns", || async { log.lines(&["WARN", "list --half-done", &count]).pop() }).await;
-        assert_eq!(warning.contains("may be charged"), has_step, "{warning}");
+        let code = if has_step { "steps_overdue" } else { "commits_overdue" };
+        let warning =
+            until("it warns", || async { log.events(code, &["WARN", "list --half-done", &count]).pop() }).await;
+        assert_eq!(log.events("steps_overdue", &[]).is_empty(), !has_step, "{}", log.text());
+        assert_eq!(warning.contains("charge"), has_step, "{warning}");
     }
 }

@@ -1,23 +1,22 @@
-//! Receipts hold whatever the settings and the rights of a session are.
+//! Receipts hold whatever the settings of a session are.
 
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, mysql::MySqlPoolOptions};
 use support::{
-    calls::{DAY, LONG, answer, claim, claimed, id, told},
+    calls::{answer, claim, claimed, id},
     sql::Kind,
 };
 use tower_idempotency::{
-    IdempotencyKey, MySqlStore, Scope, Settled, Store,
-    store::{Claimed, Fenced, Lease, RecordId, Token},
+    IdempotencyKey, Scope, Store,
+    store::{Fenced, Lease, RecordId, Token},
 };
 
-use super::app::{Shop, layer};
+use super::app::Shop;
 
 const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::ZERO };
 
 /// The statement refuses every receipt under this setting, because it turns foreign keys off.
-const REPLICA: &str = "set session_replication_role = replica";
+pub(super) const REPLICA: &str = "set session_replication_role = replica";
 
 fn settings(kind: Kind) -> &'static [&'static str] {
     match kind {
@@ -92,16 +91,12 @@ async fn the_statement_fences_or_refuses_under_any_setting_of_its_session() {
     }
 }
 
-async fn stored_receipts(shop: &Shop) -> i64 {
-    shop.pool.number("select count(*) from idempotency_keys_receipts").await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_of_an_expired_key_removes_its_receipts() {
     for shop in Shop::each().await {
         for is_completed in [false, true, false] {
             let token = claimed(&shop.store, "k").await;
-            assert_eq!(stored_receipts(&shop).await, 0);
+            assert_eq!(shop.count_receipts().await, 0);
             shop.prepare("k", token).await.unwrap().commit().await.unwrap();
             let expired = if is_completed {
                 shop.store.complete(&id("k"), token, &answer("paid"), Duration::ZERO).await
@@ -113,99 +108,37 @@ async fn a_claim_of_an_expired_key_removes_its_receipts() {
     }
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_on_mysql_reads_and_removes_all_receipts_under_the_settings_of_its_pool() {
-    for shop in Shop::each().await.filter(|shop| shop.pool.kind() == Kind::MySql) {
-        let pool = MySqlPoolOptions::new().after_connect(|connection, _| {
-            let set = AssertSqlSafe("set sql_select_limit = 1, foreign_key_checks = 0, unique_checks = 0");
-            Box::pin(async move { sqlx::raw_sql(set).execute(connection).await.map(drop) })
-        });
-        let store = MySqlStore::new(pool.connect(&shop.url).await.unwrap());
-        assert!(store.keeps_receipts().await.unwrap());
-        for ending in ["release", "claim", "purge"] {
-            let (token, mut tx) = (claimed(&store, ending).await, shop.begin("k").await.unwrap());
-            for name in ["a", "b"] {
-                let statement = store.receipt_statement(&id(ending), token, &name.repeat(32), &answer(name));
-                tx.execute(statement.unwrap()).await.unwrap();
-            }
-            tx.commit().await.unwrap();
-            assert_eq!(store.receipts(&id(ending), token).await.unwrap().unwrap().len(), 2);
-            if ending == "release" {
-                assert_eq!(store.release(&id(ending), token).await.unwrap(), Fenced::Applied);
-            } else {
-                let _ = store.renew(&id(ending), token, EXPIRED, None).await.unwrap();
-            }
-            match ending {
-                "claim" => drop(claimed(&store, ending).await),
-                "purge" => assert_eq!(store.purge(10).await.unwrap(), 1),
-                _ => {}
-            }
-            assert_eq!(stored_receipts(&shop).await, 0, "{ending}");
+    use sqlx::{AssertSqlSafe, mysql::MySqlPoolOptions};
+    use tower_idempotency::MySqlStore;
+
+    let shop = Shop::on(Kind::MySql).await;
+    let pool = MySqlPoolOptions::new().after_connect(|connection, _| {
+        let set = AssertSqlSafe("set sql_select_limit = 1, foreign_key_checks = 0, unique_checks = 0");
+        Box::pin(async move { sqlx::raw_sql(set).execute(connection).await.map(drop) })
+    });
+    let store = MySqlStore::new(pool.connect(&shop.url).await.unwrap());
+    assert!(store.keeps_receipts().await.unwrap());
+    for ending in ["release", "claim", "purge"] {
+        let (token, mut tx) = (claimed(&store, ending).await, shop.begin("k").await.unwrap());
+        for name in ["a", "b"] {
+            let statement = store.receipt_statement(&id(ending), token, &name.repeat(32), &answer(name));
+            tx.execute(statement.unwrap()).await.unwrap();
         }
-    }
-}
-
-/// Returns an instance whose user may use only the table of records, and the name of that user.
-pub(super) async fn clerk(shop: &Shop) -> (Shop, String) {
-    let ((scheme, rest), user) = (shop.url.split_once("://").unwrap(), format!("clerk{}", fastrand::u64(..)));
-    let account = if scheme == "mysql" { format!("{user}@'127.0.0.1'") } else { user.clone() };
-    let grant = format!("create user {account}; grant select, insert, update, delete on idempotency_keys to {account}");
-    shop.pool.run(&grant).await;
-    (Shop::open(&format!("{scheme}://{user}@{}", rest.split_once('@').unwrap().1)), account)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_may_not_read_receipts_frees_no_key_that_has_one() {
-    for shop in Shop::servers().await {
-        let ((clerk, account), token) = (clerk(&shop).await, claimed(&shop.store, "k").await);
-        shop.prepare("k", token).await.unwrap().commit().await.unwrap();
-        shop.end_lease("k").await;
-        let refused = layer(clerk.store.clone()).release(&id("k")).await.unwrap_err();
-        assert!(told(&refused).contains("idempotency_keys_receipts"), "{}", told(&refused));
-        assert_eq!(shop.store.receipts(&id("k"), token).await.unwrap(), Some(vec![answer("k")]));
-
-        shop.pool.run(&format!("grant insert on idempotency_keys_receipts to {account}")).await;
-        let unchecked = told(&clerk.store.check().await.unwrap_err());
-        assert!(unchecked.contains("lacks SELECT"), "{unchecked}");
-        shop.pool.run(&format!("grant select on idempotency_keys_receipts to {account}")).await;
-        clerk.store.check().await.unwrap();
-        assert_eq!(layer(clerk.store.clone()).release(&id("k")).await.unwrap(), Settled::HasReceipt);
-        shop.pool.run(&format!("revoke select on idempotency_keys_receipts from {account}")).await;
-        clerk.store.check().await.unwrap_err();
-        layer(clerk.store.clone()).release(&id("k")).await.unwrap_err();
-        assert_eq!(stored_receipts(&shop).await, 1);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn without_receipts_the_rights_on_the_records_are_enough() {
-    for shop in Shop::without_receipts().await.into_iter().filter(|shop| shop.pool.kind() != Kind::Sqlite) {
-        let store = clerk(&shop).await.0.store;
-        store.check().await.unwrap();
-        let (token, done) = (claimed(&store, "k").await, claimed(&store, "done").await);
-        let _ = store.complete(&id("done"), done, &answer("paid"), DAY).await.unwrap();
-        assert_eq!(store.release(&id("done"), done).await.unwrap(), Fenced::Lost);
-        assert_eq!(store.release(&id("k"), Token::random()).await.unwrap(), Fenced::Lost);
-        assert_eq!(store.renew(&id("k"), token, LONG, None).await.unwrap(), Fenced::Applied);
-        assert_eq!(store.release(&id("k"), token).await.unwrap(), Fenced::Applied);
-        assert_eq!(shop.pool.number("select count(*) from idempotency_keys").await, 1);
-        assert!(matches!(store.claim(&id("k"), &claim()).await.unwrap(), Claimed::Acquired { attempt: 1 }));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn check_on_postgres_fails_if_row_security_hides_receipts_or_foreign_keys_are_off() {
-    for shop in Shop::each().await.filter(|shop| shop.pool.kind() == Kind::Postgres) {
-        let (clerk, account) = clerk(&shop).await;
-        let table = "idempotency_keys_receipts";
-        shop.pool
-            .run(&format!("grant select on {table} to {account}; alter table {table} enable row level security"))
-            .await;
-        assert!(told(&clerk.store.keeps_receipts().await.unwrap_err()).contains("lacks SELECT"));
-        shop.pool.run(&format!("create policy everything on {table} to {account} using (true)")).await;
-        clerk.store.check().await.unwrap();
-        shop.pool.run(&format!("alter role {account} {REPLICA}")).await;
-        let refused = told(&Shop::open(&clerk.url).store.check().await.unwrap_err());
-        assert!(refused.contains("session_replication_role"), "{refused}");
+        tx.commit().await.unwrap();
+        assert_eq!(store.receipts(&id(ending), token).await.unwrap().unwrap().len(), 2);
+        if ending == "release" {
+            assert_eq!(store.release(&id(ending), token).await.unwrap(), Fenced::Applied);
+        } else {
+            let _ = store.renew(&id(ending), token, EXPIRED, None).await.unwrap();
+        }
+        match ending {
+            "claim" => drop(claimed(&store, ending).await),
+            "purge" => assert_eq!(store.purge(10).await.unwrap(), 1),
+            _ => {}
+        }
+        assert_eq!(shop.count_receipts().await, 0, "{ending}");
     }
 }

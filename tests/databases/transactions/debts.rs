@@ -6,13 +6,10 @@ use axum::{
     routing::post,
 };
 use support::{
-    log::Log,
-    postgres,
     sockets::PATIENCE,
     sql::{Home, Kind},
 };
-use tower::BoxError;
-use tower_idempotency::{Attempt, Isolation, Once, PostgresStore, PostgresTransaction};
+use tower_idempotency::Attempt;
 
 use super::app::App;
 
@@ -70,8 +67,13 @@ async fn a_retry_commits_without_an_optional_step_that_had_failed_or_an_item_tha
     }
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn items_in_a_serializable_transaction_commit_in_the_first_attempt() {
+    use support::{log::Log, postgres};
+    use tower::BoxError;
+    use tower_idempotency::{Isolation, Once, PostgresStore, PostgresTransaction};
+
     let database = postgres::Server::shared().database().await;
     let pool = database.pool(4).await;
     sqlx::raw_sql("create table lines (n int)").execute(&pool).await.unwrap();

@@ -12,9 +12,10 @@ use support::{
 use super::app::{App, each_key_is_charged_once};
 
 /// As when they all wait for a locked table. If their leases were not renewed, other instances would run them too.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 #[tokio::test(flavor = "multi_thread")]
 async fn handlers_that_hold_every_connection_of_the_application_keep_their_keys() {
-    for home in Home::each().await.filter(|home| home.kind != Kind::Sqlite) {
+    for home in Home::servers().await {
         let (pool, admin) = (home.pool(2).await, home.pool(1).await);
         let app = App::with(pool.clone(), pool.store(), |layer| layer.lease(Duration::from_millis(500))).await;
         assert_eq!(app.send("before", "charge").await.status, StatusCode::CREATED);
@@ -106,9 +107,10 @@ async fn whatever_fails_the_commit_is_a_503_with_nothing_written_and_the_retry_i
 }
 
 /// SQLite tells whether the handler did, and then nothing stands.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_ended_before_the_response_is_a_503_and_the_next_attempt_is_told() {
-    for home in Home::each().await.filter(|home| home.kind != Kind::Sqlite) {
+    for home in Home::servers().await {
         let app = App::on(&home).await;
         let last = match home.kind {
             // It commits what was before it.

@@ -19,7 +19,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{future::join_all, stream};
 use support::{
-    calls::{DAY, answer, claimed, id, told, until},
+    calls::{DAY, answer, assert_mentions, claimed, id, told, until},
     sockets::PATIENCE,
     sql::SqlPool,
     sqlite::Folder,
@@ -229,14 +229,15 @@ async fn a_task_that_goes_on_with_the_transaction_after_the_response_keeps_it_fr
     let mut guard = transaction.begin().await.unwrap();
     sqlx::query("insert into charges values ('undone')").execute(&mut *guard).await.unwrap();
     let held = store.release(&id("other"), Token::random()).await.unwrap_err();
-    assert!(told(&held).contains("a handler's transaction"), "{}", told(&held));
+    assert_mentions(&told(&held), &["locked", "handler"]);
     let refused = layer.commit(&answer("x"), DAY).await.unwrap_err();
-    assert!(refused.is_unavailable() && told(&refused).contains("something still holds"), "{}", told(&refused));
+    assert!(refused.is_unavailable(), "{refused:?}");
+    assert_mentions(&told(&refused), &["handler", "holds"]);
     drop(guard);
     claimed(&store, "after a late end").await;
     let over = transaction.begin().await.unwrap_err();
-    assert_eq!(over.to_string(), "the transaction failed");
-    assert!(over.source().is_some(), "{over:?}");
+    let (message, cause) = (over.to_string(), over.source().expect("it has a cause").to_string());
+    assert!(message.contains("transaction") && !message.contains(&cause), "{message}");
     assert_eq!(pool.number("select count(*) from charges").await, 0);
 }
 
@@ -257,16 +258,17 @@ async fn debug_output_names_the_file_and_never_a_key() {
 async fn a_commit_that_fails_says_what_the_handler_did_to_its_transaction() {
     let folder = Folder::new();
     let store = folder.store().await;
-    for (statement, fault) in [
-        ("rollback", "the handler's transaction is gone"),
-        ("drop view idempotency_keys_format; drop table idempotency_keys", "run `SqliteStore::migrate`"),
+    for (statement, terms) in [
+        ("rollback", &["handler", "SQLite"][..]),
+        ("drop view idempotency_keys_format; drop table idempotency_keys", &["SqliteStore::migrate"]),
     ] {
-        let (transaction, mut layer) = prepared(&store, fault).await;
+        let (transaction, mut layer) = prepared(&store, statement).await;
         sqlx::raw_sql(statement).execute(&mut *transaction.begin().await.unwrap()).await.unwrap();
         let error = layer.commit(&answer("x"), DAY).await.unwrap_err();
-        assert!(error.is_unavailable() && told(&error).contains(fault), "{}", told(&error));
+        assert!(error.is_unavailable(), "{error:?}");
+        assert_mentions(&told(&error), terms);
         drop(layer);
-        assert!(store.lookup(&id(fault)).await.unwrap().is_some(), "{statement} is undone");
+        assert!(store.lookup(&id(statement)).await.unwrap().is_some(), "{statement} is undone");
     }
 }
 

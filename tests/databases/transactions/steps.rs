@@ -1,6 +1,6 @@
 //! Steps and failures in the transaction of a run, on each SQL database.
 
-use std::{error::Error, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -11,8 +11,7 @@ use support::{
     sockets::{PATIENCE, Runs},
     sql::{Home, Kind},
 };
-use tower::BoxError;
-use tower_idempotency::{Attempt, Once, PostgresTransaction, Ran};
+use tower_idempotency::Attempt;
 
 use super::app::App;
 
@@ -51,57 +50,13 @@ async fn a_step_that_wrote_in_the_transaction_counts_only_if_that_commits() {
     }
 }
 
-async fn postgres() -> (Home, Arc<App>, Once) {
-    let home = Home::each().await.find(|home| home.kind == Kind::Postgres).unwrap();
-    let app = App::on(&home).await;
-    let once = Once::transactional(app.pool.store()).store_timeout(PATIENCE);
-    (home, app, once)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn of_two_steps_beside_an_open_transaction_only_the_one_that_borrows_it_runs_again() {
-    let ((_home, app, once), calls) = (postgres().await, Runs::default());
-    for expected in [None, Some(Ran::Now(1))] {
-        let gateway = calls.clone();
-        let ran = once.key("orders", "k").run(async move |attempt| -> Result<usize, BoxError> {
-            let mut tx = attempt.transaction::<PostgresTransaction>()?.begin().await?;
-            let (paid, booked) = tokio::join!(
-                attempt.step("pay", async |_| {
-                    tokio::task::yield_now().await;
-                    Ok::<_, BoxError>(gateway.count())
-                }),
-                attempt.step("book", async |_| sqlx::query(CHARGE).execute(&mut *tx).await.map(drop)),
-            );
-            booked?;
-            if attempt.is_rerun() { Ok(paid?) } else { Err("interrupted".into()) }
-        });
-        assert_eq!(ran.await.ok(), expected);
-    }
-    assert_eq!((app.charges().await, calls.total()), (1, 1));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_cannot_succeed_reports_the_cause_and_its_attempts_count_up() {
-    let (_home, app, once) = postgres().await;
-    app.pool.run(CHARGE).await;
-    for number in 1..=3 {
-        let ran = once.key("orders", "k").run(async |attempt| -> Result<(), BoxError> {
-            let mut tx = attempt.transaction::<PostgresTransaction>()?.begin().await?;
-            Ok(sqlx::query(CHARGE).execute(&mut *tx).await.map(drop)?)
-        });
-        let error = ran.detailed().await.unwrap_err();
-        assert_eq!(error.attempt, Some(number));
-        assert!(error.source().unwrap().to_string().contains("charges_name_key"), "{error:?}");
-    }
-}
-
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_connection_is_not_stored_even_if_the_handler_turns_every_error_into_a_500() {
-    for home in Home::each().await {
+    for home in Home::servers().await {
         let end = match home.kind {
-            Kind::Postgres => "select pg_terminate_backend(pg_backend_pid())",
             Kind::MySql => "kill connection_id()",
-            Kind::Sqlite => continue,
+            _ => "select pg_terminate_backend(pg_backend_pid())",
         };
         let pool = home.pool(4).await;
         let own = Arc::clone(&pool);
@@ -120,5 +75,59 @@ async fn a_lost_connection_is_not_stored_even_if_the_handler_turns_every_error_i
             assert_eq!(app.send_to("/book", "k", "").await.status, status, "{:?}", home.kind);
         }
         assert_eq!(app.charges().await, 1);
+    }
+}
+
+#[cfg(feature = "postgres")]
+mod postgres {
+    use std::error::Error;
+
+    use tower::BoxError;
+    use tower_idempotency::{Once, PostgresTransaction, Ran};
+
+    use super::*;
+
+    async fn start() -> (Home, Arc<App>, Once) {
+        let home = Home::on(Kind::Postgres).await;
+        let app = App::on(&home).await;
+        let once = Once::transactional(app.pool.store()).store_timeout(PATIENCE);
+        (home, app, once)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn of_two_steps_beside_an_open_transaction_only_the_one_that_borrows_it_runs_again() {
+        let ((_home, app, once), calls) = (start().await, Runs::default());
+        for expected in [None, Some(Ran::Now(1))] {
+            let gateway = calls.clone();
+            let ran = once.key("orders", "k").run(async move |attempt| -> Result<usize, BoxError> {
+                let mut tx = attempt.transaction::<PostgresTransaction>()?.begin().await?;
+                let (paid, booked) = tokio::join!(
+                    attempt.step("pay", async |_| {
+                        tokio::task::yield_now().await;
+                        Ok::<_, BoxError>(gateway.count())
+                    }),
+                    attempt.step("book", async |_| sqlx::query(CHARGE).execute(&mut *tx).await.map(drop)),
+                );
+                booked?;
+                if attempt.is_rerun() { Ok(paid?) } else { Err("interrupted".into()) }
+            });
+            assert_eq!(ran.await.ok(), expected);
+        }
+        assert_eq!((app.charges().await, calls.total()), (1, 1));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_commit_that_cannot_succeed_reports_the_cause_and_its_attempts_count_up() {
+        let (_home, app, once) = start().await;
+        app.pool.run(CHARGE).await;
+        for number in 1..=3 {
+            let ran = once.key("orders", "k").run(async |attempt| -> Result<(), BoxError> {
+                let mut tx = attempt.transaction::<PostgresTransaction>()?.begin().await?;
+                Ok(sqlx::query(CHARGE).execute(&mut *tx).await.map(drop)?)
+            });
+            let error = ran.detailed().await.unwrap_err();
+            assert_eq!(error.attempt, Some(number));
+            assert!(error.source().unwrap().to_string().contains("charges_name_key"), "{error:?}");
+        }
     }
 }

@@ -7,21 +7,24 @@ use axum::{
     http::{Extensions, StatusCode},
     routing::post,
 };
+use futures_util::{FutureExt, future::join_all};
 use sqlx::{Database, Pool};
 use support::{
+    calls::assert_mentions,
     log::Log,
-    mysql, postgres,
     sockets::{PATIENCE, Runs},
     sql::{Home, Kind, Stored},
-    sqlite::Folder,
 };
 use tokio::time::sleep;
 use tower::BoxError;
-use tower_idempotency::{Once, Outcome, PostgresTransaction, SqlTransaction};
+use tower_idempotency::{Once, Outcome, SqlTransaction};
 
 use super::app::App;
 
 const CHARGE: &str = "insert into charges (name) values ('k')";
+
+/// The terms of the error of a second `begin`.
+const GUARD_HELD: &[&str] = &["`begin`", "guard"];
 
 async fn once<DB: Stored>(pool: Pool<DB>) -> Once {
     let store = DB::store(pool);
@@ -62,7 +65,7 @@ async fn a_second_begin_fails_while_the_caller_has_the_first_guard_but_waits_for
             Ok(transaction.begin().await.map(drop)?)
         });
         let error = format!("{:?}", ran.await.unwrap_err());
-        assert!(error.contains("Drop that guard first"), "{error}");
+        assert_mentions(&error, GUARD_HELD);
         let ran = once.key("orders", "joined").run(async |attempt| -> Result<(), BoxError> {
             let transaction = attempt.transaction::<SqlTransaction<DB>>()?;
             let first = transaction.begin().await?;
@@ -72,14 +75,21 @@ async fn a_second_begin_fails_while_the_caller_has_the_first_guard_but_waits_for
         });
         ran.await.unwrap();
     }
-    let (postgres, mysql) = (postgres::Server::shared().database().await, mysql::Server::shared().database().await);
-    let folder = Folder::new();
-    tokio::join!(check(postgres.pool(4).await), check(mysql.pool(4).await), check(folder.pool().await));
+    join_all([
+        #[cfg(feature = "postgres")]
+        check(support::postgres::Server::shared().database().await.pool(4).await).boxed_local(),
+        #[cfg(feature = "mysql")]
+        check(support::mysql::Server::shared().database().await.pool(4).await).boxed_local(),
+        #[cfg(feature = "sqlite")]
+        check(support::sqlite::Folder::new().pool().await).boxed_local(),
+    ])
+    .await;
 }
 
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a_second_begin_in_a_task_that_the_handler_awaits_fails_too() {
-    let folder = Folder::new();
+    let folder = support::sqlite::Folder::new();
     let ran = once(folder.pool().await).await.key("orders", "k").run(async |attempt| -> Result<String, BoxError> {
         let transaction = attempt.transaction::<SqlTransaction<sqlx::Sqlite>>()?;
         let first = transaction.begin().await?;
@@ -89,19 +99,20 @@ async fn a_second_begin_in_a_task_that_the_handler_awaits_fails_too() {
         drop(first);
         Ok(format!("{:?}", second.unwrap_err()))
     });
-    assert!(ran.await.unwrap().into_result().contains("Drop that guard first"));
+    assert_mentions(&ran.await.unwrap().into_result(), GUARD_HELD);
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_step_that_may_write_through_an_earlier_borrow_is_logged_when_it_is_saved_and_when_it_is_skipped() {
-    let database = postgres::Server::shared().database().await;
+    let database = support::postgres::Server::shared().database().await;
     let once = once(database.pool(4).await).await;
     for (key, warnings) in [("not borrowed", 0), ("borrowed", 1)] {
         let ((log, _guard), calls) = (Log::start(), Runs::default());
         for _ in 0..2 {
             let calls = calls.clone();
             let ran = once.key("orders", key).run(async move |attempt| -> Result<(), BoxError> {
-                let mut tx = attempt.transaction::<PostgresTransaction>()?.begin().await?;
+                let mut tx = attempt.transaction::<SqlTransaction<sqlx::Postgres>>()?.begin().await?;
                 let _connection = (key == "borrowed").then(|| &mut *tx);
                 attempt.item("line 1", async |_| Ok::<_, String>(calls.count())).await?;
                 if attempt.is_rerun() { Ok(()) } else { Err("interrupted".into()) }

@@ -6,11 +6,12 @@ use futures_util::future::join_all;
 use support::{
     calls::{LONG, answer, claim, claimed, completed, id, kept, told, until},
     concurrency,
+    log::Log,
     proxy::Proxy,
     redis_server::{Cluster, Server},
 };
 use tokio::{sync::watch, time::timeout};
-use tower_idempotency::{ManagedRedis, RedisStore, Store, store::Fenced};
+use tower_idempotency::{IdempotencyLayer, ManagedRedis, RedisStore, Store, store::Fenced};
 
 async fn behind_proxy(server: &Server) -> (RedisStore<ManagedRedis>, Proxy) {
     let proxy = Proxy::before(server.address()).await;
@@ -106,4 +107,16 @@ async fn a_new_user_and_password_are_used_when_the_old_ones_are_gone() {
     assert!(error.is_unavailable() && !format!("{} {error:?} {store:?}", told(&error)).contains("sesame"));
     secret.send_replace(user("new"));
     completed(&store, "k", token, "{}").await;
+}
+
+#[tokio::test]
+async fn a_failed_call_of_redis_is_logged_with_its_cause() {
+    let ((log, _guard), server) = (Log::start(), Server::start(&[]));
+    let layer = IdempotencyLayer::new(RedisStore::connect(server.url()).await.unwrap());
+    server.command::<()>(&["ACL", "SETUSER", "default", "resetkeys"]);
+    layer.status(&id("k")).await.unwrap_err();
+    assert_eq!(log.events("store_call_failed", &["WARN", "\"lookup\"", "NOPERM"]).len(), 1, "{}", log.text());
+    server.kill();
+    layer.status(&id("k")).await.unwrap_err();
+    assert_eq!(log.events("store_call_failed", &["WARN", "\"lookup\"", "cause=connection"]).len(), 1, "{}", log.text());
 }

@@ -45,7 +45,7 @@ async fn both_are_answered<C: RedisConnection>(
     replicas.iter().for_each(Server::resume);
     for outcome in outcomes {
         let error = outcome.unwrap_err();
-        assert!(error.contains("0 of 1 replicas"), "{error}");
+        assert!(error.contains("0 of 1") && error.contains("replica"), "{error}");
     }
 }
 

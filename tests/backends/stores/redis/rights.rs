@@ -12,9 +12,14 @@ use tower_idempotency::{RedisStore, RedisWarning};
 
 /// The rights that the documentation lists.
 fn documented_rights() -> Vec<String> {
-    let source = std::fs::read_to_string(support::root().join("docs/redis.md")).unwrap();
+    let source = support::read("docs/redis.md");
     let line = source.lines().find(|line| line.starts_with("ACL SETUSER")).unwrap();
     line.split(' ').filter(|word| word.starts_with(['+', '~'])).map(str::to_owned).collect()
+}
+
+/// Returns the commands that an error names as they are written in an ACL rule, without the `+`.
+fn named_rights(error: &str) -> Vec<&str> {
+    error.split([' ', ',', '.', ';', '`']).filter_map(|word| word.strip_prefix('+')).collect()
 }
 
 #[tokio::test]
@@ -27,12 +32,12 @@ async fn the_documented_rights_are_enough_and_a_check_names_each_missing_one() {
     for command in rights.iter().filter_map(|right| right.strip_prefix('+')).filter(|command| *command != "info") {
         grant(&format!("-{command}"));
         let error = told(&store.check().await.expect_err(command));
-        assert!(error.contains(&format!("lacks +{command} ")), "{error}");
+        assert_eq!(named_rights(&error), [command], "{error}");
         grant(&format!("+{command}"));
     }
     assert!(told(&store.clone().prefix("other:").check().await.unwrap_err()).contains("~other:*"));
     let waiting = store.clone().wait_for_replicas(1, LONG.term, store.new_connection());
-    assert!(told(&waiting.check().await.unwrap_err()).contains("lacks +wait"));
+    assert_eq!(named_rights(&told(&waiting.check().await.unwrap_err())), ["wait"]);
     assert_eq!(store.check().await.unwrap(), []);
     assert_eq!(server.command::<u32>(&["DBSIZE"]), 0);
     futures_util::future::join_all(tower_idempotency::testing::CASES.iter().map(|case| case.run(&store))).await;
@@ -52,7 +57,7 @@ async fn a_right_that_any_one_node_of_a_cluster_lacks_is_found() {
     for node in &cluster.primaries {
         node.command::<()>(&["ACL", "SETUSER", "shop", "-getrange", "-info"]);
         let error = told(&store.check().await.unwrap_err());
-        assert!(error.contains("lacks +getrange"), "{error}");
+        assert_eq!(named_rights(&error), ["getrange"], "{error}");
         node.command::<()>(&["ACL", "SETUSER", "shop", "+getrange"]);
     }
     assert_eq!(store.check().await.unwrap(), [RedisWarning::InfoRefused]);

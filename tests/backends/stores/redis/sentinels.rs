@@ -114,7 +114,7 @@ async fn a_new_store_does_not_choose_between_two_primaries_that_each_have_a_sent
     let (old, new) = (Server::start(&[]), Server::start(&[]));
     let (stale, survivor) = (sentinel(&old, 3), sentinel(&new, 0));
     let error = RedisStore::connect_sentinel([stale.url(), survivor.url()], "redis://shop").await.unwrap_err();
-    assert!(told(&error).contains("name different primaries"), "{}", told(&error));
+    assert!(told(&error).contains("different primaries"), "{}", told(&error));
     monitor_anew(&stale, &new);
     assert!(writes_to(&connect(&[&stale, &survivor]).await, &new).await);
 }

@@ -104,7 +104,7 @@ fn a_runtime_that_ends_amid_calls_ends_in_time_and_leaves_the_store_to_others() 
         let start = Instant::now();
         while answered.load(Ordering::Relaxed) <= 200 {
             assert!(start.elapsed() < Duration::from_secs(60), "no calls are under way");
-            thread::yield_now();
+            thread::sleep(Duration::from_millis(1));
         }
         let (tell, ended) = mpsc::channel();
         let handle = ending.handle().clone();
@@ -122,7 +122,7 @@ fn a_runtime_that_ends_amid_calls_ends_in_time_and_leaves_the_store_to_others() 
         match called {
             // The server answered before anybody had to wait, and then it is true.
             Ok(token) => assert_eq!(lasting.block_on(store.lookup(&id("late"))).unwrap().unwrap().token, token),
-            Err(error) => assert!(error.to_string().contains("unavailable")),
+            Err(error) => assert!(error.is_unavailable(), "{error:?}"),
         }
     }
 }
@@ -158,9 +158,10 @@ async fn calls_that_are_not_polled_for_a_while_hold_up_nobody() {
     }
 }
 
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_that_the_server_ended_while_they_were_idle_fail_no_call() {
-    for home in Home::each().await.filter(|home| home.kind != Kind::Sqlite) {
+    for home in Home::servers().await {
         let (pool, admin) = (home.pool(5).await, home.pool(1).await);
         let store = pool.store();
         store.migrate().await.unwrap();

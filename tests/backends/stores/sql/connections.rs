@@ -6,7 +6,7 @@ use futures_util::{FutureExt, TryFutureExt, future::join_all};
 use http::Extensions;
 use sqlx::{Pool, pool::PoolOptions};
 use support::{
-    calls::{DAY, LONG, answer, claim, claimed, completed, id, kept, told, until},
+    calls::{DAY, LONG, answer, assert_mentions, claim, claimed, completed, id, kept, told, until},
     databases::{Database, Hosted, Server},
     proxy::Proxy,
     sockets::PATIENCE,
@@ -20,7 +20,9 @@ use tower_idempotency::{
 
 macro_rules! on_each_server {
     ($($test:ident,)*) => {
+        #[cfg(feature = "mysql")]
         on_each_server!(mysql, MySql: $($test)*);
+        #[cfg(feature = "postgres")]
         on_each_server!(postgres, Postgres: $($test)*);
     };
     ($module:ident, $database:ident: $($test:ident)*) => {
@@ -59,7 +61,7 @@ trait Configured: Hosted + Stored {
 }
 
 macro_rules! configured {
-    ($($database:ident: $store:ident),*) => {$(
+    ($database:ident: $store:ident) => {
         impl Configured for sqlx::$database {
             fn store_with_statement_time(pool: Pool<Self>, time: Duration) -> Arc<dyn SqlStore> {
                 Arc::new(tower_idempotency::$store::new(pool).statement_time(time))
@@ -74,10 +76,13 @@ macro_rules! configured {
                 Arc::new(tower_idempotency::$store::new(pool).transaction_pool(handlers))
             }
         }
-    )*};
+    };
 }
 
-configured!(MySql: MySqlStore, Postgres: PostgresStore);
+#[cfg(feature = "mysql")]
+configured!(MySql: MySqlStore);
+#[cfg(feature = "postgres")]
+configured!(Postgres: PostgresStore);
 
 /// A database with the table, behind a proxy.
 struct Shop<DB: Hosted> {
@@ -246,7 +251,7 @@ where
             checked.unwrap();
         }
         self.admin.run("alter table idempotency_keys add constraint unfinished check (status = 'STARTED')").await;
-        assert!(told(&store.check().await.unwrap_err()).contains("cannot complete"));
+        assert_mentions(&told(&store.check().await.unwrap_err()), &["complete", "unfinished"]);
         assert_eq!(self.admin.number("select count(*) from idempotency_keys").await, 0);
     }
 

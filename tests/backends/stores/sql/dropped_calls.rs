@@ -1,81 +1,19 @@
-//! Every call of every store, dropped at each of its awaits: the pool is as good as before, for the application too.
+//! Every call of every SQL store, dropped at each of its awaits: the pool is as good as before, for the application too.
 
-use std::{future::poll_fn, mem, sync::Arc, task::Poll, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use http::Extensions;
 use support::{
-    calls::{self, DAY, LONG, answer, claim, id},
-    mysql::IN_TRANSACTION,
-    redis_server,
+    calls::{DAY, answer},
     sql::{Home, Kind, Seen, SqlPool, SqlStore},
 };
 use tokio::time::timeout;
-use tower_idempotency::{
-    RedisStore, Store,
-    store::{Claim, Filter, Inspect, Lease, RecordId, Token, TransactionalStore},
-};
+use tower_idempotency::store::{RecordId, Token, TransactionalStore};
+
+use crate::stores::dropping::{CALLS, call, claimed, drop_at_every_await};
 
 /// How many connections the pool of an application has.
 const CONNECTIONS: u32 = 3;
-
-const CALLS: [&str; 8] = ["claim", "take over", "renew", "complete", "release", "look up", "purge", "list"];
-
-/// Makes a call on a record that was claimed before, and whose lease is over.
-async fn call(name: &str, store: &dyn Inspect, id: &RecordId, token: Token) {
-    match name {
-        "claim" => drop(store.claim(&calls::id(&format!("new-{}", id.key().as_str())), &claim()).await),
-        "take over" => drop(store.claim(id, &claim().replacing(token)).await),
-        "renew" => drop(store.renew(id, token, LONG, None).await),
-        "complete" => drop(store.complete(id, token, &answer("done"), DAY).await),
-        "release" => drop(store.release(id, token).await),
-        "look up" => drop(store.lookup(id).await),
-        "purge" => drop(store.purge(10).await),
-        "list" => drop(store.list(&Filter::new(), None, 10).await),
-        _ => unreachable!("there is no call {name}"),
-    }
-}
-
-/// Makes each call again and again, and drops it at its first await, at its second, and so on, until it gets to its end.
-async fn drop_at_every_await(
-    names: &[&str],
-    store: &dyn Store,
-    call: impl AsyncFn(&str, &RecordId, Token),
-    application_works: impl AsyncFn(&str),
-) {
-    for name in names {
-        for awaits in 1.. {
-            let (id, token) = claimed(store, &format!("{name}-{awaits}").replace(' ', "-")).await;
-            let mut call = Box::pin(call(name, &id, token));
-            let mut left = awaits;
-            let has_ended = poll_fn(|context| {
-                left -= 1;
-                match call.as_mut().poll(context) {
-                    Poll::Ready(()) => Poll::Ready(true),
-                    Poll::Pending if left == 0 => Poll::Ready(false),
-                    Poll::Pending => Poll::Pending,
-                }
-            });
-            let has_ended = has_ended.await;
-            drop(call);
-            application_works(&format!("after `{name}` was dropped at await {awaits}")).await;
-            if has_ended {
-                break;
-            }
-        }
-    }
-}
-
-/// Claims a key whose lease is over at once, and one that can be purged.
-async fn claimed(store: &dyn Store, key: &str) -> (RecordId, Token) {
-    let over = |unsettled| {
-        let lease = Lease { term: Duration::ZERO, unsettled };
-        Claim::new(Token::random(), claim().fingerprint, lease)
-    };
-    let (gone, kept) = (over(Duration::ZERO), over(DAY));
-    let _gone = store.claim(&id(&format!("gone-{key}")), &gone).await.unwrap();
-    let _kept = store.claim(&id(key), &kept).await.unwrap();
-    (id(key), kept.token)
-}
 
 /// An application that uses the pool of its store in the plain way, and whose work is looked at from elsewhere.
 struct Shop {
@@ -156,12 +94,16 @@ impl Shop {
 async fn a_dropped_call_leaves_no_transaction_and_no_setting_on_a_pooled_connection() {
     for home in Home::each().await {
         let settings = match home.kind {
+            #[cfg(feature = "mysql")]
             Kind::MySql => &format!(
-                "select concat_ws(' ', {IN_TRANSACTION}, @@session.wait_timeout, @@session.innodb_lock_wait_timeout, \
+                "select concat_ws(' ', {}, @@session.wait_timeout, @@session.innodb_lock_wait_timeout, \
                  @@session.lock_wait_timeout, @@session.autocommit \
                  /*M!100600 , @@session.max_statement_time, @@session.tx_isolation */ \
-                 /*!80000 , @@session.transaction_isolation */)"
+                 /*!80000 , @@session.transaction_isolation */)",
+                support::mysql::IN_TRANSACTION
             ),
+            #[cfg(not(feature = "mysql"))]
+            Kind::MySql => unreachable!(),
             Kind::Postgres => {
                 "select coalesce(string_agg(name || ' = ' || setting, ', ' order by name), '') from pg_settings
                  where source = 'session'"
@@ -174,24 +116,4 @@ async fn a_dropped_call_leaves_no_transaction_and_no_setting_on_a_pooled_connect
         let shop = Shop::open(&home, settings).await;
         shop.survives_dropped_calls(home.kind != Kind::Sqlite).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn on_redis_a_dropped_call_leaves_its_response_to_nobody() {
-    let server = redis_server::Server::start(&[]);
-    let connection = server.connect().await;
-    let store = RedisStore::new(connection.clone());
-    let call = async |name: &str, id: &RecordId, token| match name {
-        "check" => drop(store.check().await),
-        _ => call(name, &store, id, token).await,
-    };
-    let application_works = async |after: &str| {
-        for value in [after, "another"] {
-            let mut commands = redis::pipe();
-            commands.cmd("set").arg("charge").arg(value).ignore().cmd("get").arg("charge");
-            let (kept,): (String,) = commands.query_async(&mut connection.clone()).await.unwrap();
-            assert_eq!(kept, value, "{after}");
-        }
-    };
-    drop_at_every_await(&[&CALLS[..], &["check"]].concat(), &store, call, application_works).await;
 }

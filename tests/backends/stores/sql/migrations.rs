@@ -38,9 +38,10 @@ async fn filled(home: &Home) -> Arc<dyn SqlPool> {
     pool
 }
 
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_go_on_while_a_migration_waits_for_a_long_transaction() {
-    for home in Home::each().await.filter(|home| home.kind != Kind::Sqlite) {
+    for home in Home::servers().await {
         let (store, pool) = (home.store(2).await, home.pool(2).await);
         claimed(&store, "held").await;
         let long = pool
@@ -85,29 +86,27 @@ async fn a_migration_with_nothing_to_do_waits_for_no_lock() {
     }
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_large_table_gets_its_index_beside_writes_and_an_interrupted_build_is_repaired() {
-    for home in Home::each().await.filter(|home| home.kind == Kind::Postgres) {
-        let (store, pool) = (home.store(2).await, filled(&home).await);
-        let long = pool.hold("delete from idempotency_keys where idempotency_key = '1'").await;
-        let migration = migrating(&home).await;
-        until("the build has begun", async || (pool.number(INVALID).await == 1).then_some(())).await;
-        serve(&store, "during").await;
-        pool.run(
-            "select pg_terminate_backend(pid) from pg_stat_progress_create_index where datname = current_database()",
-        )
+    let home = Home::on(Kind::Postgres).await;
+    let (store, pool) = (home.store(2).await, filled(&home).await);
+    let long = pool.hold("delete from idempotency_keys where idempotency_key = '1'").await;
+    let migration = migrating(&home).await;
+    until("the build has begun", async || (pool.number(INVALID).await == 1).then_some(())).await;
+    serve(&store, "during").await;
+    pool.run("select pg_terminate_backend(pid) from pg_stat_progress_create_index where datname = current_database()")
         .await;
-        migration.await.unwrap().unwrap_err();
-        drop(long);
-        assert_eq!(pool.number(INVALID).await, 1);
+    migration.await.unwrap().unwrap_err();
+    drop(long);
+    assert_eq!(pool.number(INVALID).await, 1);
 
-        let mut instances = Vec::new();
-        for _ in 0..4 {
-            instances.push(migrating(&home).await);
-        }
-        try_join_all(instances).await.unwrap().into_iter().for_each(Result::unwrap);
-        assert_eq!(pool.number(INVALID).await, 0);
-        assert_eq!(pool.number("select count(*) from pg_indexes where tablename = 'idempotency_keys'").await, 3);
-        assert!(store.keeps_receipts().await.unwrap());
+    let mut instances = Vec::new();
+    for _ in 0..4 {
+        instances.push(migrating(&home).await);
     }
+    try_join_all(instances).await.unwrap().into_iter().for_each(Result::unwrap);
+    assert_eq!(pool.number(INVALID).await, 0);
+    assert_eq!(pool.number("select count(*) from pg_indexes where tablename = 'idempotency_keys'").await, 3);
+    assert!(store.keeps_receipts().await.unwrap());
 }

@@ -3,17 +3,12 @@
 use std::time::Duration;
 
 use http::Extensions;
-use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
+use sqlx::AssertSqlSafe;
 use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, kept},
-    mysql, postgres,
     sql::{SqlPool, SqlStore},
-    sqlite::{Folder, patient},
 };
-use tower_idempotency::{
-    MySqlStore, PostgresStore, SqliteStore,
-    store::{Claimed, Committed, Fenced, Filter, Lease, ReceiptStatement},
-};
+use tower_idempotency::store::{Claimed, Committed, Fenced, Filter, Lease, ReceiptStatement};
 
 /// Placeholders of the servers and of the stores' templates, a literal, and quotes.
 const NAMES: [&str; 3] = ["a?b", "$1::text x'00'", "{table}{record}{at}'\"`\\"];
@@ -50,8 +45,13 @@ async fn use_every_statement(store: impl SqlStore, pool: &dyn SqlPool, insert: i
     assert_eq!(store.forget(&id("k"), token).await.unwrap(), Fenced::Applied);
 }
 
+#[cfg(feature = "mysql")]
 #[tokio::test]
 async fn a_mysql_database_may_have_any_name() {
+    use sqlx::MySqlPool;
+    use support::mysql;
+    use tower_idempotency::MySqlStore;
+
     let database = mysql::Server::shared().database().await;
     let admin = database.pool(1).await;
     for name in NAMES {
@@ -69,8 +69,13 @@ async fn a_mysql_database_may_have_any_name() {
     }
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_postgres_schema_on_the_search_path_may_have_any_name() {
+    use sqlx::PgPool;
+    use support::postgres;
+    use tower_idempotency::PostgresStore;
+
     let database = postgres::Server::shared().database().await;
     let admin = database.pool(1).await;
     for name in NAMES {
@@ -89,8 +94,13 @@ async fn a_postgres_schema_on_the_search_path_may_have_any_name() {
     }
 }
 
+#[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a_sqlite_file_may_have_any_name() {
+    use sqlx::SqlitePool;
+    use support::sqlite::{Folder, patient};
+    use tower_idempotency::SqliteStore;
+
     let folder = Folder::new();
     for name in NAMES {
         let pool = SqlitePool::connect_lazy_with(SqliteStore::options(folder.path().join(name)));

@@ -1,14 +1,12 @@
 //! A claim is rejected if the database can never accept it, and only then.
 
 use futures_util::future::join_all;
-use sqlx::PgPool;
 use support::{
     calls::{claim, claimed, id, told},
-    postgres::Server,
     sql::{Home, Kind, SqlPool},
 };
 use tower_idempotency::{
-    PostgresStore, Scope, Store,
+    Scope, Store,
     store::{Claimed, Filter, Inspect, RecordId},
 };
 
@@ -25,8 +23,13 @@ async fn only_this_scope_is_rejected(store: &impl Store, scope: &str) {
     assert!(store.claim(&refused, &claim()).await.unwrap_err().is_rejected());
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scope_that_latin1_cannot_hold_is_rejected_and_the_others_are_listed() {
+    use sqlx::PgPool;
+    use support::postgres::Server;
+    use tower_idempotency::PostgresStore;
+
     let database = Server::shared().database().await;
     let (admin, name) = (database.pool(1).await, format!("{}_latin1", database.name));
     admin.run(&format!("create database {name} encoding 'LATIN1' locale 'C' template template0")).await;

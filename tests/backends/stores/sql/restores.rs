@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use support::{
-    calls::{answer, claim, claimed, id, told},
+    calls::{answer, assert_mentions, claim, claimed, id, told},
     sql::{Home, Kind, SqlPool, SqlStore},
 };
 use tower_idempotency::{Store, store::Claimed};
+
+/// The terms of the error about receipts that no longer follow their records.
+pub(super) const UNTIED: &[&str] = &["receipts", "records"];
 
 /// Claims a key and commits a receipt for it.
 async fn book(store: &Arc<dyn SqlStore>, pool: &dyn SqlPool, key: &str) {
@@ -28,29 +31,33 @@ async fn count_purge_indexes(pool: &dyn SqlPool, table: &str) -> i64 {
     pool.number(&format!("select count(*) from {count}").replace("{t}", table)).await
 }
 
-/// Each change, with words of the error of `check`, and whether the earlier record is still there.
-fn changes(kind: Kind) -> Vec<(&'static str, &'static str, bool)> {
-    let mut changes = vec![
-        ("alter table {t} rename to {t}_old; {ddl} insert into {t} select * from {t}_old", "not tied", true),
-        ("alter table {t} rename to {t}_old; alter table {t}_receipts rename to {t}_receipts_old", "is missing", false),
+/// Each change, with terms of the error of `check`, and whether the earlier record is still there.
+fn changes(kind: Kind) -> Vec<(&'static str, &'static [&'static str], bool)> {
+    let mut changes: Vec<(_, &[&str], _)> = vec![
+        ("alter table {t} rename to {t}_old; {ddl} insert into {t} select * from {t}_old", UNTIED, true),
+        ("alter table {t} rename to {t}_old; alter table {t}_receipts rename to {t}_receipts_old", &["missing"], false),
         (
             "create table {t}_new as select * from {t}; alter table {t} rename to {t}_old; alter table {t}_new rename to {t}",
-            "unique",
+            &["unique"],
             true,
         ),
-        ("alter table {t}_receipts rename to {t}_x; create table {t}_receipts as select * from {t}_x", "unique", true),
-        ("drop table {t}_receipts", "_receipts", true),
+        (
+            "alter table {t}_receipts rename to {t}_x; create table {t}_receipts as select * from {t}_x",
+            &["unique"],
+            true,
+        ),
+        ("drop table {t}_receipts", &["_receipts"], true),
     ];
     changes.extend(match kind {
         Kind::MySql => vec![
-            ("alter table {t}_receipts drop foreign key {t}_record; truncate {t}", "not tied", false),
-            ("create table {t}_new like {t}; insert into {t}_new select * from {t}; rename table {t} to {t}_old, {t}_new to {t}", "not tied", true),
+            ("alter table {t}_receipts drop foreign key {t}_record; truncate {t}", UNTIED, false),
+            ("create table {t}_new like {t}; insert into {t}_new select * from {t}; rename table {t} to {t}_old, {t}_new to {t}", UNTIED, true),
         ],
         Kind::Postgres => vec![
-            ("drop table {t} cascade; {ddl}", "not tied", false),
-            ("alter table {t} alter created_at drop default", "default", true),
+            ("drop table {t} cascade; {ddl}", UNTIED, false),
+            ("alter table {t} alter created_at drop default", &["default"], true),
         ],
-        Kind::Sqlite => vec![("drop table {t}; {ddl}", "not tied", false)],
+        Kind::Sqlite => vec![("drop table {t}; {ddl}", UNTIED, false)],
     });
     changes
 }
@@ -59,7 +66,7 @@ fn changes(kind: Kind) -> Vec<(&'static str, &'static str, bool)> {
 async fn a_running_store_names_a_swapped_table_and_works_again_after_a_migration_elsewhere() {
     for home in Home::each().await {
         let pool = home.pool(3).await;
-        for (at, (change, words, has_record)) in changes(home.kind).into_iter().enumerate() {
+        for (at, (change, terms, has_record)) in changes(home.kind).into_iter().enumerate() {
             println!("{change}");
             let table = format!("keys{at}");
             let running = pool.store().named(&table).unwrap();
@@ -67,7 +74,7 @@ async fn a_running_store_names_a_swapped_table_and_works_again_after_a_migration
             book(&running, &*pool, "before").await;
             pool.run(&change.replace("{t}", &table).replace("{ddl}", &running.ddl())).await;
             let error = told(&running.check().await.unwrap_err());
-            assert!(error.contains(words) && error.contains("migrate"), "{error}");
+            assert_mentions(&error, &[terms, &["migrate"]].concat());
 
             let migrated = pool.store().named(&table).unwrap().migrate_receipts().await;
             if home.kind == Kind::Sqlite && change.contains("as select") {
@@ -101,7 +108,7 @@ async fn receipts_count_again_when_their_records_come_back_after_the_migration()
         book(&store, &*pool, "k").await;
         pool.run(&format!("alter table idempotency_keys rename to backup; {}", store.ddl())).await;
         // It must not conclude that there are no receipts, and release keys that have some.
-        assert!(told(&pool.store().keeps_receipts().await.unwrap_err()).contains("not tied"));
+        assert_mentions(&told(&pool.store().keeps_receipts().await.unwrap_err()), UNTIED);
         pool.store().migrate().await.unwrap();
         pool.run("insert into idempotency_keys select * from backup").await;
         let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
@@ -120,7 +127,7 @@ async fn a_table_with_a_key_in_two_rows_is_named_and_keeps_both() {
         )
         .await;
         for outcome in [store.migrate().await, store.check().await] {
-            assert!(told(&outcome.unwrap_err()).contains("no unique key"));
+            assert!(told(&outcome.unwrap_err()).contains("unique key"));
         }
         assert_eq!(pool.number("select count(*) from idempotency_keys").await, 2);
     }
@@ -133,12 +140,15 @@ async fn no_message_advises_an_empty_table_in_place_of_one_with_keys() {
         pool.run("alter table idempotency_keys rename to backup; create table theirs (a int)").await;
         for store in [store.named("theirs").unwrap(), store] {
             let error = told(&store.check().await.unwrap_err());
-            assert!(error.contains("run again") && !error.contains("another table"), "{error}");
+            assert!(
+                error.contains("retries") && error.contains("empty table") && !error.contains("another table"),
+                "{error}"
+            );
         }
     }
 }
 
-#[cfg(unix)]
+#[cfg(all(unix, feature = "sqlite"))]
 #[tokio::test]
 async fn a_running_store_on_sqlite_names_a_file_that_was_replaced() {
     let folder = support::sqlite::Folder::new();
@@ -146,5 +156,5 @@ async fn a_running_store_on_sqlite_names_a_file_that_was_replaced() {
         (tower_idempotency::SqliteStore::open(folder.file()).await.unwrap(), folder.path().join("backup"));
     std::fs::copy(folder.file(), &backup).unwrap();
     std::fs::rename(backup, folder.file()).unwrap();
-    assert!(told(&store.check().await.unwrap_err()).contains("was replaced"));
+    assert!(told(&store.check().await.unwrap_err()).contains("replaced"));
 }

@@ -7,8 +7,6 @@ use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use support::{
     calls::{DAY, LONG, answer, claim, claimed, completed, id, until},
-    mysql::ROWS_READ,
-    postgres::end_idle_sessions,
     sql::{Home, Kind, SqlPool},
 };
 use tower_idempotency::{
@@ -81,87 +79,6 @@ async fn a_damaged_row_is_damaged_for_itself_and_not_for_its_neighbours() {
     }
 }
 
-/// The databases on which records can be held one by one.
-async fn with_locks_for_rows() -> impl Iterator<Item = Home> {
-    Home::each().await.filter(|home| home.kind != Kind::Sqlite)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_row_somebody_holds_does_not_hold_its_neighbours_up() {
-    for home in with_locks_for_rows().await {
-        let store = &home.store(6).await;
-        let held = claimed(store, "held").await;
-        let mut tokens = Vec::new();
-        for number in 0..20 {
-            tokens.push((format!("free-{number}"), claimed(store, &format!("free-{number}")).await));
-        }
-        let lock = "select 1 from idempotency_keys where scope = 'tenant' and idempotency_key = 'held' for update";
-        let holder = home.pool(1).await.hold(lock).await;
-        let neighbours = tokens.iter().map(|(key, token)| async move {
-            assert_eq!(store.renew(&id(key), *token, LONG, None).await.unwrap(), Fenced::Applied);
-            completed(store, key, *token, key).await;
-        });
-        let (held_id, held_answer) = (id("held"), answer("held"));
-        let (stuck, renewed, _) = tokio::join!(
-            store.complete(&held_id, held, &held_answer, DAY),
-            store.renew(&held_id, held, LONG, None),
-            join_all(neighbours)
-        );
-        assert!(stuck.unwrap_err().is_unavailable() && renewed.unwrap_err().is_unavailable());
-        drop(holder);
-        let complete = async || store.complete(&held_id, held, &held_answer, DAY).await.ok();
-        assert_eq!(until("the row is free", complete).await, Fenced::Applied);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn locked_rows_of_one_tenant_refuse_nobody_else() {
-    for home in with_locks_for_rows().await {
-        let store = home.store(5).await;
-        let mut tokens = Vec::new();
-        for number in 0..30 {
-            tokens.push(claimed(&store, &format!("held-{number}")).await);
-        }
-        let operator = home.pool(1).await;
-        if home.kind == Kind::MySql {
-            // Locks no gaps, into which others insert.
-            operator.run("set session transaction isolation level read committed").await;
-        }
-        let holder = operator.hold("delete from idempotency_keys").await;
-        // Their clients retry all the time, and their runs end in every way.
-        let retry = |(number, token): (usize, Token)| {
-            let (store, id) = (store.clone(), id(&format!("held-{number}")));
-            tokio::spawn(async move {
-                loop {
-                    let outcome = match number % 4 {
-                        0 => store.claim(&id, &claim()).await.map(drop),
-                        1 => store.claim(&id, &claim().replacing(token)).await.map(drop),
-                        2 => store.release(&id, token).await.map(drop),
-                        _ => store.complete(&id, token, &answer("x"), DAY).await.map(drop),
-                    };
-                    if outcome.is_ok() {
-                        return;
-                    }
-                }
-            })
-        };
-        let retries: Vec<_> = tokens.into_iter().enumerate().map(retry).collect();
-        let start = Instant::now();
-        for number in 0..100 {
-            let key = format!("free-{number}");
-            let token = claimed(&store, &key).await;
-            completed(&store, &key, token, "x").await;
-        }
-        // Not a measure of speed: if each of them waited for the held ones, it would take many minutes.
-        assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
-        drop(holder);
-        for retry in retries {
-            let ended = tokio::time::timeout(Duration::from_secs(60), retry).await;
-            ended.expect("a record that is free is found free").unwrap();
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn several_instances_purge_at_once_and_remove_each_expired_record_once() {
     for home in Home::each().await {
@@ -195,41 +112,125 @@ async fn a_purge_in_the_background_removes_what_is_due_tells_its_failures_and_st
     }
 }
 
-/// How many rows the server has read in the database.
-async fn rows_read(kind: Kind, pool: &dyn SqlPool) -> i64 {
-    if kind == Kind::MySql {
-        return pool.number(ROWS_READ).await;
-    }
-    end_idle_sessions(pool).await;
-    pool.number("select seq_tup_read + idx_tup_fetch from pg_stat_user_tables where relname = 'idempotency_keys'").await
-}
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod on_servers {
+    use super::*;
 
-/// None of the servers looks for a pair in an index by itself: the condition is written in the way that it understands.
-#[tokio::test(flavor = "multi_thread")]
-async fn pages_of_a_list_and_purges_read_no_more_rows_than_they_are_about() {
-    for home in with_locks_for_rows().await {
-        let (store, pool) = (home.store(1).await, home.pool(1).await);
-        fill(&store, "live", 20_000, LONG).await;
-        for filter in [Filter::new(), Filter::new().scope(Scope::new("live-1"))] {
-            let mut after = None;
-            for _ in 0..3 {
-                let before = rows_read(home.kind, &*pool).await;
-                let page = store.list(&filter, after.as_ref(), 100).await.unwrap();
-                let rows = rows_read(home.kind, &*pool).await - before;
-                assert!(
-                    page.records.len() == 100 && (100..300).contains(&rows),
-                    "{rows} rows for a page of 100 after {after:?}"
-                );
-                after = store.list(&filter, after.as_ref(), 4000).await.unwrap().next;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_member_whose_row_somebody_holds_does_not_hold_its_neighbours_up() {
+        for home in Home::servers().await {
+            let store = &home.store(6).await;
+            let held = claimed(store, "held").await;
+            let mut tokens = Vec::new();
+            for number in 0..20 {
+                tokens.push((format!("free-{number}"), claimed(store, &format!("free-{number}")).await));
+            }
+            let lock = "select 1 from idempotency_keys where scope = 'tenant' and idempotency_key = 'held' for update";
+            let holder = home.pool(1).await.hold(lock).await;
+            let neighbours = tokens.iter().map(|(key, token)| async move {
+                assert_eq!(store.renew(&id(key), *token, LONG, None).await.unwrap(), Fenced::Applied);
+                completed(store, key, *token, key).await;
+            });
+            let (held_id, held_answer) = (id("held"), answer("held"));
+            let (stuck, renewed, _) = tokio::join!(
+                store.complete(&held_id, held, &held_answer, DAY),
+                store.renew(&held_id, held, LONG, None),
+                join_all(neighbours)
+            );
+            assert!(stuck.unwrap_err().is_unavailable() && renewed.unwrap_err().is_unavailable());
+            drop(holder);
+            let complete = async || store.complete(&held_id, held, &held_answer, DAY).await.ok();
+            assert_eq!(until("the row is free", complete).await, Fenced::Applied);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn locked_rows_of_one_tenant_refuse_nobody_else() {
+        for home in Home::servers().await {
+            let store = home.store(5).await;
+            let mut tokens = Vec::new();
+            for number in 0..30 {
+                tokens.push(claimed(&store, &format!("held-{number}")).await);
+            }
+            let operator = home.pool(1).await;
+            if home.kind == Kind::MySql {
+                // Locks no gaps, into which others insert.
+                operator.run("set session transaction isolation level read committed").await;
+            }
+            let holder = operator.hold("delete from idempotency_keys").await;
+            // Their clients retry all the time, and their runs end in every way.
+            let retry = |(number, token): (usize, Token)| {
+                let (store, id) = (store.clone(), id(&format!("held-{number}")));
+                tokio::spawn(async move {
+                    loop {
+                        let outcome = match number % 4 {
+                            0 => store.claim(&id, &claim()).await.map(drop),
+                            1 => store.claim(&id, &claim().replacing(token)).await.map(drop),
+                            2 => store.release(&id, token).await.map(drop),
+                            _ => store.complete(&id, token, &answer("x"), DAY).await.map(drop),
+                        };
+                        if outcome.is_ok() {
+                            return;
+                        }
+                    }
+                })
+            };
+            let retries: Vec<_> = tokens.into_iter().enumerate().map(retry).collect();
+            let start = Instant::now();
+            for number in 0..100 {
+                let key = format!("free-{number}");
+                let token = claimed(&store, &key).await;
+                completed(&store, &key, token, "x").await;
+            }
+            // Not a measure of speed: if each of them waited for the held ones, it would take many minutes.
+            assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+            drop(holder);
+            for retry in retries {
+                let ended = tokio::time::timeout(Duration::from_secs(60), retry).await;
+                ended.expect("a record that is free is found free").unwrap();
             }
         }
-        fill(&store, "over", 10, OVER).await;
-        if home.kind == Kind::Postgres {
-            pool.run("analyze idempotency_keys").await;
+    }
+
+    /// How many rows the server has read in the database.
+    async fn rows_read(kind: Kind, pool: &dyn SqlPool) -> i64 {
+        #[cfg(feature = "mysql")]
+        if kind == Kind::MySql {
+            return pool.number(support::mysql::ROWS_READ).await;
         }
-        let before = rows_read(home.kind, &*pool).await;
-        assert_eq!(store.purge(1000).await.unwrap(), 10);
-        let rows = rows_read(home.kind, &*pool).await - before;
-        assert!((10..300).contains(&rows), "{rows} rows for a purge of 10");
+        #[cfg(feature = "postgres")]
+        support::postgres::end_idle_sessions(pool).await;
+        pool.number("select seq_tup_read + idx_tup_fetch from pg_stat_user_tables where relname = 'idempotency_keys'")
+            .await
+    }
+
+    /// None of the servers looks for a pair in an index by itself: the condition is written in the way that it understands.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pages_of_a_list_and_purges_read_no_more_rows_than_they_are_about() {
+        for home in Home::servers().await {
+            let (store, pool) = (home.store(1).await, home.pool(1).await);
+            fill(&store, "live", 20_000, LONG).await;
+            for filter in [Filter::new(), Filter::new().scope(Scope::new("live-1"))] {
+                let mut after = None;
+                for _ in 0..3 {
+                    let before = rows_read(home.kind, &*pool).await;
+                    let page = store.list(&filter, after.as_ref(), 100).await.unwrap();
+                    let rows = rows_read(home.kind, &*pool).await - before;
+                    assert!(
+                        page.records.len() == 100 && (100..300).contains(&rows),
+                        "{rows} rows for a page of 100 after {after:?}"
+                    );
+                    after = store.list(&filter, after.as_ref(), 4000).await.unwrap().next;
+                }
+            }
+            fill(&store, "over", 10, OVER).await;
+            if home.kind == Kind::Postgres {
+                pool.run("analyze idempotency_keys").await;
+            }
+            let before = rows_read(home.kind, &*pool).await;
+            assert_eq!(store.purge(1000).await.unwrap(), 10);
+            let rows = rows_read(home.kind, &*pool).await - before;
+            assert!((10..300).contains(&rows), "{rows} rows for a purge of 10");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use support::{
-    calls::{DAY, answer, claim, claimed, completed, id, told},
+    calls::{DAY, answer, assert_mentions, claim, claimed, completed, id, told},
     sql::{Home, Kind},
 };
 use tower_idempotency::{
@@ -47,10 +47,7 @@ async fn a_name_that_is_not_an_identifier_is_refused() {
     for home in Home::each().await {
         let store = home.pool(1).await.store();
         for name in ["", "Upper", "a;drop table x", "a\"b", "a`b", "a.b", "1st", &"x".repeat(49)] {
-            assert!(
-                store.named(name).unwrap_err().to_string().contains("is not a valid table or schema name"),
-                "{name}"
-            );
+            assert_mentions(&store.named(name).unwrap_err().to_string(), &[&format!("{name:?}")]);
         }
     }
 }
@@ -61,7 +58,7 @@ async fn a_missing_table_is_an_error_that_says_what_to_do_and_heals_without_a_re
         let pool = home.pool(2).await;
         let store = pool.store();
         let assert_advised = |error: StoreError| {
-            let advice = format!("run `{:?}Store::migrate`", home.kind);
+            let advice = format!("{:?}Store::migrate", home.kind);
             assert!(error.is_unavailable() && told(&error).contains(&advice), "{}", told(&error));
             assert!(format!("{error:?}").contains(&advice), "a `main` that fails prints {error:?}");
         };
@@ -94,15 +91,11 @@ async fn a_table_of_a_newer_format_or_of_somebody_else_is_refused_and_left_alone
         };
         pool.run(newer).await;
         pool.run("create table theirs (a int)").await;
-        for (table, says) in [
-            ("idempotency_keys", "has format 2; this version of the crate knows format 1"),
-            ("theirs", "was not created by this crate"),
-        ] {
+        for (table, terms) in [("idempotency_keys", ["format 2", "format 1"]), ("theirs", ["theirs", "`table`"])] {
             let store = pool.store().named(table).unwrap();
             let claimed = store.claim(&id("k"), &claim()).await.map(drop);
             for outcome in [store.check().await, store.migrate().await, claimed] {
-                let error = outcome.unwrap_err();
-                assert!(told(&error).contains(says), "{table}: {}", told(&error));
+                assert_mentions(&told(&outcome.unwrap_err()), &terms);
             }
             assert_eq!(pool.number(&format!("select count(*) from {table}")).await, 0);
         }
@@ -141,7 +134,7 @@ async fn an_operator_can_read_status_attempt_times_and_response_status() {
             }
             Kind::Sqlite => "select sql from sqlite_schema where name = 'idempotency_keys'",
         };
-        assert!(pool.text(meaning).await.contains("the purge finds expired records by this column"));
+        assert!(pool.text(meaning).await.contains("expired records"));
         let token = claimed(&store, "k").await;
         let lease_left = match home.kind {
             Kind::MySql => "timestampdiff(second, utc_timestamp(6), lease_until)",

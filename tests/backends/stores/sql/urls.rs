@@ -1,20 +1,40 @@
 //! `connect` never sends plain text if its URL asks for TLS, and takes the URLs of providers. The servers have no TLS.
 
-use support::{calls::told, log::Log, mysql, postgres};
-use tower_idempotency::{MySqlStore, PostgresStore};
+use support::{calls::told, log::Log};
+
+use crate::stores::addresses;
 
 async fn connect(url: &str) -> Result<(), String> {
-    let outcome = if url.contains("mysql") {
-        MySqlStore::connect(url).await.map(drop)
-    } else {
-        PostgresStore::connect(url).await.map(drop)
-    };
-    outcome.map_err(|error| format!("{} {error:?}", told(&error)))
+    addresses::connect(url).await.map(drop).map_err(|error| format!("{} {error:?}", told(&error)))
+}
+
+fn servers() -> Vec<String> {
+    Vec::from([
+        #[cfg(feature = "postgres")]
+        support::postgres::Server::shared().url(),
+        #[cfg(feature = "mysql")]
+        support::mysql::Server::shared().url(),
+    ])
+}
+
+/// Returns the mode of TLS that a URL leads to, or `None` if the feature of its store is off.
+fn tls_mode(url: &str) -> Option<String> {
+    match url {
+        #[cfg(feature = "postgres")]
+        _ if url.contains("postgres") => {
+            Some(format!("{:?}", tower_idempotency::PostgresStore::options(url).expect(url).get_ssl_mode()))
+        }
+        #[cfg(feature = "mysql")]
+        _ if !url.contains("postgres") => {
+            Some(format!("{:?}", tower_idempotency::MySqlStore::options(url).expect(url).get_ssl_mode()))
+        }
+        _ => None,
+    }
 }
 
 #[tokio::test]
 async fn a_url_that_asks_for_tls_in_any_spelling_never_connects_in_plain_text() {
-    for url in [postgres::Server::shared().url(), mysql::Server::shared().url()] {
+    for url in servers() {
         for query in [
             "ssl=true",
             "ssl",
@@ -46,43 +66,51 @@ async fn a_url_that_asks_for_tls_in_any_spelling_never_connects_in_plain_text() 
 
 #[tokio::test]
 async fn the_urls_of_jdbc_and_prisma_connect() {
-    let (postgres, mysql) = (postgres::Server::shared().port(), mysql::Server::shared().port());
-    for url in [
+    #[cfg(feature = "postgres")]
+    let postgres = support::postgres::Server::shared().port();
+    #[cfg(feature = "mysql")]
+    let mysql = support::mysql::Server::shared().port();
+    let urls = [
+        #[cfg(feature = "postgres")]
         format!(
             "jdbc:postgresql://127.0.0.1:{postgres}/postgres?user=postgres&ApplicationName=shop&prepareThreshold=0"
         ),
+        #[cfg(feature = "postgres")]
         format!("postgresql+asyncpg://postgres@127.0.0.1:{postgres}/postgres?schema=public&connection_limit=1"),
+        #[cfg(feature = "mysql")]
         format!("jdbc:mysql://127.0.0.1:{mysql}/mysql?user=root&password=&serverTimezone=UTC&sslMode=PREFERRED"),
-    ] {
+    ];
+    for url in urls {
         connect(&url).await.expect(&url);
     }
 }
 
 #[tokio::test]
 async fn what_sqlx_cannot_do_gets_a_warning_and_no_password_is_shown() {
-    let (log, _guard) = Log::start();
-    for url in [postgres::Server::shared().url(), mysql::Server::shared().url()] {
+    let ((log, _guard), (closed, _socket)) = (Log::start(), addresses::closed());
+    for url in servers() {
         let (scheme, address) = (url.split_once("://").unwrap().0, url.split_once('@').unwrap().1);
         for url in [
             format!("{url}?channel_binding=require&sslpassword=hunter2"),
             format!("{url}?ssl=true&password=a&hunter2"),
             format!("{url}?sslmode=hunter2"),
             format!("{url}?pgbouncer=true?sslmode=require&pwd=hunter2"),
-            format!("{scheme}://127.0.0.1:1/hunter2@{address}"),
-            format!("{scheme}://127.0.0.1:1?hunter2@{address}"),
+            format!("{scheme}://{closed}/hunter2@{address}"),
+            format!("{scheme}://{closed}?hunter2@{address}"),
         ] {
             let error = connect(&url).await.expect_err(&url);
             assert!(!error.contains("hunter2"), "{error}");
         }
     }
     assert!(!log.text().contains("hunter2"), "{}", log.text());
-    assert_eq!(log.events("store_configuration", &["WARN", "`channel_binding`", "verify"]).len(), 2, "{}", log.text());
+    let warnings = log.events("store_configuration", &["WARN", "`channel_binding`", "verify"]);
+    assert_eq!(warnings.len(), servers().len(), "{}", log.text());
 }
 
 #[test]
 fn each_spelling_verifies_what_its_driver_verifies_or_gets_a_warning() {
-    const UNVERIFIED: Option<&str> = Some("does not verify");
-    const ANY_CA: Option<&str> = Some("every public CA");
+    const UNVERIFIED: Option<&str> = Some("not verify");
+    const ANY_CA: Option<&str> = Some("public CA");
     for (scheme, query, mode, warning) in [
         ("jdbc:postgresql", "ssl=true", "VerifyFull", None),
         ("jdbc:postgresql", "ssl", "VerifyFull", None),
@@ -106,11 +134,7 @@ fn each_spelling_verifies_what_its_driver_verifies_or_gets_a_warning() {
         ("mysql", "ssl-ca=ca.pem", "VerifyCa", ANY_CA),
     ] {
         let ((log, _guard), url) = (Log::start(), format!("{scheme}://shop@127.0.0.1/shop?{query}"));
-        let found = if scheme.contains("postgres") {
-            format!("{:?}", PostgresStore::options(&url).expect(&url).get_ssl_mode())
-        } else {
-            format!("{:?}", MySqlStore::options(&url).expect(&url).get_ssl_mode())
-        };
+        let Some(found) = tls_mode(&url) else { continue };
         let warnings = log.lines(&["WARN"]);
         assert_eq!((&*found, warnings.len()), (mode, usize::from(warning.is_some())), "{url}: {warnings:?}");
         assert!(warning.is_none_or(|words| warnings[0].contains(words)), "{url}: {warnings:?}");

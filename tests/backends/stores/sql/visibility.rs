@@ -1,14 +1,12 @@
 //! `hide_values` keeps responses out of the text of statements, which servers show in their slow logs and lists of sessions.
 
 use http::Extensions;
-use sqlx::{MySqlPool, PgPool};
 use support::{
     calls::{DAY, answer, claimed, completed, id},
-    mysql, postgres,
     proxy::Proxy,
     sql::{SqlPool, SqlStore},
 };
-use tower_idempotency::{MySqlStore, PostgresStore, store::Committed};
+use tower_idempotency::store::Committed;
 
 /// Returns whether a completion or a commit sends its response as text.
 async fn shows_response(proxy: &Proxy, pool: &dyn SqlPool, store: impl SqlStore, key: &str) -> bool {
@@ -26,17 +24,28 @@ async fn shows_response(proxy: &Proxy, pool: &dyn SqlPool, store: impl SqlStore,
 
 #[tokio::test]
 async fn with_hide_values_no_statement_contains_a_response() {
-    let database = postgres::Server::shared().database().await;
-    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
-    let pool = PgPool::connect_lazy_with(PostgresStore::options(database.url()).unwrap().port(proxy.port()));
-    let store = PostgresStore::new(pool.clone());
-    assert!(shows_response(&proxy, &pool, store.clone(), "a").await);
-    assert!(!shows_response(&proxy, &pool, store.clone().hide_values(), "b").await);
-    assert!(!shows_response(&proxy, &pool, store.hide_values().without_prepared_statements(), "c").await);
+    #[cfg(feature = "postgres")]
+    {
+        use sqlx::PgPool;
+        use tower_idempotency::PostgresStore;
 
-    let database = mysql::Server::shared().database().await;
-    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
-    let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
-    assert!(shows_response(&proxy, &pool, MySqlStore::new(pool.clone()), "a").await);
-    assert!(!shows_response(&proxy, &pool, MySqlStore::new(pool.clone()).hide_values(), "b").await);
+        let database = support::postgres::Server::shared().database().await;
+        let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+        let pool = PgPool::connect_lazy_with(PostgresStore::options(database.url()).unwrap().port(proxy.port()));
+        let store = PostgresStore::new(pool.clone());
+        assert!(shows_response(&proxy, &pool, store.clone(), "a").await);
+        assert!(!shows_response(&proxy, &pool, store.clone().hide_values(), "b").await);
+        assert!(!shows_response(&proxy, &pool, store.hide_values().without_prepared_statements(), "c").await);
+    }
+    #[cfg(feature = "mysql")]
+    {
+        use sqlx::MySqlPool;
+        use tower_idempotency::MySqlStore;
+
+        let database = support::mysql::Server::shared().database().await;
+        let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+        let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
+        assert!(shows_response(&proxy, &pool, MySqlStore::new(pool.clone()), "a").await);
+        assert!(!shows_response(&proxy, &pool, MySqlStore::new(pool.clone()).hide_values(), "b").await);
+    }
 }
