@@ -8,6 +8,7 @@ mod extract;
 mod recovery;
 mod run_to_end;
 mod scope;
+mod serve;
 
 use std::{
     fmt,
@@ -24,7 +25,7 @@ use actix_web::{
 };
 use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt};
 
-use self::{exchange::exchange, run_to_end::LocalRun};
+use self::{exchange::InnerService, run_to_end::LocalRun, serve::serve};
 use crate::{
     layer::{IdempotencyLayer, shared::Shared},
     observe::{self, Route},
@@ -90,25 +91,42 @@ where
     forward_ready!(inner);
 
     fn call(&self, request: ServiceRequest) -> Self::Future {
-        let (rules, method, path) = (&self.shared.rules, request.method().as_str(), request.path());
-        let is_stacked = |outer: &Attempt| self.shared.tightens_without_key(method, path, outer);
-        if !rules.guards(method, path, |name| request.headers().contains_key(name.as_str()))
-            && !request.extensions().get().is_some_and(is_stacked)
-        {
-            // With an attempt, a layer around this one guards the request.
-            if !rules.exempts(path) && !request.extensions().contains::<Attempt>() {
-                let headers = request.headers().keys().map(|name| name.as_str());
-                self.shared.warnings.of_bypassed(rules, method, headers, &|| route(&request));
-            }
+        if !is_guarded(&self.shared, &request) {
             return Either::Left(self.inner.call(request).map_ok(ServiceResponse::map_into_left_body));
         }
-        // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
-        let must_finish = request.extensions_mut().remove::<MustFinish>().unwrap_or_default();
-        let route = route(&request);
-        let guarded = exchange(Arc::clone(&self.shared), Rc::clone(&self.inner), request, must_finish.clone());
-        let run = LocalRun::new(route.around(observe::request(guarded)), must_finish);
-        Either::Right(run.map_ok(ServiceResponse::map_into_right_body).boxed_local())
+        let response = start(&self.shared, Rc::clone(&self.inner) as _, request);
+        Either::Right(response.map_ok(ServiceResponse::map_into_right_body).boxed_local())
     }
+}
+
+/// Returns whether a request goes through `guard`. If it does not, logs why that may be a mistake.
+fn is_guarded(shared: &Shared, request: &ServiceRequest) -> bool {
+    let (rules, method, path) = (&shared.rules, request.method().as_str(), request.path());
+    if rules.guards(method, path, |name| request.headers().contains_key(name.as_str())) {
+        return true;
+    }
+    // With an attempt, a layer around this one guards the request.
+    if let Some(outer) = request.extensions().get::<Attempt>() {
+        return shared.tightens_without_key(method, path, outer);
+    }
+    if !rules.exempts(path) {
+        let names = request.headers().keys().map(|name| name.as_str());
+        shared.warnings.of_bypassed(rules, method, names, &|| route(request));
+    }
+    false
+}
+
+/// Creates the future of a guarded request. It is not generic, so applications do not compile what that future polls.
+fn start(
+    shared: &Arc<Shared>,
+    inner: Rc<dyn InnerService>,
+    request: ServiceRequest,
+) -> LocalRun<Result<ServiceResponse, Error>> {
+    // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
+    let must_finish = request.extensions_mut().remove::<MustFinish>().unwrap_or_default();
+    let route = route(&request);
+    let guarded = serve(Arc::clone(shared), inner, request, must_finish.clone());
+    LocalRun::new(route.around(observe::request(guarded)), must_finish)
 }
 
 fn route(request: &ServiceRequest) -> Route {

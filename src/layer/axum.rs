@@ -8,6 +8,7 @@ use axum::{
     extract::{FromRequest, FromRequestParts, OptionalFromRequestParts, Request},
     response::{IntoResponse, IntoResponseParts, Response, ResponseParts},
 };
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http_body_util::BodyExt;
 use serde_core::de::DeserializeOwned;
@@ -16,10 +17,12 @@ use crate::{
     key::Scope,
     layer::{
         IdempotencyLayer,
+        caller::{ScopeSource, erase_body},
+        completer::BufferedFuture,
         failure::{Unguarded, attempt_or_unguarded},
         outcome::{Outcome, StatusOnly},
     },
-    run::{Attempt, StepError},
+    run::{Attempt, Function, StepError},
 };
 
 /// The scope and the recovery in axum.
@@ -81,16 +84,16 @@ impl<S> IdempotencyLayer<S> {
         Id: Display,
     {
         let shared = Arc::new((state, scope));
-        self.authenticate(move |mut head| {
+        self.scope_source(ScopeSource::Async(Function(Arc::new(move |mut head| {
             let shared = Arc::clone(&shared);
-            async move {
+            Box::pin(async move {
                 let (state, scope) = &*shared;
                 match E::from_request_parts(&mut head, state).await {
                     Ok(caller) => Ok((Scope::new(scope(caller).to_string()), head.extensions)),
-                    Err(rejection) => Err(rejection.into_response()),
+                    Err(rejection) => Err(erase_body(rejection.into_response())),
                 }
-            }
-        })
+            })
+        }))))
     }
 
     /// Finishes a half-done request from the value of its [decision](Attempt::decide) with this name, if its client does
@@ -146,13 +149,20 @@ impl<S> IdempotencyLayer<S> {
         D: DeserializeOwned + Send + 'static,
         F: Future<Output: IntoResponse> + Send + 'static,
     {
-        self.recover_from_decision(decision, async move |attempt, decision| {
-            let (head, body) = function(attempt, decision).await.into_response().into_parts();
-            let body = body.collect().await?;
-            let trailers = body.trailers().cloned();
-            Ok((Response::from_parts(head, body.to_bytes()), trailers))
+        self.recover_from_decision(decision, move |attempt, decision| {
+            buffer(Box::pin(async move { function(attempt, decision).await.into_response() }))
         })
     }
+}
+
+/// Awaits a response and its whole body.
+fn buffer(response: BoxFuture<'static, Response>) -> BufferedFuture {
+    Box::pin(async move {
+        let (head, body) = response.await.into_parts();
+        let body = body.collect().await?;
+        let trailers = body.trailers().cloned();
+        Ok((Response::from_parts(head, body.to_bytes()), trailers))
+    })
 }
 
 /// Refuses a request that no [`IdempotencyLayer`] guards: with 400 if it has no key, and with

@@ -32,11 +32,9 @@ pin_project! {
 
 pin_project! {
     #[project = KindProjection]
-    enum Kind<B: HttpBody> {
+    enum Kind<B> {
         Passed { #[pin] body: B, unmark: bool },
-        Buffered { data: Bytes, trailers: Option<Box<HeaderMap>> },
-        Flowing { pieces: UnboundedReceiver<Piece>, left: Option<u64> },
-        Broken { start: Bytes, paused: bool, error: Option<BoxError> },
+        Own { body: OwnBody },
     }
 }
 
@@ -46,26 +44,17 @@ impl<B: HttpBody<Data = Bytes>> Body<B> {
         Self { kind: Kind::Passed { body, unmark: false } }
     }
 
-    /// Passes the body of a first response through, but removes the marker of a replay from its trailers.
-    pub(crate) fn unmarked(body: B) -> Self {
-        Self { kind: Kind::Passed { body, unmark: true } }
+    pub(crate) fn own(body: OwnBody) -> Self {
+        Self { kind: Kind::Own { body } }
     }
 
-    /// Contains all data and the trailers.
-    pub(crate) fn buffered(data: Bytes, trailers: Option<Box<HeaderMap>>) -> Self {
-        Self { kind: Kind::Buffered { data, trailers } }
-    }
-
-    /// Returns what another task sends, until that task reports the end. `left` is the length in bytes if it is known.
-    pub(crate) fn flowing(left: Option<u64>) -> (Self, UnboundedSender<Piece>) {
-        let (sender, pieces) = mpsc::unbounded_channel();
-        (Self { kind: Kind::Flowing { pieces, left } }, sender)
-    }
-
-    /// Returns the data that was already buffered, and then the error that ended the body. It pauses in between,
-    /// because a server that gets the error at once sends neither the earlier data nor the head.
-    pub(crate) fn broken(start: Bytes, error: BoxError) -> Self {
-        Self { kind: Kind::Broken { start, paused: false, error: Some(error) } }
+    /// `restore` gives the inner service's body its type.
+    pub(crate) fn new<T>(content: Content<T>, restore: impl FnOnce(T) -> B) -> Self {
+        match content {
+            Content::Passed(body) => Self::passed(restore(body)),
+            Content::Unmarked(body) => Self { kind: Kind::Passed { body: restore(body), unmark: true } },
+            Content::Own(body) => Self::own(body),
+        }
     }
 }
 
@@ -73,61 +62,27 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> HttpBody for Body<B> {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match self.as_mut().project().kind.project() {
-            KindProjection::Passed { body, unmark: false } => body.poll_frame(cx).map_err(Into::into),
-            KindProjection::Passed { body, unmark: true } => {
-                body.poll_frame(cx).map_ok(without_marker).map_err(Into::into)
-            }
-            KindProjection::Buffered { data, .. } | KindProjection::Broken { start: data, .. } if !data.is_empty() => {
-                Poll::Ready(Some(Ok(Frame::data(std::mem::take(data)))))
-            }
-            KindProjection::Buffered { trailers, .. } => {
-                Poll::Ready(trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))))
-            }
-            KindProjection::Flowing { pieces, left } => {
-                let frame = ready!(pieces.poll_recv(cx)).map(|Piece { frame, unread }| {
-                    drop(unread);
-                    frame
-                });
-                let end = match frame {
-                    Some(Ok(Some(frame))) => {
-                        let len = frame.data_ref().map_or(0, Bytes::len);
-                        *left = left.map(|left| left.saturating_sub(len as u64));
-                        return Poll::Ready(Some(Ok(frame)));
-                    }
-                    Some(Ok(None)) => Self::default(),
-                    Some(Err(error)) => Self::broken(Bytes::new(), error),
-                    None => Self::broken(Bytes::new(), "the runtime that produced this response has ended".into()),
-                };
-                self.set(end);
-                self.poll_frame(cx)
-            }
-            KindProjection::Broken { paused, .. } if !*paused => {
-                *paused = true;
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            }
-            KindProjection::Broken { error, .. } => Poll::Ready(error.take().map(Err)),
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        match self.project().kind.project() {
+            KindProjection::Passed { body, unmark } => match body.poll_frame(cx).map_err(Into::into) {
+                Poll::Ready(Some(Ok(frame))) if *unmark => Poll::Ready(Some(Ok(without_marker(frame)))),
+                poll => poll,
+            },
+            KindProjection::Own { body } => body.poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.kind {
             Kind::Passed { body, .. } => body.is_end_stream(),
-            Kind::Buffered { data, trailers } => data.is_empty() && trailers.is_none(),
-            Kind::Flowing { .. } | Kind::Broken { .. } => false,
+            Kind::Own { body } => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
             Kind::Passed { body, .. } => body.size_hint(),
-            Kind::Buffered { data, trailers: None } => SizeHint::with_exact(data.len() as u64),
-            Kind::Flowing { left: Some(left), .. } => SizeHint::with_exact(*left),
-            // With an exact size, a server would treat a broken body as complete. An HTTP/1.1 server would also send
-            // `Content-Length`, and then no trailers.
-            Kind::Buffered { .. } | Kind::Flowing { .. } | Kind::Broken { .. } => SizeHint::new(),
+            Kind::Own { body } => body.size_hint(),
         }
     }
 }
@@ -139,7 +94,109 @@ impl<B: HttpBody + RefUnwindSafe> RefUnwindSafe for Body<B> {}
 /// An empty body. Layers of tower-http with their own responses need it, such as `CorsLayer` and `TimeoutLayer`.
 impl<B: HttpBody<Data = Bytes>> Default for Body<B> {
     fn default() -> Self {
-        Self::buffered(Bytes::new(), None)
+        Self::own(OwnBody::buffered(Bytes::new(), None))
+    }
+}
+
+impl<B: HttpBody> fmt::Debug for Body<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.kind {
+            Kind::Passed { .. } => "Body::Passed",
+            Kind::Own { body: OwnBody::Buffered { .. } } => "Body::Buffered",
+            Kind::Own { body: OwnBody::Flowing { .. } } => "Body::Flowing",
+            Kind::Own { body: OwnBody::Broken { .. } } => "Body::Broken",
+        })
+    }
+}
+
+/// Any body that another task can read.
+pub(crate) type BoxBody = Pin<Box<dyn HttpBody<Data = Bytes, Error = BoxError> + Send>>;
+
+/// The body of a response as `guard` returns it. `B` stands for the body of the inner service.
+pub(crate) enum Content<B> {
+    Passed(B),
+    /// The body of a first response, whose trailers must not have the marker of a replay.
+    Unmarked(B),
+    Own(OwnBody),
+}
+
+impl<B> From<Bytes> for Content<B> {
+    fn from(data: Bytes) -> Self {
+        Self::Own(OwnBody::buffered(data, None))
+    }
+}
+
+/// A body whose data the layer has read or created.
+pub(crate) enum OwnBody {
+    Buffered { data: Bytes, trailers: Option<Box<HeaderMap>> },
+    Flowing { pieces: UnboundedReceiver<Piece>, left: Option<u64> },
+    Broken { start: Bytes, paused: bool, error: Option<BoxError> },
+}
+
+impl OwnBody {
+    /// Contains all data and the trailers.
+    pub(crate) fn buffered(data: Bytes, trailers: Option<Box<HeaderMap>>) -> Self {
+        Self::Buffered { data, trailers }
+    }
+
+    /// Returns what another task sends, until that task reports the end. `left` is the length in bytes if it is known.
+    pub(crate) fn flowing(left: Option<u64>) -> (Self, UnboundedSender<Piece>) {
+        let (sender, pieces) = mpsc::unbounded_channel();
+        (Self::Flowing { pieces, left }, sender)
+    }
+
+    /// Returns the data that was already buffered, and then the error that ended the body. It pauses in between,
+    /// because a server that gets the error at once sends neither the earlier data nor the head.
+    pub(crate) fn broken(start: Bytes, error: BoxError) -> Self {
+        Self::Broken { start, paused: false, error: Some(error) }
+    }
+
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        match self {
+            Self::Buffered { data, .. } | Self::Broken { start: data, .. } if !data.is_empty() => {
+                Poll::Ready(Some(Ok(Frame::data(std::mem::take(data)))))
+            }
+            Self::Buffered { trailers, .. } => {
+                Poll::Ready(trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))))
+            }
+            Self::Flowing { pieces, left } => {
+                let frame = ready!(pieces.poll_recv(cx)).map(|Piece { frame, unread }| {
+                    drop(unread);
+                    frame
+                });
+                *self = match frame {
+                    Some(Ok(Some(frame))) => {
+                        let len = frame.data_ref().map_or(0, Bytes::len);
+                        *left = left.map(|left| left.saturating_sub(len as u64));
+                        return Poll::Ready(Some(Ok(frame)));
+                    }
+                    Some(Ok(None)) => Self::buffered(Bytes::new(), None),
+                    Some(Err(error)) => Self::broken(Bytes::new(), error),
+                    None => Self::broken(Bytes::new(), "the runtime that produced this response has ended".into()),
+                };
+                self.poll_frame(cx)
+            }
+            Self::Broken { paused, .. } if !*paused => {
+                *paused = true;
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            Self::Broken { error, .. } => Poll::Ready(error.take().map(Err)),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Self::Buffered { data, trailers: None } if data.is_empty())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Buffered { data, trailers: None } => SizeHint::with_exact(data.len() as u64),
+            Self::Flowing { left: Some(left), .. } => SizeHint::with_exact(*left),
+            // With an exact size, a server would treat a broken body as complete. An HTTP/1.1 server would also send
+            // `Content-Length`, and then no trailers.
+            Self::Buffered { .. } | Self::Flowing { .. } | Self::Broken { .. } => SizeHint::new(),
+        }
     }
 }
 
@@ -157,15 +214,4 @@ pub(crate) fn without_marker(mut frame: Frame<Bytes>) -> Frame<Bytes> {
         unmark(trailers);
     }
     frame
-}
-
-impl<B: HttpBody> fmt::Debug for Body<B> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.kind {
-            Kind::Passed { .. } => "Body::Passed",
-            Kind::Buffered { .. } => "Body::Buffered",
-            Kind::Flowing { .. } => "Body::Flowing",
-            Kind::Broken { .. } => "Body::Broken",
-        })
-    }
 }

@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, request};
-use http_body::Body as HttpBody;
 
 use crate::{
-    layer::{body::Body, shared::Shared},
+    layer::{body::OwnBody, shared::Shared},
     run::{Attempt, Recognize},
     store::Token,
 };
 
 pub(super) struct Buffered {
-    pub(super) head: Box<request::Parts>,
+    pub(super) head: request::Parts,
     pub(super) data: Bytes,
     pub(super) trailers: Option<Box<HeaderMap>>,
 }
@@ -35,11 +34,11 @@ impl Buffered {
         }
     }
 
-    pub(super) fn into_request<B: HttpBody<Data = Bytes>>(mut self, attempt: Option<Attempt>) -> Request<Body<B>> {
+    pub(super) fn into_request(mut self, attempt: Option<Attempt>) -> Request<Option<OwnBody>> {
         if let Some(attempt) = attempt {
             self.head.extensions.extend(attempt.transaction.clone());
             self.head.extensions.insert(attempt);
         }
-        Request::from_parts(*self.head, Body::buffered(self.data, self.trailers))
+        Request::from_parts(self.head, Some(OwnBody::buffered(self.data, self.trailers)))
     }
 }

@@ -1,9 +1,10 @@
 //! The kinds of scope functions, and how they name the caller of a request.
 
-use std::pin::Pin;
-
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Extensions, Response, request::Parts};
+use http_body::Body as HttpBody;
+use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
 
 use crate::{key::Scope, reject::Rejection, run::Function};
 
@@ -20,16 +21,17 @@ pub(crate) enum ScopeSource {
 
 type OfHead = dyn Fn(&Parts) -> Option<Scope> + Send + Sync;
 
-/// Gets a copy of the head. Returns the extensions that the request gets, with a [`Caller`], or the application's
-/// refusal.
-type Authenticate =
-    dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Extensions, Response<Bytes>>> + Send>> + Send + Sync;
+/// Gets a copy of the head. Returns the scope and the extensions that the request gets, or the application's rejection.
+type Authenticate = dyn Fn(Parts) -> BoxFuture<'static, Authenticated> + Send + Sync;
+type Authenticated = Result<(Scope, Extensions), Response<UnsyncBoxBody<Bytes, ()>>>;
 
 #[cfg(feature = "actix-web")]
 type OfRequest = dyn Fn(&actix_web::HttpRequest) -> Option<Scope> + Send + Sync;
 
 #[cfg(feature = "actix-web")]
-type Extract = dyn Fn(&actix_web::HttpRequest) -> Pin<Box<dyn Future<Output = actix_web::Result<Scope>>>> + Send + Sync;
+type Extract = dyn Fn(&actix_web::HttpRequest) -> futures_util::future::LocalBoxFuture<'static, actix_web::Result<Scope>>
+    + Send
+    + Sync;
 
 /// In the extensions of a request, what a scope function has returned before the body was read.
 #[derive(Clone)]
@@ -45,4 +47,12 @@ impl ScopeSource {
         // An empty scope identifies no caller.
         scope.filter(|scope| !scope.is_empty()).ok_or(Rejection::UnknownCaller)
     }
+}
+
+/// Erases the body type of the application's rejection.
+pub(super) fn erase_body<B>(rejection: Response<B>) -> Response<UnsyncBoxBody<Bytes, ()>>
+where
+    B: HttpBody<Data = Bytes> + Send + 'static,
+{
+    rejection.map(|body| body.map_err(drop).boxed_unsync())
 }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Response, response};
+use serde_core::de::DeserializeOwned;
 use tower::BoxError;
 
 use crate::{
@@ -21,46 +23,47 @@ use crate::{
     run::{Attempt, Ending, Recovery, Report, Run},
 };
 
+/// A call of the user's function. It returns the whole response and its trailers.
+pub(super) type BufferedFuture = BoxFuture<'static, Result<(Response<Bytes>, Option<HeaderMap>), BoxError>>;
+
 impl<S> IdempotencyLayer<S> {
-    /// Does the work of `recover_from` for any framework. The function returns its response and the trailers.
+    /// Does the work of `recover_from` for any framework.
     #[track_caller]
-    pub(super) fn recover_from_decision<D, F>(
+    pub(super) fn recover_from_decision<D: DeserializeOwned + Send>(
         self,
         decision: &str,
-        function: impl FnOnce(Attempt, D) -> F + Clone + Send + Sync + 'static,
-    ) -> Self
-    where
-        D: serde_core::de::DeserializeOwned + Send,
-        F: Future<Output = Result<(Response<Bytes>, Option<HeaderMap>), BoxError>> + Send + 'static,
-    {
+        function: impl FnOnce(Attempt, D) -> BufferedFuture + Clone + Send + Sync + 'static,
+    ) -> Self {
         let name = checked::recover_from(decision).to_owned();
         self.add_recovery(move |rules| {
-            // The run is resumable, whatever the layer is.
-            let (function, rules) = (function.clone(), Arc::new(Rules { is_resumable: true, ..Rules::clone(&rules) }));
+            let (function, rules) = (function.clone(), resumable(&rules));
             let own = Arc::clone(&rules);
             let encode = move |response: &mut Response<Bytes>| asked(&own, response);
             Recovery::from_decision("layer", &name, encode, move |run, decision| {
-                Box::pin(judged(rules, run, function(run.attempt(), decision)))
+                judged(rules, run, function(run.attempt(), decision))
             })
         })
     }
 }
 
+/// Returns the rules for the function's run, which is resumable whatever the layer is.
+fn resumable(rules: &Rules) -> Arc<Rules> {
+    Arc::new(Rules { is_resumable: true, ..rules.clone() })
+}
+
 /// Awaits the response. Also returns why the work is not finished, if it is not.
-async fn judged(
-    rules: Arc<Rules>,
-    run: &Run,
-    response: impl Future<Output = Result<(Response<Bytes>, Option<HeaderMap>), BoxError>>,
-) -> (Report, Option<BoxError>) {
-    let ((head, data), trailers) = match response.await {
-        Ok((response, trailers)) => (response.into_parts(), trailers),
-        Err(error) => return (Report::interrupted(), Some(error)),
-    };
-    let status = grpc::status(&head, trailers.as_ref());
-    observe::responded(status);
-    let report = report(&rules, run, head, &data, trailers).await;
-    let error = (!matches!(report.ending, Ending::Complete(_))).then(|| not_final(status));
-    (report, error)
+fn judged(rules: Arc<Rules>, run: &Run, response: BufferedFuture) -> BoxFuture<'_, (Report, Option<BoxError>)> {
+    Box::pin(async move {
+        let ((head, data), trailers) = match response.await {
+            Ok((response, trailers)) => (response.into_parts(), trailers),
+            Err(error) => return (Report::interrupted(), Some(error)),
+        };
+        let status = grpc::status(&head, trailers.as_ref());
+        observe::responded(status);
+        let report = report(&rules, run, head, &data, trailers).await;
+        let error = (!matches!(report.ending, Ending::Complete(_))).then(|| not_final(status));
+        (report, error)
+    })
 }
 
 /// Asks the questions that [`handle`](super::handling::handle) asks while it reads a response.

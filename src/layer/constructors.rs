@@ -4,7 +4,6 @@ use std::{marker::PhantomData, sync::Arc};
 
 use crate::{
     layer::{IdempotencyLayer, shared::Shared},
-    run::Engine,
     store::Store,
 };
 
@@ -15,8 +14,6 @@ impl<S: Store> IdempotencyLayer<S> {
     #[must_use]
     pub fn new(store: S) -> Self {
         let store = Arc::new(store);
-        let mut shared = Shared::new(Engine::new(Arc::clone(&store) as _, None));
-        shared.options.typed_store = Some(store);
-        Self { shared: Arc::new(shared), as_of: None, store: PhantomData }
+        Self { shared: Shared::new(Arc::clone(&store) as _, None, Some(store)), as_of: None, store: PhantomData }
     }
 }

@@ -6,7 +6,7 @@ use http::response;
 
 use crate::{
     layer::{IdempotencyLayer, outcome::Outcome, shared::Shared},
-    run::{Engine, Function},
+    run::Function,
     store::{Store, TransactionalStore},
 };
 
@@ -41,11 +41,7 @@ impl<S: Store> IdempotencyLayer<S> {
         S: TransactionalStore,
     {
         let store = Arc::new(store);
-        Self {
-            shared: Arc::new(Shared::new(Engine::new(Arc::clone(&store) as _, Some(store)))),
-            as_of: None,
-            store: PhantomData,
-        }
+        Self { shared: Shared::new(Arc::clone(&store) as _, Some(store), None), as_of: None, store: PhantomData }
     }
 }
 

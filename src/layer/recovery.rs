@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Response, StatusCode};
 use tower::BoxError;
 
@@ -97,7 +98,7 @@ impl<S> IdempotencyLayer<S> {
         let name = checked::recover(name).to_owned();
         self.add_recovery(move |rules| {
             let function = function.clone();
-            Recovery::new(&name, move |attempt| stored(Arc::clone(&rules), function.clone()(attempt)))
+            Recovery::new(&name, move |attempt| stored(Arc::clone(&rules), Box::pin(function.clone()(attempt))))
         })
     }
 
@@ -111,14 +112,16 @@ pub(super) fn not_final(status: StatusCode) -> BoxError {
 }
 
 /// Returns the record for the response of `recover`, or an error if that response asks for a retry.
-async fn stored(
+fn stored(
     rules: Arc<Rules>,
-    response: impl Future<Output = Result<Response<Bytes>, BoxError>>,
-) -> Result<StoredResponse, BoxError> {
-    let (head, body) = response.await?.into_parts();
-    let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
-    if !is_done || meaning(&head, None) == Meaning::Failure {
-        return Err(not_final(head.status));
-    }
-    Ok(whole(&rules, &Response::from_parts(head, body)))
+    response: BoxFuture<'static, Result<Response<Bytes>, BoxError>>,
+) -> BoxFuture<'static, Result<StoredResponse, BoxError>> {
+    Box::pin(async move {
+        let (head, body) = response.await?.into_parts();
+        let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
+        if !is_done || meaning(&head, None) == Meaning::Failure {
+            return Err(not_final(head.status));
+        }
+        Ok(whole(&rules, &Response::from_parts(head, body)))
+    })
 }

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Extensions, Response, header, request::Parts};
 use http_body::Body as HttpBody;
-use http_body_util::BodyExt;
 
 use crate::{
     fingerprint::Digest,
     key::Scope,
     layer::{
         IdempotencyLayer,
-        caller::{Caller, ScopeSource},
+        caller::{ScopeSource, erase_body},
     },
     run::Function,
 };
@@ -71,31 +70,13 @@ impl<S> IdempotencyLayer<S> {
         F: Future<Output = Result<Scope, Response<B>>> + Send + 'static,
         B: HttpBody<Data = Bytes> + Send + 'static,
     {
-        self.authenticate(move |head| {
-            let found = scope.clone()(head);
-            async move { found.await.map(|scope| (scope, Extensions::new())) }
-        })
-    }
-
-    /// The same with a function that also returns extensions for the handler.
-    pub(super) fn authenticate<F, B>(self, scope: impl Fn(Parts) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = Result<(Scope, Extensions), Response<B>>> + Send + 'static,
-        B: HttpBody<Data = Bytes> + Send + 'static,
-    {
         self.scope_source(ScopeSource::Async(Function(Arc::new(move |head| {
-            let found = scope(head);
+            let found = scope.clone()(head);
             Box::pin(async move {
-                let (head, body) = match found.await {
-                    Ok((scope, mut extensions)) => {
-                        extensions.insert(Caller(scope));
-                        return Ok(extensions);
-                    }
-                    Err(refusal) => refusal.into_parts(),
-                };
-                // If the body breaks off, the status still refuses the request.
-                let data = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-                Err(Response::from_parts(head, data))
+                match found.await {
+                    Ok(scope) => Ok((scope, Extensions::new())),
+                    Err(rejection) => Err(erase_body(rejection)),
+                }
             })
         }))))
     }

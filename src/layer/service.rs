@@ -2,20 +2,29 @@
 //! that continues after being dropped.
 
 use std::{
-    fmt, mem,
+    fmt,
+    marker::PhantomData,
+    mem,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Extensions, HeaderMap, Method, Request, Response, Uri, request};
 use http_body::Body as HttpBody;
 use pin_project_lite::pin_project;
 use tower::{BoxError, Service};
 
 use crate::{
-    layer::{body::Body, framing::has, guard::guard, rules::Echo, shared::Shared},
+    layer::{
+        body::{Body, Content},
+        erased::{BoxExchange, Erased, ServiceExchange},
+        framing::has,
+        guard::guard,
+        rules::Echo,
+        shared::Shared,
+    },
     observe::{self, Route},
     run::Attempt,
     task::{MustFinish, RunToEndFuture},
@@ -58,33 +67,53 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let rules = &self.shared.rules;
-        let (method, path) = (request.method().as_str(), request.uri().path());
-        let is_stacked = |outer| self.shared.tightens_without_key(method, path, outer);
-        if !rules.guards(method, path, |name| has(request.headers(), name))
-            && !request.extensions().get().is_some_and(is_stacked)
-        {
-            // With an attempt, a layer around this one guards the request.
-            if !rules.exempts(path) && request.extensions().get::<Attempt>().is_none() {
-                let headers = request.headers().keys().map(|name| name.as_str());
-                self.shared.warnings.of_bypassed(rules, method, headers, &|| Route::of(request.extensions()));
-            }
-            return ResponseFuture { kind: Kind::Bypassed { future: self.inner.call(request.map(Body::passed)) } };
+        if !is_guarded(&self.shared, request.method(), request.uri(), request.headers(), request.extensions()) {
+            return ResponseFuture::new(Kind::Bypassed { future: self.inner.call(request.map(Body::passed)) });
         }
         // The service that is ready handles this request, and its clone, which is not ready, stays.
         let clone = self.inner.clone();
         let ready = mem::replace(&mut self.inner, clone);
-        let (mut head, body) = request.into_parts();
-        // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
-        let must_finish = head.extensions.remove::<MustFinish>().unwrap_or(MustFinish::OWN);
-        let (echo, route) = (rules.echo(&head.headers), Route::of(&head.extensions));
-        let guarded = guard(Arc::clone(&self.shared), ready, Box::new(head), body, must_finish.clone());
-        ResponseFuture {
-            kind: Kind::Guarded {
-                future: RunToEndFuture::new(route.around(observe::request(guarded)), must_finish),
-                echo,
-            },
+        let (head, body) = request.into_parts();
+        let exchange = Box::pin(ServiceExchange::new(ready, body));
+        ResponseFuture::new(Kind::Guarded { future: GuardedFuture::new(&self.shared, exchange, head) })
+    }
+}
+
+/// Returns whether a request goes through `guard`. If it does not, logs why that may be a mistake.
+fn is_guarded(shared: &Shared, method: &Method, uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> bool {
+    let (rules, method, path) = (&shared.rules, method.as_str(), uri.path());
+    if rules.guards(method, path, |name| has(headers, name)) {
+        return true;
+    }
+    match extensions.get::<Attempt>() {
+        // A layer around this one guards the request.
+        Some(outer) => shared.tightens_without_key(method, path, outer),
+        None if rules.exempts(path) => false,
+        None => {
+            let names = headers.keys().map(|name| name.as_str());
+            shared.warnings.of_bypassed(rules, method, names, &|| Route::of(extensions));
+            false
         }
+    }
+}
+
+/// The future of a guarded request. It is not generic, so applications do not compile what it polls.
+struct GuardedFuture {
+    future: RunToEndFuture<Result<Response<Content<Erased>>, Erased>>,
+    echo: Echo,
+}
+
+impl GuardedFuture {
+    fn new(shared: &Arc<Shared>, exchange: BoxExchange, mut head: request::Parts) -> Self {
+        // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
+        let must_finish = head.extensions.remove::<MustFinish>().unwrap_or_default();
+        let (echo, route) = (shared.rules.echo(&head.headers), Route::of(&head.extensions));
+        let guarded = guard(Arc::clone(shared), exchange, head, must_finish.clone());
+        Self { future: RunToEndFuture::new(route.around(observe::request(guarded)), must_finish), echo }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<Content<Erased>>, Erased>> {
+        Pin::new(&mut self.future).poll(cx).map_ok(|response| self.echo.add_to(response))
     }
 }
 
@@ -103,18 +132,23 @@ pin_project! {
         E: 'static,
     {
         #[pin]
-        kind: Kind<F, Result<Response<Body<R>>, E>>,
+        kind: Kind<F>,
+        // The future owns neither type, and is invariant in both.
+        output: PhantomData<fn(R, E) -> (R, E)>,
     }
 }
 
 pin_project! {
     #[project = KindProjection]
-    enum Kind<F, T>
-    where
-        T: 'static,
-    {
+    enum Kind<F> {
         Bypassed { #[pin] future: F },
-        Guarded { #[pin] future: RunToEndFuture<T>, echo: Echo },
+        Guarded { future: GuardedFuture },
+    }
+}
+
+impl<F, R: HttpBody, E> ResponseFuture<F, R, E> {
+    fn new(kind: Kind<F>) -> Self {
+        Self { kind, output: PhantomData }
     }
 }
 
@@ -132,7 +166,10 @@ where
                 let response = ready!(future.poll(cx))?;
                 Poll::Ready(Ok(response.map(Body::passed)))
             }
-            KindProjection::Guarded { future, echo } => future.poll(cx).map_ok(|response| echo.add_to(response)),
+            KindProjection::Guarded { future } => Poll::Ready(match ready!(future.poll(cx)) {
+                Ok(response) => Ok(response.map(|content| Body::new(content, Erased::restore))),
+                Err(error) => Err(error.restore()),
+            }),
         }
     }
 }

@@ -1,11 +1,15 @@
 //! What the services of one layer share, and what happens when the layer is applied.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    any::Any,
+    sync::{Arc, OnceLock},
+};
 
 use crate::{
     layer::{options::Options, resolve::resolve, rules::Rules, warnings::Warnings},
     observe,
     run::{Engine, EngineHandle},
+    store::{Store, TransactionalStore},
 };
 
 #[derive(Debug, Clone)]
@@ -23,22 +27,32 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(engine: Engine) -> Self {
-        let options = Options::default();
+    /// `typed_store` is the same store, for the deprecated method `transactional`.
+    pub(super) fn new(
+        store: Arc<dyn Store>,
+        transactions: Option<Arc<dyn TransactionalStore>>,
+        typed_store: Option<Arc<dyn Any + Send + Sync>>,
+    ) -> Arc<Self> {
+        let options = Options { typed_store, ..Options::default() };
         let (rules, policy, recovery) = resolve(&options);
-        Self {
+        Arc::new(Self {
             options,
             rules,
-            engine: EngineHandle::new(engine).with_policy(policy, recovery),
+            engine: EngineHandle::new(Engine::new(store, transactions)).with_policy(policy, recovery),
             warnings: Arc::default(),
             has_met_outer: OnceLock::new(),
             #[cfg(feature = "actix-web")]
             is_stopping: Arc::default(),
-        }
+        })
     }
 
-    pub(super) fn change(&mut self, change: impl FnOnce(&mut Options)) {
-        change(&mut self.options);
+    /// Is `Arc::make_mut`. The generic setters call it here, so applications do not compile the code that clones.
+    pub(super) fn make_mut(this: &mut Arc<Self>) -> &mut Self {
+        Arc::make_mut(this)
+    }
+
+    /// Decides the rules again, after a change of the options.
+    pub(super) fn resolve(&mut self) {
         self.has_met_outer.take();
         let (rules, policy, recovery) = resolve(&self.options);
         (self.rules, self.engine) = (rules, self.engine.with_policy(policy, recovery));

@@ -24,7 +24,7 @@ use tower::BoxError;
 
 use crate::{
     layer::{
-        body::{Body, Piece, without_marker},
+        body::{BoxBody, OwnBody, Piece, without_marker},
         capture::{Flow, SHORT},
         finality::meaning,
         grpc::{LastFrame, Trailers},
@@ -38,17 +38,19 @@ use crate::{
 
 /// Produces a response in a separate task, and returns the body for the client. The run ends when the response is
 /// complete, unless it has already ended.
-pub(crate) fn start<B>(shared: Arc<Shared>, mut run: Run, head: &response::Parts, mut flow: Flow<B>) -> Body<B>
-where
-    B: HttpBody<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+pub(crate) fn start(
+    shared: Arc<Shared>,
+    mut run: Run,
+    head: &response::Parts,
+    mut flow: Flow,
+    mut rest: BoxBody,
+) -> OwnBody {
     if run.has_ended() {
         shared.warnings.of_only_status(&shared.rules, run.id(), head);
     } else {
         observe::set_outcome(observe::Outcome::Streaming);
     }
-    let (body, pieces) = Body::flowing(flow.rest.size_hint().exact().map(|rest| rest + flow.start.len() as u64));
+    let (body, pieces) = OwnBody::flowing(rest.size_hint().exact().map(|left| left + flow.start.len() as u64));
     let (status, head) = (head.status, head.clone());
     let mut client = Client { pieces, turn: Arc::new(Semaphore::new(1)), has_stalled: false };
     tokio::spawn(async move {
@@ -56,16 +58,16 @@ where
         last_frame.iter_mut().for_each(|frame| frame.push(&flow.start));
         let mut last = Some(mem::take(&mut flow.start)).filter(|start| !start.is_empty());
         let mut end = loop {
-            if flow.rest.is_end_stream() {
+            if rest.is_end_stream() {
                 break Ok(());
             }
             // If the length is known, the client sees the end with the last byte. So the last byte waits for the
             // record.
-            let is_all = flow.missing == Some(0) || flow.rest.size_hint().exact() == Some(0);
+            let is_all = flow.missing == Some(0) || rest.size_hint().exact() == Some(0);
             if !is_all && let Some(data) = last.take() {
                 client.give(data, &mut run, patience(&flow, &shared)).await;
             }
-            let frame = next(flow.rest.as_mut(), &client.pieces, &mut limit, shared.rules.stream_grace_period);
+            let frame = next(&mut rest, &client.pieces, &mut limit, shared.rules.stream_grace_period);
             let frame = match run.supervise(frame).await.unwrap_or_else(|| Err("the run took too long".into())) {
                 Ok(Some(frame)) => without_marker(frame),
                 Ok(None) => break Ok(()),
@@ -91,7 +93,7 @@ where
             end = Err(SHORT.into());
         }
         // The body may hold something that the store needs, such as a transaction that was rolled back.
-        drop(flow.rest);
+        drop(rest);
         let trailers = Trailers::new(flow.trailers, last_frame);
         // The last piece is sent after the record is written.
         match end {
@@ -137,7 +139,7 @@ where
 
 /// Returns how long the work waits for a client that has stopped reading. What is not recorded may fill no memory, so it
 /// waits without a limit.
-fn patience<B>(flow: &Flow<B>, shared: &Shared) -> Duration {
+fn patience(flow: &Flow, shared: &Shared) -> Duration {
     if flow.record.is_some() { shared.rules.stream_patience } else { Duration::MAX }
 }
 
@@ -182,8 +184,8 @@ impl Client {
 }
 
 /// Waits for the next frame of a body: without a limit while the client is connected, and then for `longest` in total.
-async fn next<B: HttpBody<Data = Bytes, Error: Into<BoxError>>>(
-    mut body: Pin<&mut B>,
+async fn next(
+    body: &mut BoxBody,
     client: &UnboundedSender<Piece>,
     limit: &mut Option<Pin<Box<Sleep>>>,
     longest: Duration,
@@ -199,7 +201,7 @@ async fn next<B: HttpBody<Data = Bytes, Error: Into<BoxError>>>(
             return Poll::Ready(Err(CutOff.into()));
         }
         match catch_unwind(AssertUnwindSafe(|| body.as_mut().poll_frame(cx))) {
-            Ok(poll) => poll.map(|frame| frame.transpose().map_err(Into::into)),
+            Ok(poll) => poll.map(Option::transpose),
             Err(_) => Poll::Ready(Err("producing the response panicked".into())),
         }
     })

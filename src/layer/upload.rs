@@ -17,7 +17,7 @@ const DISCARD_PAUSE: Duration = Duration::from_secs(2);
 
 /// Reads a request body of at most `limit` bytes, and returns its data and trailers. Passes each piece to `see`. Never
 /// holds more than `limit` bytes plus one frame.
-pub(crate) async fn collect<B: HttpBody<Data = Bytes>>(
+pub(crate) async fn collect<B: HttpBody<Data = Bytes> + ?Sized>(
     mut body: Pin<&mut B>,
     limit: usize,
     mut see: impl FnMut(&[u8]),
@@ -52,7 +52,11 @@ fn join(data: Bytes, piece: Bytes) -> Bytes {
 
 /// Reads the rest of a refused body, within bounds. Closing a socket with unread data resets it, so a client that sends
 /// everything before it reads would never see the refusal (RFC 9112, section 9.6).
-pub(crate) async fn discard<B: HttpBody<Data = Bytes>>(head: &request::Parts, mut body: Pin<&mut B>, limit: usize) {
+pub(crate) async fn discard<B: HttpBody<Data = Bytes> + ?Sized>(
+    head: &request::Parts,
+    mut body: Pin<&mut B>,
+    limit: usize,
+) {
     // HTTP/2 ends a stream without its connection, and reading would ask a client with `Expect` to send its body.
     if head.version > Version::HTTP_11 || head.headers.contains_key(header::EXPECT) {
         return;

@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    panic::AssertUnwindSafe,
     pin::Pin,
     sync::{
         Arc,
@@ -27,7 +28,6 @@ use crate::{
         TransactionMonitor,
         monitor::{Stall, Use},
     },
-    task::Catch,
 };
 
 /// Why work has no result.
@@ -39,7 +39,9 @@ pub(crate) enum Stopped {
 impl Run {
     /// Does the work. If it has no result, the caller has to [`stop`](Self::stop) the run.
     pub(crate) fn work<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Stopped>> {
-        Catch { future: self.supervise(work) }.map(|caught| caught.map_err(Stopped::Panicked)?.ok_or(Stopped::TimedOut))
+        AssertUnwindSafe(self.supervise(work))
+            .catch_unwind()
+            .map(|caught| caught.map_err(Stopped::Panicked)?.ok_or(Stopped::TimedOut))
     }
 
     /// Awaits a part of the work. Returns `None` if the run has taken too long, and the caller has to abandon it.

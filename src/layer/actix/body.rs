@@ -1,6 +1,7 @@
 //! Converts the bodies of requests and responses, piece by piece.
 
 use std::{
+    error::Error,
     future::poll_fn,
     io, mem,
     pin::{Pin, pin},
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use futures_util::{
     StreamExt,
     future::{Either, select},
-    stream,
+    stream::{self, LocalBoxStream},
 };
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::sync::{mpsc, oneshot};
@@ -90,19 +91,27 @@ impl Produced {
         match body.try_into_bytes() {
             Ok(data) => Self::Whole(data),
             Err(body) => {
-                let (demands, received) = mpsc::unbounded_channel();
-                tokio::task::spawn_local(produce(body, received));
-                Self::Remote { demands, awaited: None, left }
+                let mut body = Box::pin(body);
+                let pieces = stream::poll_fn(move |cx| body.as_mut().poll_next(cx).map_err(Into::into));
+                Self::remote(Box::pin(pieces), left)
             }
         }
     }
+
+    fn remote(body: Pieces, left: Option<u64>) -> Self {
+        let (demands, received) = mpsc::unbounded_channel();
+        tokio::task::spawn_local(produce(received, body));
+        Self::Remote { demands, awaited: None, left }
+    }
 }
 
+/// A response body of any type.
+type Pieces = LocalBoxStream<'static, Result<Bytes, Box<dyn Error>>>;
+
 /// Polls a body on demand, until it ends or the layer drops it.
-async fn produce(body: impl MessageBody, mut demands: mpsc::UnboundedReceiver<oneshot::Sender<Next>>) {
-    let mut body = Box::pin(body);
+async fn produce(mut demands: mpsc::UnboundedReceiver<oneshot::Sender<Next>>, mut body: Pieces) {
     while let Some(mut demand) = demands.recv().await {
-        let next = poll_fn(|cx| body.as_mut().poll_next(cx).map_err(|error| error.into().to_string().into()));
+        let next = poll_fn(|cx| body.poll_next_unpin(cx).map_err(|error| error.to_string().into()));
         let Either::Right((next, _)) = select(pin!(demand.closed()), next).await else { return };
         if !matches!(next, Some(Ok(_))) {
             // The body may hold the transaction, which the layer is about to end.

@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use actix_web::{Error, HttpResponse, body::to_bytes};
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, LocalBoxFuture, select};
 use http::Response;
 use serde_core::de::DeserializeOwned;
 use tokio::{
@@ -15,7 +15,10 @@ use tokio::{
 use tower::BoxError;
 
 use super::convert::from_actix;
-use crate::{layer::IdempotencyLayer, run::Attempt};
+use crate::{
+    layer::{IdempotencyLayer, completer::BufferedFuture},
+    run::Attempt,
+};
 
 /// The recovery in [actix-web](crate::guide::actix).
 impl<S> IdempotencyLayer<S> {
@@ -45,22 +48,34 @@ impl<S> IdempotencyLayer<S> {
         E: Into<Error>,
         F: Future<Output = Result<HttpResponse, E>>,
     {
-        self.recover_from_decision(decision, async move |attempt, decision| {
-            let ((mut sender, response), runtime) = (oneshot::channel(), Handle::current());
-            // The future ends with this one, so it does not go on after the recovery has lost its lease.
-            spawn_blocking(move || {
-                runtime.block_on(LocalSet::new().run_until(async {
-                    let work = async { buffer(function(attempt, decision).await.map_err(Into::into)).await };
-                    let response = match select(pin!(sender.closed()), pin!(work)).await {
-                        Either::Left(_) => return,
-                        Either::Right((response, _)) => response,
-                    };
-                    let _ = sender.send(response);
-                }));
-            });
-            Ok((response.await.map_err(|_| "it has panicked")??, None))
+        self.recover_from_decision(decision, move |attempt, decision| {
+            run_locally(Box::new(move || {
+                Box::pin(async move { function(attempt, decision).await.map_err(Into::into) })
+            }))
         })
     }
+}
+
+/// Creates the future of the user's function, on the thread that will poll it.
+type LocalWork = Box<dyn FnOnce() -> LocalBoxFuture<'static, Result<HttpResponse, Error>> + Send>;
+
+/// Runs the function on a thread of its own, and returns its whole response.
+fn run_locally(work: LocalWork) -> BufferedFuture {
+    Box::pin(async move {
+        let ((mut sender, response), runtime) = (oneshot::channel(), Handle::current());
+        // The function's future ends with this one, so it does not continue after the recovery has lost its lease.
+        spawn_blocking(move || {
+            runtime.block_on(LocalSet::new().run_until(async {
+                let work = async { buffer(work().await).await };
+                let response = match select(pin!(sender.closed()), pin!(work)).await {
+                    Either::Left(_) => return,
+                    Either::Right((response, _)) => response,
+                };
+                let _ = sender.send(response);
+            }));
+        });
+        Ok((response.await.map_err(|_| "it has panicked")??, None))
+    })
 }
 
 async fn buffer(response: Result<HttpResponse, Error>) -> Result<Response<Bytes>, BoxError> {

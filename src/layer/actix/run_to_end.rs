@@ -73,7 +73,12 @@ impl<T> Future for LocalRun<T> {
 impl<T> Drop for LocalRun<T> {
     fn drop(&mut self) {
         if let Some(rest) = self.must_finish.rest_of(self.future.take()) {
-            tokio::task::spawn_local(rest);
+            spawn(Box::pin(rest));
         }
     }
+}
+
+/// Spawns a task on this worker. It is not generic, so applications do not compile Tokio's code for that task.
+fn spawn(task: LocalBoxFuture<'static, ()>) {
+    tokio::task::spawn_local(task);
 }

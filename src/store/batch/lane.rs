@@ -2,19 +2,19 @@
 
 use std::{
     collections::{HashSet, VecDeque},
-    mem, slice,
+    mem,
+    panic::AssertUnwindSafe,
+    slice,
     sync::{Arc, PoisonError},
 };
 
+use futures_util::FutureExt;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::{Backend, Batching, Call, Write, WriteResult, needs_resend, send};
 use crate::{
     store::{RecordId, StoreError, error::Retry},
-    task::{
-        Catch,
-        sync::{Mutex, MutexGuard, spawn, to_end_with},
-    },
+    task::sync::{Mutex, MutexGuard, spawn, to_end_with},
 };
 
 #[cfg(all(test, shuttle))]
@@ -93,7 +93,7 @@ impl<B: Backend> Lane<B> {
                 (call, Some(outcome))
             });
             // Outside of a task, a runtime that is shutting down lets timers panic.
-            let Ok((sent, outcome)) = (Catch { future: sent }).await else {
+            let Ok((sent, outcome)) = AssertUnwindSafe(sent).catch_unwind().await else {
                 return Err(StoreError::unavailable("the call panicked"));
             };
             call = sent;

@@ -8,8 +8,9 @@ use std::{
     pin::Pin,
 };
 
+use futures_util::FutureExt;
+
 use super::report::Harm;
-use crate::task::Catch;
 
 type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -67,7 +68,7 @@ impl AsyncTrial {
         send: impl Fn() -> F + Send + 'static,
         check: impl AsyncFnOnce() + 'static,
     ) -> Self {
-        let check = Catch { future: async move { check().await } };
+        let check = AssertUnwindSafe(async move { check().await }).catch_unwind();
         Self {
             versions: Versions { first: Box::new(move || Box::pin(send())), next: None },
             check: Box::pin(async { check.await.map_err(message).map_err(Harm::FailedCheck) }),
