@@ -325,17 +325,16 @@ pub use deprecated::names::*;
 pub use fingerprint::Fingerprint;
 pub use key::{IdempotencyKey, KeyError, KeySyntax, Profile, Scope, UnknownProfile};
 #[cfg(feature = "actix-web")]
-pub use layer::actix::ActixMiddleware;
+pub use layer::frameworks::actix::ActixMiddleware;
 #[cfg(feature = "axum")]
-pub use layer::axum::Checked;
+pub use layer::frameworks::axum::Checked;
 #[cfg(any(feature = "actix-web", feature = "axum"))]
-pub use layer::failure::Unguarded;
+pub use layer::frameworks::errors::Unguarded;
 pub use layer::{
     IdempotencyLayer,
     body::Body,
-    fingerprinter::Fingerprinter,
-    key_source::KeySource,
     outcome::{Outcome, StatusOnly},
+    request::{fingerprinter::Fingerprinter, key_source::KeySource},
     run_to_end::{RunToEnd, RunToEndLayer},
     service::{Idempotency, ResponseFuture},
 };

@@ -7,7 +7,7 @@ use http::{HeaderName, HeaderValue, Response, header, response};
 use serde_json::Value;
 
 use crate::{
-    layer::{IdempotencyLayer, outcome::Outcome, preset::NeverReplay},
+    layer::{IdempotencyLayer, config::preset::NeverReplay, outcome::Outcome},
     reject::Rejection,
     run::Function,
     store::TransactionalStore,

@@ -17,7 +17,7 @@ use tokio::sync::{
 };
 use tower::BoxError;
 
-use crate::layer::framing::unmark;
+use crate::layer::framing::remove_replay_marker;
 
 pin_project! {
     /// The body of the requests that a guarded service receives and of the responses that it returns.
@@ -103,7 +103,7 @@ impl<B: HttpBody> fmt::Debug for Body<B> {
         f.write_str(match self.kind {
             Kind::Passed { .. } => "Body::Passed",
             Kind::Own { body: OwnBody::Buffered { .. } } => "Body::Buffered",
-            Kind::Own { body: OwnBody::Flowing { .. } } => "Body::Flowing",
+            Kind::Own { body: OwnBody::Streaming { .. } } => "Body::Flowing",
             Kind::Own { body: OwnBody::Broken { .. } } => "Body::Broken",
         })
     }
@@ -129,7 +129,7 @@ impl<B> From<Bytes> for Content<B> {
 /// A body whose data the layer has read or created.
 pub(crate) enum OwnBody {
     Buffered { data: Bytes, trailers: Option<Box<HeaderMap>> },
-    Flowing { pieces: UnboundedReceiver<Piece>, left: Option<u64> },
+    Streaming { pieces: UnboundedReceiver<Piece>, left: Option<u64> },
     Broken { start: Bytes, paused: bool, error: Option<BoxError> },
 }
 
@@ -140,9 +140,9 @@ impl OwnBody {
     }
 
     /// Returns what another task sends, until that task reports the end. `left` is the length in bytes if it is known.
-    pub(crate) fn flowing(left: Option<u64>) -> (Self, UnboundedSender<Piece>) {
+    pub(crate) fn streaming(left: Option<u64>) -> (Self, UnboundedSender<Piece>) {
         let (sender, pieces) = mpsc::unbounded_channel();
-        (Self::Flowing { pieces, left }, sender)
+        (Self::Streaming { pieces, left }, sender)
     }
 
     /// Returns the data that was already buffered, and then the error that ended the body. It pauses in between,
@@ -159,7 +159,7 @@ impl OwnBody {
             Self::Buffered { trailers, .. } => {
                 Poll::Ready(trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))))
             }
-            Self::Flowing { pieces, left } => {
+            Self::Streaming { pieces, left } => {
                 let frame = ready!(pieces.poll_recv(cx)).map(|Piece { frame, unread }| {
                     drop(unread);
                     frame
@@ -192,10 +192,10 @@ impl OwnBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Buffered { data, trailers: None } => SizeHint::with_exact(data.len() as u64),
-            Self::Flowing { left: Some(left), .. } => SizeHint::with_exact(*left),
+            Self::Streaming { left: Some(left), .. } => SizeHint::with_exact(*left),
             // With an exact size, a server would treat a broken body as complete. An HTTP/1.1 server would also send
             // `Content-Length`, and then no trailers.
-            Self::Buffered { .. } | Self::Flowing { .. } | Self::Broken { .. } => SizeHint::new(),
+            Self::Buffered { .. } | Self::Streaming { .. } | Self::Broken { .. } => SizeHint::new(),
         }
     }
 }
@@ -211,7 +211,7 @@ pub(crate) struct Piece {
 /// Removes the marker of a replay from the trailers.
 pub(crate) fn without_marker(mut frame: Frame<Bytes>) -> Frame<Bytes> {
     if let Some(trailers) = frame.trailers_mut() {
-        unmark(trailers);
+        remove_replay_marker(trailers);
     }
     frame
 }

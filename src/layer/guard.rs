@@ -1,5 +1,13 @@
 //! Handles one guarded request in five stages: read, claim, run, finish and respond.
 
+mod buffered;
+pub(super) mod exchange;
+mod handler;
+mod keyless;
+mod read;
+mod resubmission;
+mod stacking;
+
 use std::{pin::Pin, sync::Arc};
 
 use bytes::Bytes;
@@ -8,18 +16,23 @@ use http::{Request, Response, request};
 use crate::{
     layer::{
         body::{Content, OwnBody},
-        buffered::Buffered,
-        capture::asked,
-        exchange::{ClearOnDrop, Exchange, call},
-        framing::{frame, unmark},
-        handling::{Handled, Produced, handle},
+        config::shared::Shared,
+        framing::{frame, remove_replay_marker},
+        guard::{
+            buffered::BufferedRequest,
+            exchange::{ClearOnDrop, Exchange, call},
+            handler::{HandlerBody, HandlerResponse, handle},
+            read::{authenticate, read},
+            resubmission::with_other_values,
+        },
         outcome::Outcome,
-        read::{authenticate, read},
-        refusal::{Asker, OtherRun},
-        reply::{reject, reject_for, reply_with},
-        resubmission::{unstamp, with_other_values},
-        shared::Shared,
-        stream,
+        protocols::form::remove_stamp,
+        response::{
+            capture::encode_verdict,
+            rejection::{OtherRun, RequestInfo},
+            reply::{reject, reject_for, reply_with},
+            stream,
+        },
     },
     observe::{self, Route},
     reject::Rejection,
@@ -39,52 +52,52 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     mut head: request::Parts,
     must_finish: MustFinish,
 ) -> Guarded<X> {
-    let asker = Asker::of(&shared.rules, &head.method, &head.headers);
+    let info = RequestInfo::of(&shared.rules, &head.method, &head.headers);
     if shared.only_tightens(&head) {
-        return pass(&shared, exchange.as_mut(), Request::from_parts(head, None), asker, false).await;
+        return pass(&shared, exchange.as_mut(), Request::from_parts(head, None), info, false).await;
     }
 
     // Read the request, and find its key and its fingerprint.
-    if let Err(rejection) = authenticate(&shared.rules, &mut head, exchange.as_mut(), asker).await {
+    if let Err(rejection) = authenticate(&shared.rules, &mut head, exchange.as_mut(), info).await {
         return Ok(rejection.map(Content::from));
     }
     let (request, claimant) = match read(&shared, head, ClearOnDrop(exchange.as_mut()), must_finish).await {
         Ok(read) => read,
-        Err(rejection) => return Ok(reject(&shared, &rejection, asker).map(Content::Own)),
+        Err(rejection) => return Ok(reject(&shared, &rejection, info).map(Content::Own)),
     };
     let Some(mut claimant) = claimant else {
         observe::set_outcome(observe::Outcome::Keyless);
         shared.warnings.of_keyless(&shared.rules, request.head.method.as_str(), &Route::current);
-        return pass(&shared, exchange.as_mut(), request.into_request(None), asker, false).await;
+        return pass(&shared, exchange.as_mut(), request.into_request(None), info, false).await;
     };
 
     // Claim the record.
-    let mut run = match claim(&shared, &mut claimant, &request, asker).await {
+    let mut run = match claim(&shared, &mut claimant, &request, info).await {
         Ok(Start::Run(run)) => run,
         Ok(Start::Reply(reply)) => {
-            return Ok(reply_with(&shared, &claimant, reply, asker, Some(&request.head.headers)).map(Content::Own));
+            return Ok(reply_with(&shared, &claimant, reply, info, Some(&request.head.headers)).map(Content::Own));
         }
         Ok(Start::Asked(response)) => {
             let (mut head, data) = response.into_parts();
-            let data = frame(&mut head, data, asker.is_head);
+            let data = frame(&mut head, data, info.is_head);
             return Ok(Response::from_parts(head, data.into()));
         }
-        Ok(Start::Nested) => return pass(&shared, exchange.as_mut(), request.into_request(None), asker, true).await,
+        Ok(Start::Nested) => return pass(&shared, exchange.as_mut(), request.into_request(None), info, true).await,
         Ok(Start::Unprotected) => {
             let mut head = call(exchange.as_mut(), request.into_request(Some(claimant.unprotected()))).await?;
-            unmark(&mut head.headers);
+            remove_replay_marker(&mut head.headers);
             return Ok(Response::from_parts(head, Content::Unmarked(exchange.as_mut().take_body())));
         }
         Err(rejection) => return Ok(rejection.map(Content::Own)),
     };
 
     // Run the handler, and read its response.
-    let worked = run.work(handle(&shared, exchange.as_mut(), request, asker.is_head, &run)).await;
+    let worked = run.work(handle(&shared, exchange.as_mut(), request, info.is_head, &run)).await;
     let (report, mut handled) = match worked {
         Ok(worked) => worked,
         Err(stopped) => {
             let reply = run.stop(stopped).await;
-            return Ok(reply_with(&shared, &claimant, reply, asker, None).map(Content::Own));
+            return Ok(reply_with(&shared, &claimant, reply, info, None).map(Content::Own));
         }
     };
 
@@ -92,27 +105,29 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     let drop_stream = || handled.iter_mut().for_each(|handled| handled.drop_stream(exchange.as_mut()));
     let ended = match run.end_with(report, drop_stream).await {
         Ok(ended) => ended,
-        Err(reply) => return Ok(reply_with(&shared, &claimant, reply, asker, None).map(Content::Own)),
+        Err(reply) => return Ok(reply_with(&shared, &claimant, reply, info, None).map(Content::Own)),
     };
 
     // Respond.
-    let Handled { mut head, produced, progress } = handled?;
-    unstamp(&shared.rules, &mut head.headers, None);
+    let HandlerResponse { mut head, body, progress } = handled?;
+    if shared.rules.protocol.serves_browsers {
+        remove_stamp(&mut head.headers, None);
+    }
     match ended {
         Ended::Completed => shared.warnings.of_stored(&shared.rules, &claimant.id, &head, progress),
         // Another idempotency layer around this one must not store what this one has not.
         Ended::Released => drop(head.extensions.insert(Outcome::NothingDone)),
         Ended::Abandoned => drop(head.extensions.insert(Outcome::Interrupted)),
     }
-    let body = match produced {
-        Produced::Read(body) => Content::Own(body),
-        Produced::Unread => Content::Unmarked(exchange.as_mut().take_body()),
-        Produced::Flowing(flow) => {
-            Content::Own(stream::start(Arc::clone(&shared), run, &head, *flow, exchange.into_stream()))
+    let body = match body {
+        HandlerBody::Read(body) => Content::Own(body),
+        HandlerBody::Unread => Content::Unmarked(exchange.as_mut().take_body()),
+        HandlerBody::Streaming(partial) => {
+            Content::Own(stream::start(Arc::clone(&shared), run, &head, *partial, exchange.into_stream()))
         }
         // The stream was dropped because the commit seemed to fail, but it succeeded.
-        Produced::Dropped => {
-            return Ok(reject(&shared, &Rejection::NotReplayable { status: head.status }, asker).map(Content::Own));
+        HandlerBody::Dropped => {
+            return Ok(reject(&shared, &Rejection::NotReplayable { status: head.status }, info).map(Content::Own));
         }
     };
     Ok(Response::from_parts(head, body))
@@ -122,17 +137,17 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
 async fn claim(
     shared: &Shared,
     claimant: &mut Claimant,
-    request: &Buffered,
-    asker: Asker,
+    request: &BufferedRequest,
+    info: RequestInfo,
 ) -> Result<Start, Response<OwnBody>> {
-    let encode = |response: &mut Response<Bytes>| asked(&shared.rules, response);
+    let encode = |response: &mut Response<Bytes>| encode_verdict(&shared.rules, response);
     let start = claimant.start(request.outer_claim(), &request.recognize(shared), &encode).await;
     let is_mismatch = matches!(start, Start::Reply(Reply::Refused(Rejection::Mismatch, _)));
     if !(is_mismatch && shared.rules.protocol.serves_browsers) {
         return Ok(start);
     }
     with_other_values(shared, claimant, request, &encode).await.map_err(|first| {
-        reject_for(shared, &Rejection::Mismatch, asker, OtherRun { response: Some(&first), ..OtherRun::default() })
+        reject_for(shared, &Rejection::Mismatch, info, OtherRun { response: Some(&first), ..OtherRun::default() })
     })
 }
 
@@ -142,14 +157,14 @@ async fn pass<X: Exchange + ?Sized>(
     shared: &Shared,
     mut exchange: Pin<&mut X>,
     request: Request<Option<OwnBody>>,
-    asker: Asker,
+    info: RequestInfo,
     has_record: bool,
 ) -> Guarded<X> {
     let Some(outer) = shared.outer_run(request.extensions().get(), has_record) else {
         let head = call(exchange.as_mut(), request).await?;
         return Ok(Response::from_parts(head, Content::Passed(exchange.take_body())));
     };
-    if let Some(response) = shared.tighten(&outer, asker).await {
+    if let Some(response) = shared.tighten(&outer, info).await {
         return Ok(response.map(Content::from));
     }
     let mut head = outer.enclose(call(exchange.as_mut(), request)).await?;

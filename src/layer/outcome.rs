@@ -2,7 +2,7 @@
 
 use http::{Extensions, StatusCode, response};
 
-use crate::run::Ending;
+use crate::{deprecated::names::deprecated_outcome, run::Ending};
 
 /// Says whether a response is final, and so decides what a retry gets.
 ///
@@ -128,3 +128,13 @@ impl StatusOnly {
 /// In the extensions of a response while the user's outcome function looks at it.
 #[derive(Clone)]
 pub(super) struct LayerDefault(pub(super) Outcome);
+
+/// Returns the outcome that the handler has added to its response.
+pub(super) fn stated(head: &response::Parts) -> Option<Outcome> {
+    deprecated_outcome(&head.extensions).or_else(|| head.extensions.get().copied())
+}
+
+/// Returns whether a status says that the server has failed, so clients send the same request again.
+pub(super) fn is_failure(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
+}

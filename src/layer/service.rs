@@ -1,6 +1,8 @@
 //! The service decides for each request whether it is guarded. Its future is that of the inner service, or a boxed one
 //! that continues after being dropped.
 
+mod erased;
+
 use std::{
     fmt,
     marker::PhantomData,
@@ -19,11 +21,10 @@ use tower::{BoxError, Service};
 use crate::{
     layer::{
         body::{Body, Content},
-        erased::{BoxExchange, Erased, ServiceExchange},
+        config::{rules::KeyEcho, shared::Shared},
         framing::has,
         guard::guard,
-        rules::Echo,
-        shared::Shared,
+        service::erased::{BoxExchange, Erased, ServiceExchange},
     },
     observe::{self, Route},
     run::Attempt,
@@ -100,7 +101,7 @@ fn is_guarded(shared: &Shared, method: &Method, uri: &Uri, headers: &HeaderMap, 
 /// The future of a guarded request. It is not generic, so applications do not compile what it polls.
 struct GuardedFuture {
     future: RunToEndFuture<Result<Response<Content<Erased>>, Erased>>,
-    echo: Echo,
+    echo: KeyEcho,
 }
 
 impl GuardedFuture {

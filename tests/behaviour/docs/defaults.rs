@@ -61,14 +61,12 @@ fn setters() -> BTreeMap<String, String> {
         Some((name.split('<').next()?.to_owned(), default.to_owned()))
     };
     [
-        "src/layer/setters/requests.rs",
-        "src/layer/setters/responses.rs",
-        "src/layer/setters/runs.rs",
-        "src/layer/common.rs",
-        "src/layer/older.rs",
-        "src/layer/recovery.rs",
-        "src/layer/scope.rs",
-        "src/layer/senders.rs",
+        "src/layer/methods/keys.rs",
+        "src/layer/methods/times.rs",
+        "src/layer/methods/requests.rs",
+        "src/layer/methods/presets.rs",
+        "src/layer/methods/runs.rs",
+        "src/layer/methods/responses.rs",
     ]
     .map(read)
     .join("\n")

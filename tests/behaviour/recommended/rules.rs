@@ -103,13 +103,13 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
         refuses_old_steps: true";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
         retention: 3024000s; wait: Some(10s); deliveries: Some(; final_statuses: Only2xx; \
-        refusal_format: ProblemOrSuccess";
+        rejection_format: ProblemOrSuccess";
     let agentic_commerce = "methods: [POST]; key_headers: [\"idempotency-key\"]; key_source: Header(; scope: Head(; \
         fingerprint: MeaningOfBody; require_key: true; scope_has_path: true; echoes_key: true; needs_json: true; \
-        final_statuses: AllBut5xx; refusal_format: FlatJson";
-    let grpc = "request_limit: 4194309; reads_grpc_status: true; distrusts_503: true; refusal_format: GrpcStatus";
+        final_statuses: AllBut5xx; rejection_format: FlatJson";
+    let grpc = "request_limit: 4194309; reads_grpc_status: true; distrusts_503: true; rejection_format: GrpcStatus";
     let form = "key_source: Form(\"key\"); require_key: true; never_replay: []; \
-        serves_browsers: true; refusal_format: Html";
+        serves_browsers: true; rejection_format: Html";
     // Each row lists parts of the values. A later entry replaces an earlier one.
     let table: [(&[Setter], &[&str]); 14] = [
         (&[WITHOUT_PURGE, WITHOUT_SEARCH], &[]),

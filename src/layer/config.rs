@@ -1,0 +1,8 @@
+//! The configuration of a layer. Setters record `Options`, `resolve` turns them into `Rules`, and `Shared` holds both.
+
+pub(crate) mod options;
+pub(crate) mod preset;
+pub(crate) mod resolve;
+pub(crate) mod rules;
+pub(crate) mod shared;
+mod warnings;

@@ -1,0 +1,109 @@
+//! Resolves the options into rules: the user's value first, then the preset's, the mode's and the default.
+
+use std::time::Duration;
+
+use http::{Method, header::SET_COOKIE};
+
+use crate::{
+    key::{self, Profile},
+    layer::{
+        config::{
+            options::Options,
+            preset::{Changes, NeverReplay, Preset},
+            rules::Rules,
+        },
+        request::fingerprinter::Fingerprinter,
+    },
+    options::{self, RunOptions, SetUp},
+    run::{Policy, Recovery},
+};
+
+/// The maximum time for which a response is held back by default, until it is complete.
+const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
+
+/// The default limit of axum, so that adding the layer rejects no request that worked without it.
+const REQUEST_LIMIT: usize = 2 * 1024 * 1024;
+
+/// Returns the rules for HTTP, those for the engine, and the function for half-done work.
+pub(crate) fn resolve(options: &Options) -> (Rules, Policy, Option<Recovery>) {
+    let mut run = run_options(options);
+    let rules = rules(options, run.set_up, options::resolve(&run).lease);
+    run.recover = options.recover.iter().map(|recover| (recover.0)(rules.clone())).reduce(Recovery::and);
+    let mut policy = options::resolve(&run);
+    // A layer that is never applied is only a pattern for its clones, unless it has work to recover.
+    policy.searches_unused &= run.recover.is_some();
+    (rules, policy, run.recover)
+}
+
+/// Returns what the user and the preset have said about runs, apart from the recovery.
+pub(crate) fn run_options(options: &Options) -> RunOptions {
+    let preset = changes(options);
+    RunOptions {
+        set_up: options.run.set_up.max(preset.set_up),
+        retention: options.own.retention.or(options.before_preset.retention.max(preset.least_retention)),
+        wait: options.run.wait.or(preset.wait),
+        ..options.run.clone()
+    }
+}
+
+fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
+    let (own, preset, earlier) = (&options.own, changes(options), &options.before_preset);
+    let is_recommended = set_up >= SetUp::Recommended;
+    let by_rank = [own, &preset.replaced, earlier];
+    let says_where_key_is = by_rank.iter().find(|said| said.key_source.is_some() || said.key_headers.is_some());
+
+    let mut fingerprint = preset.replaced.fingerprints.last().or(earlier.fingerprints.last());
+    for next in &own.fingerprints {
+        // Code that asks for equal retries, such as the recipe for Lambda, must not make a preset reject them.
+        if options.preset.is_none() || !fingerprint.is_some_and(|current| next.adds_no_leniency_to(current)) {
+            fingerprint = Some(next);
+        }
+    }
+    let default_fingerprint = if is_recommended { Fingerprinter::new().semantic() } else { Fingerprinter::new() };
+
+    let (mut never_replay, mut wants_cookies) = (vec![SET_COOKIE], false);
+    for change in by_rank.iter().rev().flat_map(|said| &said.never_replay) {
+        match change {
+            NeverReplay::Also(names) => never_replay.extend_from_slice(names),
+            NeverReplay::Only(names) => never_replay.clone_from(names),
+            NeverReplay::ExceptCookies => {
+                never_replay.retain(|name| name != SET_COOKIE);
+                wants_cookies = true;
+            }
+        }
+    }
+
+    let stream_patience = lease.min(LONGEST_RESPONSE_TIME);
+    Rules {
+        methods: by_rank.iter().find_map(|said| said.methods.clone()).unwrap_or(vec![Method::POST, Method::PATCH]),
+        key_headers: by_rank.iter().find_map(|said| said.key_headers.clone()).unwrap_or(key::HEADERS.to_vec()),
+        key_source: says_where_key_is.and_then(|said| said.key_source.clone()),
+        key_syntax: options.key_syntax.unwrap_or_default(),
+        require_key: options.require_key || preset.require_key,
+        guard_keyless: options.guard_keyless,
+        scope: by_rank.iter().find_map(|said| said.scope.clone()),
+        needs_scope: is_recommended,
+        fingerprint: fingerprint.cloned().unwrap_or(default_fingerprint),
+        request_limit: options.request_limit.or(preset.request_limit).unwrap_or(REQUEST_LIMIT),
+        response_time: options.response_time.unwrap_or(stream_patience),
+        stream_patience,
+        stream_grace_period: options.stream_grace_period.unwrap_or(Duration::from_secs(10 * 60)),
+        outcome: own.outcome.clone().or(earlier.outcome.clone().filter(|_| !preset.drops_outcome)),
+        is_resumable: set_up >= SetUp::Resumable,
+        resumes_after_failure: is_recommended,
+        allows_corrections: is_recommended && !preset.forbids_corrections,
+        stores_service_errors: is_recommended,
+        profile: options.profile.unwrap_or(Profile::Default),
+        rejection_response: options.rejection_response.clone(),
+        warns_of_risks: is_recommended,
+        warns_of_replaced_scope: own.scope.is_none() && preset.replaced.scope.is_some() && earlier.scope.is_some(),
+        warns_of_cookies: !wants_cookies && !never_replay.contains(&SET_COOKIE),
+        never_replay,
+        protocol: preset.protocol,
+        deprecated: options.deprecated.clone(),
+    }
+}
+
+fn changes(options: &Options) -> Changes {
+    options.preset.as_ref().map(Preset::changes).unwrap_or_default()
+}

@@ -1,0 +1,92 @@
+//! The state that the services of one layer share, and the checks when that layer is applied.
+
+use std::{
+    any::Any,
+    sync::{Arc, OnceLock},
+};
+
+use crate::{
+    layer::config::{options::Options, resolve::resolve, rules::Rules, warnings::Warnings},
+    observe,
+    run::{Engine, EngineHandle},
+    store::{Store, TransactionalStore},
+};
+
+#[derive(Debug, Clone)]
+pub(crate) struct Shared {
+    /// Only setters use these. Requests follow the rules.
+    pub(crate) options: Options,
+    pub(crate) rules: Rules,
+    pub(crate) engine: Arc<EngineHandle>,
+    pub(crate) warnings: Arc<Warnings>,
+    /// Set once these options have been compared with those of a layer around this one.
+    pub(crate) has_met_outer: OnceLock<()>,
+    /// Whether actix-web is about to stop, so no more runs may start on its workers.
+    #[cfg(feature = "actix-web")]
+    pub(crate) is_stopping: Arc<std::sync::atomic::AtomicBool>,
+}
+
+impl Shared {
+    /// `typed_store` is the same store, for the deprecated method `transactional`.
+    pub(crate) fn new(
+        store: Arc<dyn Store>,
+        transactions: Option<Arc<dyn TransactionalStore>>,
+        typed_store: Option<Arc<dyn Any + Send + Sync>>,
+    ) -> Arc<Self> {
+        let options = Options { typed_store, ..Options::default() };
+        let (rules, policy, recovery) = resolve(&options);
+        Arc::new(Self {
+            options,
+            rules,
+            engine: EngineHandle::new(Engine::new(store, transactions)).with_policy(policy, recovery),
+            warnings: Arc::default(),
+            has_met_outer: OnceLock::new(),
+            #[cfg(feature = "actix-web")]
+            is_stopping: Arc::default(),
+        })
+    }
+
+    /// Is `Arc::make_mut`. The generic setters call it here, so applications do not compile the code that clones.
+    pub(crate) fn make_mut(this: &mut Arc<Self>) -> &mut Self {
+        Arc::make_mut(this)
+    }
+
+    /// Decides the rules again, after a change of the options.
+    pub(crate) fn resolve(&mut self) {
+        self.has_met_outer.take();
+        let (rules, policy, recovery) = resolve(&self.options);
+        (self.rules, self.engine) = (rules, self.engine.with_policy(policy, recovery));
+    }
+
+    /// Checks the rules, which are final now, and starts the background tasks.
+    #[track_caller]
+    pub(crate) fn apply(&self) {
+        assert!(
+            self.rules.scope.is_some() || !self.rules.needs_scope,
+            "`IdempotencyLayer::recommended` needs a scope, as `resumable` does, which keeps the keys of your callers apart. Set it with \
+             `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`, and for a `form` with `scope_cookie`. \
+             If all callers share their keys, say so \
+             with `.scope(|_| Some(\"everyone\".into()))`"
+        );
+        // If the subscriber is installed later, the first request warns.
+        if self.rules.warns_of_cookies && observe::is_heard() {
+            self.warnings.of_cookies(&self.rules);
+        }
+        self.engine.started();
+    }
+
+    #[cfg(feature = "actix-web")]
+    #[track_caller]
+    pub(crate) fn check_without_actix(&self) {
+        use crate::layer::request::scope::ScopeSource::{ActixExtractor, ActixRequest};
+
+        assert!(
+            !matches!(
+                (&self.rules.scope, self.rules.needs_scope),
+                (Some(ActixExtractor(_)), _) | (Some(ActixRequest(_)), true)
+            ),
+            "the scope of this layer needs a request of actix-web, so it would refuse every request here. Use \
+             `scope_from` (axum), `scope_async` or `scope`"
+        );
+    }
+}

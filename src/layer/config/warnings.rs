@@ -1,0 +1,217 @@
+//! A layer's warnings about its configuration and its handlers. Each is logged once, or rate-limited.
+
+use std::{
+    error::Error,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use http::{StatusCode, request, response};
+
+use crate::{
+    key,
+    layer::{
+        config::rules::Rules,
+        outcome::{StatusOnly, is_failure, stated},
+        request::fingerprinter::{Credentials, sent_uri},
+    },
+    observe::{self, Event, Route, Sent, Throttle},
+    reject::Rejection,
+    run::{Policy, Progress},
+    store::RecordId,
+};
+
+/// The methods to which clients add a key.
+const UNSAFE_METHODS: [&str; 4] = ["POST", "PUT", "PATCH", "DELETE"];
+
+/// Is called only for a warning, because a request that is not guarded allocates nothing.
+type FindRoute<'a> = &'a dyn Fn() -> Route;
+
+/// What a layer and its clones have logged.
+#[derive(Debug, Default)]
+pub(crate) struct Warnings {
+    unscoped: AtomicBool,
+    replaced_scope: AtomicBool,
+    cookies: AtomicBool,
+    mismatch: AtomicBool,
+    keyless: AtomicBool,
+    unguarded_methods: [AtomicBool; UNSAFE_METHODS.len()],
+    unread_header: AtomicBool,
+    spaces: AtomicBool,
+    in_flight: Throttle,
+    only_status: Throttle,
+    error_over_steps: Throttle,
+    failure: Throttle,
+    denial: Throttle,
+    rejected_delivery: Throttle,
+    /// Anyone can cause these two warnings, so they must not hide the others.
+    large_delivery: Throttle,
+    bad_signature: Throttle,
+    unchecked_signature: Throttle,
+    without_id: Throttle,
+    plain_http: Throttle,
+    second_path: Throttle,
+    first_path: OnceLock<String>,
+}
+
+impl Warnings {
+    /// Warns of the mistakes in the set-up that a request shows, or that no subscriber has heard of at start-up.
+    pub(crate) fn of_set_up(&self, rules: &Rules, credentials: Option<&Credentials<'_>>) {
+        self.of_replaced_scope(rules);
+        self.of_cookies(rules);
+        once_if(credentials.is_some_and(|credentials| !credentials.is_empty()), &self.unscoped, &Event::Unscoped);
+    }
+
+    pub(crate) fn of_replaced_scope(&self, rules: &Rules) {
+        once_if(rules.warns_of_replaced_scope, &self.replaced_scope, &Event::ScopeReplaced);
+    }
+
+    pub(crate) fn of_cookies(&self, rules: &Rules) {
+        once_if(rules.warns_of_cookies, &self.cookies, &Event::CookiesReplayed);
+    }
+
+    /// Says why an equal retry can be a mismatch, if it can with this fingerprint.
+    pub(crate) fn of_mismatch(&self, rules: &Rules) {
+        once_if(rules.fingerprint.compares_bytes(), &self.mismatch, &Event::Mismatch);
+    }
+
+    /// Warns of a request that passes unread, although its sender may count on the guard.
+    pub(crate) fn of_bypassed<'a>(
+        &self,
+        rules: &Rules,
+        method: &str,
+        mut headers: impl Iterator<Item = &'a str>,
+        route: FindRoute<'_>,
+    ) {
+        if rules.methods.iter().any(|guarded| guarded == method) {
+            self.of_keyless(rules, method, route);
+            self.of_unread_header(rules, headers, route);
+        } else if let Some(at) = UNSAFE_METHODS.iter().position(|name| *name == method)
+            && !self.unguarded_methods[at].load(Relaxed)
+            && headers.any(|name| may_carry_key(rules, name))
+        {
+            route().during(|| once_if(true, &self.unguarded_methods[at], &Event::Sent(Sent::UnguardedMethod(method))));
+        }
+    }
+
+    /// Warns if a request in which the layer has found no key has one in a header.
+    pub(crate) fn of_unread_header<'a>(
+        &self,
+        rules: &Rules,
+        mut headers: impl Iterator<Item = &'a str>,
+        route: FindRoute<'_>,
+    ) {
+        if !self.unread_header.load(Relaxed)
+            && let Some(name) = headers.find(|name| may_carry_key(rules, name))
+        {
+            route().during(|| once_if(true, &self.unread_header, &Event::Sent(Sent::UnreadHeader(name))));
+        }
+    }
+
+    /// Warns of a key that would be another one in a header.
+    pub(crate) fn of_spaces(&self, id: &RecordId) {
+        let key = id.key().as_str();
+        once_if(key.trim().len() < key.len(), &self.spaces, &Event::Sent(Sent::SpacesAroundKey));
+    }
+
+    /// Warns of a request that passes only because it has no key.
+    pub(crate) fn of_keyless(&self, rules: &Rules, method: &str, route: FindRoute<'_>) {
+        // With `guard_keyless`, only requests whose key another layer reads pass.
+        if rules.warns_of_risks
+            && !rules.guard_keyless
+            && !self.keyless.load(Relaxed)
+            && rules.methods.iter().any(|guarded| guarded == method)
+        {
+            route().during(|| once_if(true, &self.keyless, &Event::KeylessPassed));
+        }
+    }
+
+    /// Warns of a duplicate that gets 409, unless none is meant to wait.
+    pub(crate) fn of_in_flight(&self, rules: &Rules, policy: &Policy, id: &RecordId) {
+        if rules.warns_of_risks && policy.max_waiters != Some(0) {
+            self.in_flight.emit(&Event::WaitedInVain(id));
+        }
+    }
+
+    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked
+    /// response.
+    pub(crate) fn of_only_status(&self, rules: &Rules, id: &RecordId, head: &response::Parts) {
+        let is_expected = head.status == StatusCode::SWITCHING_PROTOCOLS || StatusOnly::is_in(&head.extensions);
+        if rules.warns_of_risks && !is_expected {
+            self.only_status.emit(&Event::OnlyStatusStored(id));
+        }
+    }
+
+    /// Warns of a stored response that its handler probably did not mean to be final.
+    pub(crate) fn of_stored(&self, rules: &Rules, id: &RecordId, head: &response::Parts, progress: Progress) {
+        let status = rules.status(head);
+        if status.as_u16() < 400 || stated(head).is_some() {
+            return;
+        }
+        // In a resumable layer, an error over finished steps is how a declined card ends.
+        if progress.has_finished_steps && !rules.is_resumable {
+            self.error_over_steps.emit(&Event::ErrorStoredOverSteps(id));
+        } else if rules.warns_of_risks && is_failure(status) {
+            self.failure.emit(&Event::FailureStored(id));
+        }
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            self.denial.emit(&Event::DenialStored(id));
+        }
+    }
+
+    /// Warns if a verified delivery suggests a mistake in the set-up.
+    pub(crate) fn of_delivery(&self, rules: &Rules, head: &request::Parts, id: Option<&RecordId>) {
+        let Some(deliveries) = &rules.protocol.deliveries else { return };
+        let Some(id) = id else { return self.without_id.emit(&Event::DeliveryWithoutId) };
+        let path = sent_uri(head).path();
+        if *id.scope() == deliveries.endpoint && self.first_path.get_or_init(|| path.to_owned()) != path {
+            self.second_path.emit(&Event::EndpointsShareScope);
+        }
+    }
+
+    pub(crate) fn of_rejected_form(&self, rejection: &Rejection, is_plain_http: bool) {
+        if is_plain_http && *rejection == Rejection::UnknownCaller {
+            self.plain_http.emit(&Event::Sent(Sent::FormWithoutHttps));
+        }
+    }
+
+    pub(crate) fn of_unchecked_signature(&self, error: &(dyn Error + Send + Sync)) {
+        self.unchecked_signature.emit(&Event::Sent(Sent::UncheckedSignature(error)));
+    }
+
+    /// Warns if a delivery is rejected for a reason that its redeliveries will meet too.
+    pub(crate) fn of_rejected_delivery(&self, rules: &Rules, rejection: &Rejection) {
+        let throttle = match rejection {
+            _ if rules.protocol.deliveries.is_none() => return,
+            // The sender tries again.
+            _ if rejection.retry_after().is_some() => return,
+            Rejection::BadSignature => return self.bad_signature.emit(&Event::Sent(Sent::BadSignature)),
+            Rejection::BodyTooLarge { .. } => &self.large_delivery,
+            Rejection::KeyMissing
+            | Rejection::KeyMalformed(_)
+            | Rejection::UnknownCaller
+            | Rejection::Mismatch
+            | Rejection::OutcomeUnknown
+            | Rejection::Custom { .. } => &self.rejected_delivery,
+            _ => return,
+        };
+        throttle.emit(&Event::DeliveryRefused(rejection.name(), &rejection.detail()));
+    }
+}
+
+/// Returns whether a header is a usual one for keys or one of the layer, with any separators between its words.
+fn may_carry_key(rules: &Rules, name: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().filter(u8::is_ascii_alphanumeric)
+    }
+    key::HEADERS.iter().chain(&rules.key_headers).any(|known| letters(known.as_str()).eq(letters(name)))
+}
+
+#[inline]
+fn once_if(applies: bool, is_logged: &AtomicBool, event: &Event<'_>) {
+    if applies && !is_logged.swap(true, Relaxed) {
+        observe::emit(event);
+    }
+}

@@ -1,0 +1,121 @@
+//! The layer as middleware for actix-web. It translates requests and responses, and leaves the protocol to `guard`.
+
+mod body;
+mod convert;
+mod errors;
+mod exchange;
+mod extract;
+mod recovery;
+mod run_to_end;
+mod serve;
+
+use std::{
+    fmt,
+    future::{Ready, ready},
+    rc::Rc,
+    sync::Arc,
+};
+
+use actix_web::{
+    Error, HttpMessage,
+    body::{EitherBody, MessageBody},
+    dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
+};
+use futures_util::future::{Either, FutureExt, LocalBoxFuture, MapOk, TryFutureExt};
+
+pub(crate) use self::recovery::run_locally;
+use self::{exchange::InnerService, run_to_end::LocalRun, serve::serve};
+use crate::{
+    layer::{IdempotencyLayer, config::shared::Shared},
+    observe::{self, Route},
+    run::Attempt,
+    store::Store,
+    task::MustFinish,
+};
+
+/// The service that actix-web creates when you pass an [`IdempotencyLayer`] to `wrap`. See the
+/// [guide](crate::guide::actix).
+pub struct ActixMiddleware<Inner> {
+    inner: Rc<Inner>,
+    shared: Arc<Shared>,
+}
+
+impl<S: Store, Inner, B> Transform<Inner, ServiceRequest> for IdempotencyLayer<S>
+where
+    Inner: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = Error;
+    type Transform = ActixMiddleware<Inner>;
+    type InitError = ();
+    type Future = Ready<Result<Self::Transform, ()>>;
+
+    fn new_transform(&self, inner: Inner) -> Self::Future {
+        self.shared.apply();
+        ready(Ok(ActixMiddleware { inner: Rc::new(inner), shared: Arc::clone(&self.shared) }))
+    }
+}
+
+impl<Inner, B> Service<ServiceRequest> for ActixMiddleware<Inner>
+where
+    Inner: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = Error;
+    type Future = Either<
+        MapOk<Inner::Future, fn(ServiceResponse<B>) -> Self::Response>,
+        LocalBoxFuture<'static, Result<Self::Response, Error>>,
+    >;
+
+    forward_ready!(inner);
+
+    fn call(&self, request: ServiceRequest) -> Self::Future {
+        if !is_guarded(&self.shared, &request) {
+            return Either::Left(self.inner.call(request).map_ok(ServiceResponse::map_into_left_body));
+        }
+        let response = start(&self.shared, Rc::clone(&self.inner) as _, request);
+        Either::Right(response.map_ok(ServiceResponse::map_into_right_body).boxed_local())
+    }
+}
+
+/// Returns whether a request goes through `guard`. If it does not, logs why that may be a mistake.
+fn is_guarded(shared: &Shared, request: &ServiceRequest) -> bool {
+    let (rules, method, path) = (&shared.rules, request.method().as_str(), request.path());
+    if rules.guards(method, path, |name| request.headers().contains_key(name.as_str())) {
+        return true;
+    }
+    // With an attempt, a layer around this one guards the request.
+    if let Some(outer) = request.extensions().get::<Attempt>() {
+        return shared.tightens_without_key(method, path, outer);
+    }
+    if !rules.exempts(path) {
+        let names = request.headers().keys().map(|name| name.as_str());
+        shared.warnings.of_bypassed(rules, method, names, &|| route(request));
+    }
+    false
+}
+
+/// Creates the future of a guarded request. It is not generic, so applications do not compile what that future polls.
+fn start(
+    shared: &Arc<Shared>,
+    inner: Rc<dyn InnerService>,
+    request: ServiceRequest,
+) -> LocalRun<Result<ServiceResponse, Error>> {
+    // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
+    let must_finish = request.extensions_mut().remove::<MustFinish>().unwrap_or_default();
+    let route = route(&request);
+    let guarded = serve(Arc::clone(shared), inner, request, must_finish.clone());
+    LocalRun::new(route.around(observe::request(guarded)), must_finish)
+}
+
+fn route(request: &ServiceRequest) -> Route {
+    request.match_pattern().map_or(Route::Unknown, |pattern| Route::Actix(pattern.into()))
+}
+
+impl<Inner> fmt::Debug for ActixMiddleware<Inner> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ActixMiddleware").finish_non_exhaustive()
+    }
+}

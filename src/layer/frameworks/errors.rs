@@ -1,0 +1,127 @@
+//! The responses for the errors of extractors, steps and transactions, which all frameworks share.
+
+use std::fmt;
+
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+
+use crate::{
+    key::{self, Profile},
+    layer::outcome::Outcome,
+    reject::Rejection,
+    run::{Attempt, StepError},
+};
+
+/// The rejection of [`Attempt`] as an extractor: the request is not guarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unguarded {
+    /// The request has no key. The status is 400.
+    NoKey,
+    /// The request has a key, but no layer has read it, so the server is set up wrongly. The status is 500.
+    NoLayer,
+}
+
+/// The problem document of [`Unguarded::NoLayer`].
+const NO_LAYER: &str = concat!(
+    r#"{"type":"urn:tower-idempotency:problem:unguarded","title":"This request is not guarded","status":500,"#,
+    r#""detail":"The request has an idempotency key, but no IdempotencyLayer has read it. Either no layer guards "#,
+    r#"this route and method, or the layer reads another header. The request was not executed."}"#
+);
+
+/// Returns the attempt of a request, or why it has none.
+pub(crate) fn attempt_or_unguarded(
+    attempt: Option<&Attempt>,
+    has_header: impl Fn(&HeaderName) -> bool,
+) -> Result<Attempt, Unguarded> {
+    attempt
+        .cloned()
+        .ok_or_else(|| if key::HEADERS.iter().any(has_header) { Unguarded::NoLayer } else { Unguarded::NoKey })
+}
+
+impl Unguarded {
+    pub(crate) fn response(self) -> Response<Bytes> {
+        let response = match self {
+            Self::NoKey => Rejection::KeyMissing.response(Profile::Default),
+            Self::NoLayer => problem(StatusCode::INTERNAL_SERVER_ERROR, NO_LAYER),
+        };
+        // If a layer guards the route but reads another header, it must not store the response to a configuration
+        // error.
+        with_outcome(Outcome::NothingDone, response)
+    }
+}
+
+impl fmt::Display for Unguarded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoKey => "the request has no idempotency key",
+            Self::NoLayer => "the request has an idempotency key, but no IdempotencyLayer has read it",
+        })
+    }
+}
+
+impl<E> StepError<E> {
+    /// Returns the response for an error that is not the application's own: 503 if a retry can help, and else 500.
+    pub(crate) fn interruption(&self) -> Response<Bytes> {
+        let mut response = Response::default();
+        *response.status_mut() = match self {
+            Self::Lost | Self::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        with_outcome(Outcome::Interrupted, response)
+    }
+}
+
+fn problem(status: StatusCode, document: &'static str) -> Response<Bytes> {
+    let mut response = Response::new(document.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+fn with_outcome(outcome: Outcome, mut response: Response<Bytes>) -> Response<Bytes> {
+    response.extensions_mut().insert(outcome);
+    response
+}
+
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+mod sql {
+    use bytes::Bytes;
+    use http::{Response, StatusCode, header};
+
+    use super::{problem, with_outcome};
+    use crate::{layer::outcome::Outcome, run::NoTransaction, store::sql::TransactionError};
+
+    const NO_TRANSACTION: &str = concat!(
+        r#"{"type":"urn:tower-idempotency:problem:no-transaction","title":"This request has no transaction","status":500,"#,
+        r#""detail":"This handler needs a transaction. Either the request has no idempotency key, or no "#,
+        r#"IdempotencyLayer in transactional mode guards this route and method."}"#
+    );
+    const TRANSIENT: &str = concat!(
+        r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":503,"#,
+        r#""detail":"The transaction was rolled back. Retry with the same key."}"#
+    );
+    const FAILED: &str = concat!(
+        r#"{"type":"urn:tower-idempotency:problem:transaction-failed","title":"The transaction failed","status":500,"#,
+        r#""detail":"The transaction was rolled back. Steps that had finished before it are not undone."}"#
+    );
+
+    impl NoTransaction {
+        pub(crate) fn response(self) -> Response<Bytes> {
+            // Not stored, so the same key works once the layer is in transactional mode.
+            with_outcome(Outcome::NothingDone, problem(StatusCode::INTERNAL_SERVER_ERROR, NO_TRANSACTION))
+        }
+    }
+
+    impl TransactionError {
+        pub(crate) fn response(&self) -> Response<Bytes> {
+            if !self.is_transient() {
+                return problem(StatusCode::INTERNAL_SERVER_ERROR, FAILED);
+            }
+            let mut response = problem(StatusCode::SERVICE_UNAVAILABLE, TRANSIENT);
+            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
+            // The handler may have called a gateway before, and only it can say that it has not.
+            with_outcome(Outcome::Interrupted, response)
+        }
+    }
+}

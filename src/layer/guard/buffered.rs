@@ -1,0 +1,44 @@
+//! A request whose body is buffered, so the layer can both fingerprint it and pass it on.
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, request};
+
+use crate::{
+    layer::{body::OwnBody, config::shared::Shared},
+    run::{Attempt, Recognize},
+    store::Token,
+};
+
+pub(super) struct BufferedRequest {
+    pub(super) head: request::Parts,
+    pub(super) data: Bytes,
+    pub(super) trailers: Option<Box<HeaderMap>>,
+}
+
+impl BufferedRequest {
+    /// Returns the claim of a layer around this one for the same request.
+    #[inline]
+    pub(super) fn outer_claim(&self) -> Option<Token> {
+        self.head.extensions.get::<Attempt>().and_then(|outer| outer.run.as_ref()).map(|run| run.token())
+    }
+
+    pub(super) fn recognize<'a>(&'a self, shared: &'a Shared) -> impl Recognize {
+        move |stored, own| {
+            let credentials = shared.rules.credentials(&self.head);
+            let recognized =
+                shared.rules.fingerprint.recognize(&self.head, credentials.as_ref(), &self.data, stored, own);
+            if recognized.is_none() {
+                shared.warnings.of_mismatch(&shared.rules);
+            }
+            recognized
+        }
+    }
+
+    pub(super) fn into_request(mut self, attempt: Option<Attempt>) -> Request<Option<OwnBody>> {
+        if let Some(attempt) = attempt {
+            self.head.extensions.extend(attempt.transaction.clone());
+            self.head.extensions.insert(attempt);
+        }
+        Request::from_parts(self.head, Some(OwnBody::buffered(self.data, self.trailers)))
+    }
+}

@@ -1,0 +1,106 @@
+//! Calls the handler, reads its response, and reports the outcome to the engine.
+
+use std::{pin::Pin, sync::Arc};
+
+use http::response;
+
+use crate::{
+    layer::{
+        body::OwnBody,
+        config::shared::Shared,
+        framing::{frame, remove_replay_marker},
+        guard::{
+            buffered::BufferedRequest,
+            exchange::{ClearOnDrop, Exchange, call},
+        },
+        protocols::form::FormHeaders,
+        request::fingerprinter::is_json,
+        response::capture::{Captured, PartialBody, capture},
+    },
+    observe,
+    response::StoredResponse,
+    run::{Attempt, Progress, Report, Run},
+};
+
+/// The response of the handler, and what its key had begun if that matters.
+pub(super) struct HandlerResponse {
+    pub(super) head: response::Parts,
+    pub(super) body: HandlerBody,
+    pub(super) progress: Progress,
+}
+
+/// The body of the handler's response.
+pub(super) enum HandlerBody {
+    /// It has been read to its end, or to its error.
+    Read(OwnBody),
+    /// It is not stored, and the exchange still holds all of it.
+    Unread,
+    /// It is sent while it is produced, and the exchange holds the rest of it.
+    Streaming(Box<PartialBody>),
+    Dropped,
+}
+
+impl HandlerResponse {
+    /// Drops a body that is still being produced, because it may use the transaction while the store is needed.
+    pub(super) fn drop_stream<X: Exchange + ?Sized>(&mut self, exchange: Pin<&mut X>) {
+        if let HandlerBody::Streaming(_) = self.body {
+            self.body = HandlerBody::Dropped;
+            exchange.clear();
+        }
+    }
+}
+
+/// Calls the handler and reads its response. Returns how it wants its run to end.
+pub(super) async fn handle<X: Exchange + ?Sized>(
+    shared: &Arc<Shared>,
+    mut exchange: Pin<&mut X>,
+    request: BufferedRequest,
+    is_head: bool,
+    run: &Run,
+) -> (Report, Result<HandlerResponse, X::ServiceError>) {
+    let rules = &shared.rules;
+    let form = rules.protocol.serves_browsers.then(|| FormHeaders::of(&request.head.headers));
+    let has_wrong_type = rules.protocol.needs_json && !is_json(&request.head.headers);
+    let attempt = Attempt { layer: Some(shared.as_outer()), ..run.attempt() };
+    let mut head = match call(exchange.as_mut(), request.into_request(Some(attempt))).await {
+        Ok(head) => head,
+        Err(error) => return (Report::interrupted(), Err(error)),
+    };
+    let mut original = ClearOnDrop(exchange);
+
+    observe::responded(rules.status(&head));
+    remove_replay_marker(&mut head.headers);
+    if let Some(form) = form {
+        form.stamp(&mut head.headers);
+    }
+    let progress = if rules.depends_on_progress(&head) { run.progress().await } else { Progress::default() };
+    if has_wrong_type {
+        rules.allow_corrected_type(&mut head, progress);
+    }
+    if let Some(report) = rules.unstored_by_head(&mut head, progress) {
+        original.keep();
+        return (report, Ok(HandlerResponse { head, body: HandlerBody::Unread, progress }));
+    }
+
+    let (report, body) = match capture(shared, &head, original.0.as_mut(), is_head, run.has_open_transaction()).await {
+        Captured::Whole(stored, data, trailers) => {
+            // The body may hold something that the store needs, such as a connection.
+            drop(original);
+            let unstored = match rules.depends_on_trailers(trailers.as_deref()) {
+                true => rules.unstored_by_trailers(&head, trailers.as_deref(), run).await,
+                false => rules.unstored_by_code(&mut head, &data, progress),
+            };
+            let report = unstored.unwrap_or_else(|| rules.report(&shared.engine, &head, trailers.as_deref(), stored));
+            (report, HandlerBody::Read(OwnBody::buffered(frame(&mut head, data, is_head), trailers.sent)))
+        }
+        // The handler's writes are committed first, because the client could not be told later that they were not.
+        Captured::Streaming(partial) => {
+            let unstored = rules.unstored_by_code(&mut head, &partial.start, progress);
+            let report = rules.report(&shared.engine, &head, None, StoredResponse::not_replayable(head.status));
+            original.keep();
+            (unstored.unwrap_or(Report { is_partial: true, ..report }), HandlerBody::Streaming(partial))
+        }
+        Captured::Broken(broken) => (Report::interrupted(), HandlerBody::Read(broken)),
+    };
+    (report, Ok(HandlerResponse { head, body, progress }))
+}

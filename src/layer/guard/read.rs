@@ -1,0 +1,140 @@
+//! Reads a guarded request: authenticates its caller, buffers its body, and finds its key and its fingerprint.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use http::{Response, request};
+use http_body_util::BodyExt;
+
+use crate::{
+    layer::{
+        config::{
+            rules::{RejectionFormat, Rules},
+            shared::Shared,
+        },
+        framing::frame,
+        guard::{
+            buffered::BufferedRequest,
+            exchange::{ClearOnDrop, Exchange},
+            keyless,
+        },
+        outcome::Outcome,
+        protocols::webhook::{UNCHECKED, Verifier},
+        request::{
+            scope::{CallerScope, ScopeSource},
+            upload::{collect, discard},
+        },
+        response::rejection::RequestInfo,
+    },
+    observe::{self, Route},
+    reject::Rejection,
+    run::{Attempt, Claimant},
+    store::RecordId,
+    task::MustFinish,
+};
+
+/// Runs the async scope function, if there is one. Fails with the application's response, and discards the body then.
+pub(super) async fn authenticate<X: Exchange + ?Sized>(
+    rules: &Rules,
+    head: &mut request::Parts,
+    body: Pin<&mut X>,
+    info: RequestInfo,
+) -> Result<(), Response<Bytes>> {
+    let Some(ScopeSource::Async(scope)) = &rules.scope else { return Ok(()) };
+    let (rejection, rejection_body) = match (scope.0)(head.clone()).await {
+        Ok((scope, extensions)) => {
+            head.extensions.extend(extensions);
+            head.extensions.insert(CallerScope(scope));
+            return Ok(());
+        }
+        Err(rejection) => rejection.into_parts(),
+    };
+    // If the body breaks off, the status still rejects the request.
+    let data = rejection_body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+    let mut rejection = Response::from_parts(rejection, data);
+    if rules.protocol.rejection_format == RejectionFormat::GrpcStatus {
+        info.wire.reject_caller(&mut rejection);
+    }
+    observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
+    discard(head, body, rules.request_limit).await;
+    let (mut rejection, data) = rejection.into_parts();
+    // Another idempotency layer around this one must not store it.
+    rejection.extensions.insert(Outcome::NothingDone);
+    let data = frame(&mut rejection, data, info.is_head);
+    Err(Response::from_parts(rejection, data))
+}
+
+/// Buffers a request, and drops its original body. Also returns its claimant, if it has a key.
+pub(super) async fn read<X: Exchange + ?Sized>(
+    shared: &Shared,
+    head: request::Parts,
+    mut body: ClearOnDrop<'_, X>,
+    must_finish: MustFinish,
+) -> Result<(BufferedRequest, Option<Claimant>), Rejection> {
+    let rules = &shared.rules;
+    // If the head is enough, a bad key is rejected before the body is buffered.
+    let mut id = None;
+    if !rules.identifies_by_body() {
+        match rules.identify(&head, &Bytes::new()) {
+            Ok(found) => id = found.inspect(observe::identified),
+            Err(rejection) => {
+                discard(&head, body.0.as_mut(), rules.request_limit).await;
+                return Err(rejection);
+            }
+        }
+    }
+
+    let mut hashing = {
+        let credentials = rules.credentials(&head);
+        shared.warnings.of_set_up(rules, credentials.as_ref());
+        rules.fingerprint.start(&head, credentials.as_ref())
+    };
+    let (data, trailers) = match collect(body.0.as_mut(), rules.request_limit, |piece| hashing.update(piece)).await {
+        Ok(collected) => collected,
+        Err(Rejection::BodyIncomplete) => return Err(Rejection::BodyIncomplete),
+        Err(rejection) => {
+            discard(&head, body.0.as_mut(), rules.request_limit).await;
+            return Err(rejection);
+        }
+    };
+
+    if let Some(deliveries) = &rules.protocol.deliveries {
+        verify(shared, &deliveries.verify, &head, &data).await?;
+    }
+    if rules.identifies_by_body() {
+        id = rules.identify(&head, &data)?.inspect(observe::identified);
+    }
+    warn_of_key(shared, &head, id.as_ref());
+
+    let fingerprint = || hashing.finish(&rules.fingerprint, &head, &data);
+    let claimant = match id {
+        Some(id) => Some(Claimant::new(shared.engine.started(), id, fingerprint(), must_finish)),
+        None => keyless::identify(rules, &head)?
+            .map(|id| Claimant::new(&keyless::coordinator(shared.engine.started()), id, fingerprint(), must_finish)),
+    };
+    Ok((BufferedRequest { head, data, trailers }, claimant))
+}
+
+async fn verify(shared: &Shared, verify: &Verifier, head: &request::Parts, body: &Bytes) -> Result<(), Rejection> {
+    match verify.check(head, body).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Rejection::BadSignature),
+        Err(error) => {
+            shared.warnings.of_unchecked_signature(&*error);
+            Err(UNCHECKED)
+        }
+    }
+}
+
+/// Logs what looks wrong about the key of a request, or about its absence.
+fn warn_of_key(shared: &Shared, head: &request::Parts, id: Option<&RecordId>) {
+    let rules = &shared.rules;
+    shared.warnings.of_delivery(rules, head, id);
+    match id {
+        Some(_) if rules.is_key_in_header() => {}
+        Some(id) => shared.warnings.of_spaces(id),
+        // A layer around this one has read the key, or the delivery was logged for its missing ID.
+        None if head.extensions.get::<Attempt>().is_some() || rules.protocol.deliveries.is_some() => {}
+        None => shared.warnings.of_unread_header(rules, head.headers.keys().map(|name| name.as_str()), &Route::current),
+    }
+}

@@ -1,0 +1,46 @@
+//! Handles a form that a browser sends again with other values: after a second click, or after Back.
+
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+
+use crate::{
+    layer::{
+        config::shared::Shared,
+        guard::buffered::BufferedRequest,
+        protocols::form::{is_navigation, is_recent, remove_stamp},
+    },
+    reject::Rejection,
+    response::StoredResponse,
+    run::{Claimant, Reply, Start},
+    store::State,
+};
+
+/// Handles a form whose key was sent with other values. Each click may bring a new card token, or other coordinates on an
+/// image button, and the browser shows only the response to the last one.
+///
+/// Fails with the headers of the first response if the visitor has meant the change.
+pub(super) async fn with_other_values(
+    shared: &Shared,
+    claimant: &mut Claimant,
+    request: &BufferedRequest,
+    encode: &(dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync),
+) -> Result<Start, Box<HeaderMap>> {
+    let other = match claimant.wait_for_other_work().await {
+        Ok(other) => other,
+        Err(error) => return Ok(Start::Reply(Reply::Refused(Rejection::StoreUnavailable, Some(error)))),
+    };
+    let rejection = match other.state {
+        None => return Ok(claimant.start(request.outer_claim(), &request.recognize(shared), encode).await),
+        Some(State::InFlight { .. }) => Rejection::InFlight,
+        Some(State::Completed(first)) if first.is_replayable() => {
+            let mut headers = first.decode().0.into_parts().0.headers;
+            if other.was_in_flight || is_navigation(&request.head.headers) && is_recent(&headers) {
+                return Ok(Start::Reply(Reply::Stored(first)));
+            }
+            remove_stamp(&mut headers, Some(&request.head.headers));
+            return Err(Box::new(headers));
+        }
+        Some(_) => Rejection::Mismatch,
+    };
+    Ok(Start::Reply(rejection.into()))
+}

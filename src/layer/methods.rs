@@ -1,0 +1,25 @@
+//! The public methods of `IdempotencyLayer`, by subject.
+//!
+//! Rustdoc shows them in the order of these modules, and the blank lines keep rustfmt from sorting them.
+
+// What most services need.
+mod modes;
+
+#[cfg(feature = "axum")]
+mod axum;
+mod keys;
+mod times;
+
+// For particular needs.
+#[cfg(feature = "actix-web")]
+mod actix;
+mod requests;
+
+mod presets;
+
+mod operations;
+mod runs;
+
+// The methods for older configurations come last: `outcome`, which ends `responses`, and `transactional`.
+mod responses;
+mod transactional;

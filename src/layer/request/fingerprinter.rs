@@ -1,0 +1,227 @@
+//! `Fingerprinter`, which selects the parts of a request that go into its fingerprint.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderName, request::Parts};
+
+use crate::{fingerprint::Fingerprint, run::Function};
+
+mod form;
+mod hashing;
+mod json;
+mod multipart;
+
+pub(crate) use form::form_values;
+use hashing::Whole;
+pub(crate) use hashing::{Credentials, Hashing, sent_uri};
+pub(crate) use multipart::{content_if_named, is_json};
+
+type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
+
+/// Decides which parts of a request have to be equal in a retry.
+///
+/// By default these parts count, each in full:
+///
+/// * The method.
+/// * The path and the query as the client sent them. With the feature `axum`, this is also true in a nested router.
+/// * `Content-Type`.
+/// * The bytes of the body.
+/// * The credentials, unless the layer has a [`scope`](crate::IdempotencyLayer::scope). These are `Cookie` and each
+///   header whose name contains `account`, `auth`, `cert`, `client-id`, `consumer`, `credential`, `email`, `identity`,
+///   `jwt`, `key`, `password`, `principal`, `secret`, `session`, `tenant`, `token` or `user`, such as `Authorization`
+///   and `X-Api-Key`.
+///
+/// So if two callers send the same request with the same key, the second one is refused as a mismatch and never gets
+/// the other's response. The disadvantage is that a retry is also refused if a cookie or a token has changed since the
+/// first request. With a scope, both callers are served, and credentials may change. You need a scope in any case if
+/// you distinguish callers by the host or by a client certificate that no header mentions, because these do not count.
+///
+/// Nothing else counts, so `Date`, `User-Agent`, signatures and tracing headers may differ between retries. To include
+/// another header, use [`header`](Self::header).
+///
+/// ```
+/// use http::HeaderName;
+/// use tower_idempotency::Fingerprinter;
+///
+/// let policy =
+///     Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
+/// ```
+#[derive(Debug, Clone, Default)]
+pub struct Fingerprinter {
+    custom: Option<Function<Custom>>,
+    compares: Compares,
+    canonical_json: bool,
+    multipart: bool,
+    headers: Vec<HeaderName>,
+}
+
+/// What a fingerprint without a custom function compares, besides credentials and additional headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Compares {
+    #[default]
+    Bytes,
+    Meaning,
+    MeaningOfBody,
+    Nothing,
+}
+
+impl Fingerprinter {
+    /// Includes the method, the path, the query, `Content-Type`, the bytes of the body, and the credentials if there is
+    /// no scope.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Uses a function instead of the method, the path, the query, `Content-Type` and the body.
+    ///
+    /// The function gets the head of the request and the whole body. Its result is combined with the credentials, if
+    /// the layer has no scope, and with each additional [`header`](Self::header). The other options have no effect on
+    /// it.
+    ///
+    /// After a mismatch, the function is called a second time, to check whether version 0.1.0 of this crate wrote the
+    /// record.
+    ///
+    /// ```
+    /// use sha2::{Digest, Sha256};
+    /// use tower_idempotency::{Fingerprint, Fingerprinter};
+    ///
+    /// // Requests with the same body are equal, whatever their path.
+    /// let policy = Fingerprinter::custom(|_head, body| {
+    ///     Fingerprint::from_bytes(Sha256::digest(body).into())
+    /// });
+    /// ```
+    #[must_use]
+    pub fn custom(function: impl Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync + 'static) -> Self {
+        Self { custom: Some(Function(Arc::new(function))), ..Self::default() }
+    }
+
+    /// Includes one more request header with all its lines, in order. Adding a header twice has no effect.
+    #[must_use]
+    pub fn header(mut self, name: HeaderName) -> Self {
+        if !self.headers.contains(&name) {
+            self.headers.push(name);
+        }
+        self
+    }
+
+    /// Compares requests by their meaning, so a client can build its retry anew. Default: off.
+    ///
+    /// | in | these do not matter | these do |
+    /// | --- | --- | --- |
+    /// | JSON | whitespace, escapes, the order of members, `1.0` for `1` | every digit, order in arrays, `null` for absent |
+    /// | query and form | the order of names, percent-encoding, `+` for `%20` | the order of one name's values, `a` for `a=` |
+    /// | `Content-Type` | the case of names, quotes, the order of parameters, `charset=utf-8` | other parameters |
+    /// | [multipart](Self::multipart) | the boundary | the parts and their order |
+    ///
+    /// Names that are equal up to a `[]`, such as `items[][id]` and `items[][count]`, keep their order too. Any other
+    /// body is compared byte by byte. So is JSON that is malformed, has another charset, repeats a member, contains a
+    /// lone surrogate or a noncharacter, or has more than 128 levels.
+    ///
+    /// You can turn this option on in a running service. Keys that were stored before still match the same retries, and
+    /// their steps still get the same keys for gateways. Turning it off is not safe in the same way, because a layer
+    /// without this option refuses the retries of keys that were stored with it.
+    #[must_use]
+    pub fn semantic(self) -> Self {
+        Self { compares: Compares::Meaning, ..self }
+    }
+
+    /// Like [`semantic`](Self::semantic), but leaves out the method, the path, the query and `Content-Type`. A JSON
+    /// object or array counts as JSON whatever its declared type. Default: off.
+    ///
+    /// **The same key and body on another path get the first path's response**, so put the path into the scope.
+    #[must_use]
+    pub fn semantic_body(self) -> Self {
+        Self { compares: Compares::MeaningOfBody, ..self }
+    }
+
+    /// Compares JSON bodies by their canonical form (RFC 8785), so whitespace, escapes and the order of members do not
+    /// matter. Default: off.
+    ///
+    /// This applies to `application/json` and `*/*+json`. The raw bytes are compared instead if the canonical form
+    /// could make two different bodies equal. This is the case if the body
+    ///
+    /// * is not valid JSON or not I-JSON (RFC 7493: unique member names, no lone surrogates, no noncharacters),
+    /// * is nested deeper than 128 levels, or
+    /// * contains a number that a double cannot represent exactly, such as `9007199254740993` or `1e400`. A number
+    ///   counts as exact if it equals the shortest decimal form of its double, as `0.1` and `10.50` do.
+    #[must_use]
+    pub fn canonical_json(mut self) -> Self {
+        self.canonical_json = true;
+        self
+    }
+
+    /// Compares multipart bodies by their parts, so the boundary does not matter. Default: off.
+    ///
+    /// This applies to `multipart/*` with a valid boundary. The preamble, the epilogue and every byte of every part
+    /// count, including the headers of the parts. The raw bytes are compared instead if the body does not follow RFC
+    /// 2046, section 5.1.1, or if the text of its boundary occurs outside of the delimiters.
+    #[must_use]
+    pub fn multipart(mut self) -> Self {
+        self.multipart = true;
+        self
+    }
+
+    /// Starts the fingerprint of a request. `credentials` is `None` if a scope already distinguishes callers.
+    pub(crate) fn start(&self, head: &Parts, credentials: Option<&Credentials<'_>>) -> Hashing {
+        Hashing::new(self, head, credentials)
+    }
+
+    /// Takes all requests for equal. Only for a layer with a scope.
+    pub(crate) fn nothing() -> Self {
+        Self { compares: Compares::Nothing, ..Self::default() }
+    }
+
+    /// Returns whether this is `semantic` alone, and `other` already accepts every retry that it accepts.
+    pub(crate) fn adds_no_leniency_to(&self, other: &Self) -> bool {
+        self.custom.is_none()
+            && self.headers.is_empty()
+            && self.compares == Compares::Meaning
+            && matches!(other.compares, Compares::MeaningOfBody | Compares::Nothing)
+    }
+
+    pub(crate) fn compares_bytes(&self) -> bool {
+        self.custom.is_none() && self.compares == Compares::Bytes
+    }
+
+    /// Recognizes a record that stricter options or an older release stored for this request. Returns the fingerprint
+    /// to continue with.
+    ///
+    /// After a change of options this is the stored one, because an interrupted run has sent keys to gateways that
+    /// depend on it. The format of the older release is never stored again, so there it is `own`.
+    pub(crate) fn recognize(
+        &self,
+        head: &Parts,
+        credentials: Option<&Credentials<'_>>,
+        body: &Bytes,
+        stored: Fingerprint,
+        own: Fingerprint,
+    ) -> Option<Fingerprint> {
+        let body = &Whole::new(body);
+        let is_older = |policy: &Self| Hashing::older(policy, head, body, credentials.is_none()) == stored;
+        if self.custom.is_some() || self.compares == Compares::Bytes {
+            return is_older(self).then_some(own);
+        }
+        if self.compares == Compares::Nothing {
+            return Some(stored);
+        }
+        let under = |policy: &Self| policy.start(head, credentials).whole(policy, head, body);
+        // No body is both JSON and multipart, so these two cover all four combinations.
+        let raw = Self { headers: self.headers.clone(), ..Self::default() };
+        let stricter = [raw.clone(), raw.clone().canonical_json().multipart()];
+        let semantic = (self.compares == Compares::MeaningOfBody).then(|| raw.semantic());
+        let mut is_borrowed = false;
+        for fingerprint in stricter.iter().chain(&semantic).map(under) {
+            if fingerprint == stored {
+                return Some(stored);
+            }
+            is_borrowed |= fingerprint == own;
+        }
+        // While it waited, the run may have taken `own` from a record that is gone now.
+        if is_borrowed && under(self) == stored { Some(stored) } else { stricter.iter().any(is_older).then_some(own) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! Hashes the meaning of a request. Whatever cannot be parsed without doubt is hashed as it is, under another tag.
+
+use http::{header, request::Parts};
+
+use super::{Frames, sent_uri};
+use crate::layer::request::fingerprinter::{
+    form, json,
+    multipart::{self, MediaType, Split},
+};
+
+/// How a body was read. Its number precedes the body in the hash input.
+#[derive(PartialEq)]
+enum Tag {
+    Bytes = 0,
+    Json = 1,
+    Form = 2,
+    Multipart = 3,
+}
+
+pub(super) fn request(mut frames: Frames, head: &Parts, body: &[u8]) -> Frames {
+    let (uri, media_type) = (sent_uri(head), MediaType::of(&head.headers));
+    frames.field(head.method.as_str().as_bytes());
+    frames.field(uri.path().as_bytes());
+    add_form(&mut frames, uri.query().unwrap_or_default().as_bytes());
+    let is_json = multipart::is_json(&head.headers) && media_type.as_ref().is_some_and(MediaType::is_utf8);
+    let tag = add_body(&mut frames, head, media_type.as_ref(), is_json, body);
+    frames.flag(media_type.is_some());
+    match media_type {
+        None => frames.lines(&head.headers, &header::CONTENT_TYPE),
+        Some(MediaType { essence, mut parameters }) => {
+            parameters.retain(|(name, _)| name != "boundary" || tag != Tag::Multipart);
+            frames.field(essence.as_bytes());
+            frames.number(parameters.len());
+            for (name, value) in parameters {
+                frames.field(name.as_bytes());
+                frames.field(value.as_bytes());
+            }
+        }
+    }
+    frames
+}
+
+pub(super) fn body_alone(mut frames: Frames, head: &Parts, body: &[u8]) -> Frames {
+    let is_json = multipart::is_json(&head.headers) || matches!(body.trim_ascii_start(), [b'{' | b'[', ..]);
+    // An empty body is the same under every type.
+    let media_type = MediaType::of(&head.headers).filter(|_| !body.is_empty());
+    add_body(&mut frames, head, media_type.as_ref(), is_json, body);
+    frames
+}
+
+fn add_body(frames: &mut Frames, head: &Parts, media_type: Option<&MediaType>, is_json: bool, body: &[u8]) -> Tag {
+    if is_json && let Some(document) = json::exact(body) {
+        frames.number(Tag::Json as usize);
+        frames.field(&document);
+        Tag::Json
+    } else if media_type.is_some_and(|media_type| media_type.essence == "application/x-www-form-urlencoded")
+        // curl declares JSON as a form by default, and there a `+` is no space.
+        && !matches!(body.trim_ascii_start(), [b'{' | b'[' | b'<', ..])
+    {
+        frames.number(Tag::Form as usize);
+        add_form(frames, body);
+        Tag::Form
+    } else if let Some(split) = multipart::boundary(&head.headers).and_then(|found| Split::new(body, &found.value)) {
+        frames.number(Tag::Multipart as usize);
+        frames.parts(split);
+        Tag::Multipart
+    } else {
+        frames.number(Tag::Bytes as usize);
+        frames.field(body);
+        Tag::Bytes
+    }
+}
+
+fn add_form(frames: &mut Frames, text: &[u8]) {
+    let fields = form::sorted(text);
+    frames.number(fields.len());
+    for field in fields {
+        frames.field(&field.name);
+        frames.optional(field.value.as_deref());
+    }
+}

@@ -1,0 +1,236 @@
+//! `KeySource`, which takes the key from the body of a request or from any other part of it.
+
+mod event;
+mod form;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderName, header, request::Parts};
+
+use crate::{
+    key::{
+        IdempotencyKey, KeyError, KeySyntax,
+        json::{self, Pointer},
+    },
+    reject::Rejection,
+    run::Function,
+};
+
+/// Headers that cannot carry the key, because they have another meaning.
+const TAKEN: [HeaderName; 8] = [
+    header::AUTHORIZATION,
+    header::CONNECTION,
+    header::CONTENT_LENGTH,
+    header::CONTENT_TYPE,
+    header::COOKIE,
+    header::HOST,
+    header::TE,
+    header::TRANSFER_ENCODING,
+];
+
+type Read = dyn Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync;
+
+/// Says where the key of a request is, if it is not in the usual header.
+///
+/// Pass it to [`IdempotencyLayer::key_source`](crate::IdempotencyLayer::key_source), or to
+/// [`webhook`](crate::IdempotencyLayer::webhook) for the ID of an event.
+///
+/// ```
+/// # #[cfg(feature = "memory")] {
+/// use tower_idempotency::{IdempotencyLayer, KeySource, MemoryStore};
+///
+/// // For a body such as `{"idempotency_key": "order-7001", "cents": 1999}`.
+/// let source = KeySource::json("/idempotency_key");
+/// let layer = IdempotencyLayer::new(MemoryStore::new()).key_source(source);
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct KeySource {
+    pub(crate) read: Function<Read>,
+    pub(crate) place: Place,
+}
+
+/// What the layer knows about a source, for its refusals, for webhooks and for OpenAPI.
+#[derive(Debug, Clone)]
+pub(crate) enum Place {
+    Header(HeaderName),
+    /// The pointers, and their list as text.
+    Json(Arc<[Pointer]>, Fields, String),
+    /// The name of the field.
+    Form(String),
+    Unknown,
+}
+
+/// What several JSON fields are to each other.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Fields {
+    Parts,
+    Spellings,
+}
+
+impl KeySource {
+    /// Takes the value of a header as it is. Quotes, commas and spaces are part of the key.
+    #[must_use]
+    pub fn header(name: HeaderName) -> Self {
+        let place = Place::Header(name.clone());
+        let source = Self::custom(move |head, _| {
+            let mut lines = head.headers.get_all(&name).iter();
+            let key = match (lines.next(), lines.next()) {
+                (None, _) => return Ok(None),
+                (Some(line), None) => IdempotencyKey::from_stored(&String::from_utf8_lossy(line.as_bytes())),
+                (Some(_), Some(_)) => Err(KeyError::Repeated),
+            };
+            key.map(Some).map_err(Rejection::KeyMalformed)
+        });
+        Self { place, ..source }
+    }
+
+    /// Takes the field of a JSON body at this pointer (RFC 6901), such as `/idempotency_key`.
+    ///
+    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, or if the body
+    /// is empty, the request has no key. The request gets 400 if the body is not JSON, the field has another type, or
+    /// an object on the way to it repeats a member. `Content-Type` and a byte order mark are ignored, and a body
+    /// that is not UTF-8 is read as Latin-1.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the pointer does not begin with `/`, or has a `~` that is not followed by `0` or `1`.
+    #[must_use]
+    #[track_caller]
+    pub fn json(pointer: &str) -> Self {
+        Self::json_fields([pointer])
+    }
+
+    /// Joins several fields, each read as by [`json`](Self::json). A request with only some of them gets 400.
+    ///
+    /// The key is their values with `:` between them. If there are two or more, `%` and `:` within a value are written
+    /// as `%25` and `%3A`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the list is empty or a pointer is malformed.
+    #[must_use]
+    #[track_caller]
+    pub fn json_fields<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::in_json(pointers, Fields::Parts)
+    }
+
+    /// Takes a field that has several spellings, each read as by [`json`](Self::json). A request with different keys in
+    /// two of them gets 400. An empty string is no key, because in proto3 it means that the field is not set.
+    ///
+    /// ```
+    /// use tower_idempotency::KeySource;
+    ///
+    /// // Parsers of proto3 JSON accept both names.
+    /// let source = KeySource::json_any(["/request_id", "/requestId"]);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// Panics if the list is empty or a pointer is malformed.
+    #[must_use]
+    #[track_caller]
+    pub fn json_any<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::in_json(pointers, Fields::Spellings)
+    }
+
+    /// Takes the field of a form with this name, from a body that is URL-encoded or `multipart/form-data`.
+    /// [`IdempotencyLayer::form`](crate::IdempotencyLayer::form) uses this source, and also sets the other options that
+    /// forms in a browser need.
+    ///
+    /// A body without `Content-Type` counts as URL-encoded. If the field is absent, or the body has another type, the
+    /// request has no key. The request gets 400 if the field is empty or repeated with another value, or if the form
+    /// cannot be read. Any boundary, bare line feeds and a byte order mark are accepted.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is empty.
+    #[must_use]
+    #[track_caller]
+    pub fn form(field: &str) -> Self {
+        assert!(!field.is_empty(), "a key needs the name of its field");
+        let name = field.to_owned();
+        let source = Self::custom(move |head, body| {
+            let key = match &form::values(&head.headers, body, &name).map_err(Rejection::KeyMalformed)?[..] {
+                [] => return Ok(None),
+                [first, more @ ..] if more.iter().any(|other| other != first) => Err(KeyError::Conflicting),
+                [first, ..] => IdempotencyKey::from_stored(&String::from_utf8_lossy(first)),
+            };
+            key.map(Some).map_err(Rejection::KeyMalformed)
+        });
+        Self { place: Place::Form(field.to_owned()), ..source }
+    }
+
+    /// Calls a function with the head and the whole body. It returns the key, `None` for a request without one, or a
+    /// refusal. A refusal leaves no record, and [`Rejection::Custom`] gives it a status and text of your own.
+    ///
+    /// ```
+    /// use tower_idempotency::{IdempotencyKey, KeySource, Rejection};
+    ///
+    /// // The case of this UUID does not matter.
+    /// let source = KeySource::custom(|head, _body| {
+    ///     let Some(id) = head.headers.get("repeatability-request-id") else {
+    ///         return Ok(None);
+    ///     };
+    ///     let id = String::from_utf8_lossy(id.as_bytes()).to_ascii_lowercase();
+    ///     IdempotencyKey::new(&id).map(Some).map_err(Rejection::KeyMalformed)
+    /// });
+    /// ```
+    #[must_use]
+    pub fn custom(
+        function: impl Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync + 'static,
+    ) -> Self {
+        Self { read: Function(Arc::new(function)), place: Place::Unknown }
+    }
+
+    #[track_caller]
+    fn in_json<'a>(pointers: impl IntoIterator<Item = &'a str>, fields: Fields) -> Self {
+        let texts = Vec::from_iter(pointers);
+        let pointers: Arc<[_]> =
+            texts.iter().map(|text| Pointer::parse(text)).collect::<Option<_>>().unwrap_or_default();
+        assert!(!pointers.is_empty(), "a key needs one or more JSON pointers such as \"/id\", not {texts:?}");
+        let list = texts.join(if fields == Fields::Parts { ", " } else { " or " });
+        let place = Place::Json(Arc::clone(&pointers), fields, list);
+        let read = if fields == Fields::Parts { json::key_of } else { json::key_of_any };
+        Self { place, ..Self::custom(move |_, body| read(&pointers, body).map_err(Rejection::KeyMalformed)) }
+    }
+
+    /// Returns the key of a request, if it has one and the syntax allows it.
+    pub(crate) fn key(
+        &self,
+        syntax: KeySyntax,
+        head: &Parts,
+        body: &Bytes,
+    ) -> Result<Option<IdempotencyKey>, Rejection> {
+        let Some(mut key) = (self.read.0)(head, body)? else { return Ok(None) };
+        // Other keys keep their spaces, because records are stored under them.
+        if syntax.uuid_only {
+            key = IdempotencyKey::from_stored(key.as_str().trim()).map_err(Rejection::KeyMalformed)?;
+        }
+        syntax.admit(key).map(Some).map_err(Rejection::KeyMalformed)
+    }
+
+    /// Panics if this is a header that cannot carry a key.
+    #[track_caller]
+    pub(crate) fn check(&self) {
+        if let Place::Header(name) = &self.place {
+            check_key_header(name);
+        }
+    }
+
+    /// Returns a sentence that tells a client where the key belongs.
+    pub(crate) fn hint(&self) -> Option<String> {
+        match &self.place {
+            Place::Header(name) => Some(format!("Send the key in the header {name}.")),
+            Place::Json(.., pointers) => Some(format!("Send the key in the JSON body, at {pointers}.")),
+            Place::Form(name) => Some(format!("Send the key in the form field {name}.")),
+            Place::Unknown => None,
+        }
+    }
+}
+
+#[track_caller]
+pub(crate) fn check_key_header(name: &HeaderName) {
+    assert!(!TAKEN.contains(name), "{name} cannot carry an idempotency key");
+}

@@ -1,0 +1,70 @@
+//! Buffers the body of a request, or discards it if the request is rejected.
+
+use std::{pin::Pin, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, Version, header, request};
+use http_body::Body as HttpBody;
+use http_body_util::BodyExt;
+use tokio::time::{Instant, timeout_at};
+
+use crate::reject::Rejection;
+
+/// How many bytes beyond the request limit are discarded, for how long, and how long a client may pause meanwhile.
+const DISCARD_BYTES: u64 = 8 << 20;
+const DISCARD_TIME: Duration = Duration::from_secs(10);
+const DISCARD_PAUSE: Duration = Duration::from_secs(2);
+
+/// Reads a request body of at most `limit` bytes, and returns its data and trailers. Passes each piece to `see`. Never
+/// holds more than `limit` bytes plus one frame.
+pub(crate) async fn collect<B: HttpBody<Data = Bytes> + ?Sized>(
+    mut body: Pin<&mut B>,
+    limit: usize,
+    mut see: impl FnMut(&[u8]),
+) -> Result<(Bytes, Option<Box<HeaderMap>>), Rejection> {
+    if body.size_hint().lower() > limit as u64 {
+        return Err(Rejection::BodyTooLarge { limit });
+    }
+    let (mut data, mut trailers) = (Bytes::new(), None);
+    while !body.is_end_stream() {
+        let Some(frame) = body.frame().await else { break };
+        match frame.map_err(|_| Rejection::BodyIncomplete)?.into_data() {
+            Ok(piece) if piece.len() > limit - data.len() => return Err(Rejection::BodyTooLarge { limit }),
+            Ok(piece) => {
+                see(&piece);
+                data = join(data, piece);
+            }
+            Err(frame) => trailers = frame.into_trailers().ok().map(Box::new).or(trailers),
+        }
+    }
+    Ok((data, trailers))
+}
+
+/// Appends a piece. The first piece is not copied, and most bodies have only one.
+fn join(data: Bytes, piece: Bytes) -> Bytes {
+    if data.is_empty() {
+        return piece;
+    }
+    let mut data = BytesMut::from(data);
+    data.extend_from_slice(&piece);
+    data.freeze()
+}
+
+/// Reads the rest of a rejected body, within bounds. Closing a socket with unread data resets it, so a client that sends
+/// everything before it reads would never see the rejection (RFC 9112, section 9.6).
+pub(crate) async fn discard<B: HttpBody<Data = Bytes> + ?Sized>(
+    head: &request::Parts,
+    mut body: Pin<&mut B>,
+    limit: usize,
+) {
+    // HTTP/2 ends a stream without its connection, and reading would ask a client with `Expect` to send its body.
+    if head.version > Version::HTTP_11 || head.headers.contains_key(header::EXPECT) {
+        return;
+    }
+    let (mut left, deadline) = (DISCARD_BYTES.saturating_add(limit as u64), Instant::now() + DISCARD_TIME);
+    while !body.is_end_stream() && body.size_hint().lower() < left && Instant::now() < deadline {
+        let next = timeout_at(deadline.min(Instant::now() + DISCARD_PAUSE), body.frame());
+        let Ok(Some(Ok(frame))) = next.await else { return };
+        left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
+    }
+}

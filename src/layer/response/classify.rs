@@ -1,0 +1,179 @@
+//! Classifies the response of a handler or a recovery: it is stored, frees its key, or interrupts its run.
+//! The engine then decides what becomes of the record.
+
+use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
+
+use crate::{
+    layer::{
+        config::rules::Rules,
+        outcome::{LayerDefault, Outcome, StatusOnly, is_failure, stated},
+        protocols::grpc,
+    },
+    response::StoredResponse,
+    run::{Ending, Engine, Meaning, Progress, Report, Run},
+};
+
+impl Rules {
+    /// Returns the report for a response that is not stored, whatever its body is.
+    #[inline]
+    pub(crate) fn unstored_by_head(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
+        if self.awaits_code(head) { None } else { self.unstored(head, progress) }
+    }
+
+    /// The same for an error of Connect that has its code in its body.
+    #[inline]
+    pub(crate) fn unstored_by_code(
+        &self,
+        head: &mut response::Parts,
+        body: &[u8],
+        progress: Progress,
+    ) -> Option<Report> {
+        self.awaits_code(head).then(|| grpc::note_code(head, body))?;
+        self.unstored(head, progress)
+    }
+
+    /// Frees the key after a 415 for a request that lacks the content type which the protocol requires. Its correction has
+    /// the same fingerprint, and would otherwise get that 415 as a replay.
+    pub(crate) fn allow_corrected_type(&self, head: &mut response::Parts, progress: Progress) {
+        if head.status == StatusCode::UNSUPPORTED_MEDIA_TYPE
+            && !progress.in_any_run
+            && self.outcome_with(head, Outcome::NothingDone) == Outcome::NothingDone
+        {
+            head.extensions.insert(Outcome::NothingDone);
+        }
+    }
+
+    fn awaits_code(&self, head: &response::Parts) -> bool {
+        self.protocol.reads_grpc_status && grpc::hides_code(head)
+    }
+
+    fn unstored(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
+        let ending = self.outcome_of(head, progress).unstored()?;
+        Some(Report::new(ending, meaning(head, None)))
+    }
+
+    /// Returns the HTTP status that says what a response says.
+    pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
+        if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
+    }
+
+    /// Returns whether the outcome of a response, or a warning about it, depends on what its key has begun.
+    pub(crate) fn depends_on_progress(&self, head: &response::Parts) -> bool {
+        let status = self.status(head);
+        status.as_u16() >= 400
+            && stated(head).is_none()
+            && (self.resumes_after_failure || Outcome::of_status(status) == Outcome::Done)
+    }
+
+    /// Returns whether the trailers of a response may change its outcome.
+    pub(crate) fn depends_on_trailers(&self, trailers: Option<&HeaderMap>) -> bool {
+        self.protocol.reads_grpc_status && trailers.is_some_and(grpc::is_error)
+    }
+
+    /// Returns the report for a response that its trailers keep from being stored, or `None` if it is to be stored.
+    pub(crate) async fn unstored_by_trailers(
+        &self,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        run: &Run,
+    ) -> Option<Report> {
+        let (fields, mut whole) = (trailers.filter(|_| self.depends_on_trailers(trailers))?, head.clone());
+        whole.headers.extend(fields.clone());
+        let progress = run.progress().await;
+        // Only the handler knows what it did before it began to respond, so the default never frees the key.
+        let status = grpc::status(head, trailers);
+        let default = match self.default_outcome(status, progress) {
+            Outcome::NothingDone if progress.is_untouched => Outcome::NothingDone,
+            Outcome::NothingDone if is_correctable(status) => Outcome::Done,
+            Outcome::NothingDone => Outcome::Interrupted,
+            outcome => outcome,
+        };
+        let ending = self.outcome_with(&mut whole, default).unstored()?;
+        Some(Report::new(ending, meaning(head, trailers)))
+    }
+
+    /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
+    fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
+        let status = self.status(head);
+        let default = match self.default_outcome(status, progress) {
+            Outcome::Done if self.is_resumable && is_resent(status, head) => Outcome::Interrupted,
+            outcome => outcome,
+        };
+        self.outcome_with(head, default)
+    }
+
+    fn outcome_with(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
+        if let Some(outcome) = stated(head) {
+            return outcome;
+        }
+        let Some(function) = &self.outcome else { return default };
+        if default == Outcome::of_status(head.status) {
+            return (function.0)(head);
+        }
+        head.extensions.insert(LayerDefault(default));
+        let outcome = (function.0)(head);
+        head.extensions.remove::<LayerDefault>();
+        outcome
+    }
+
+    fn default_outcome(&self, status: StatusCode, progress: Progress) -> Outcome {
+        let is_untouched = progress.is_untouched || progress.has_only_nested_error && !is_failure(status);
+        let is_untouched_error = is_untouched && status.as_u16() >= 400;
+        match Outcome::of_status(status) {
+            _ if is_untouched_error && (self.allows_corrections || is_failure(status)) => Outcome::NothingDone,
+            _ if self.is_resumable && is_failure(status) => Outcome::Interrupted,
+            _ if self.resumes_after_failure && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
+            // Only the handler can know that it did nothing.
+            Outcome::Done if !self.protocol.final_statuses.contains(status) => Outcome::Interrupted,
+            _ if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,
+            Outcome::Done if self.is_resumable => Outcome::Done,
+            Outcome::Done if self.allows_corrections && is_correctable(status) && !progress.in_this_run => {
+                Outcome::NothingDone
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns the report for a response that is to be stored. An error commits the handler's transaction only if the
+    /// handler itself has added `Outcome::Done`. The outcome function of the layer is not enough.
+    pub(crate) fn report(
+        &self,
+        engine: &Engine,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        stored: StoredResponse,
+    ) -> Report {
+        let meaning = meaning(head, trailers);
+        let stored =
+            if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
+        let commits = match &self.deprecated.commit_when {
+            Some(commits) => engine.transactions.is_some() && (commits.0)(head),
+            None => matches!(meaning, Meaning::Success | Meaning::Verdict),
+        };
+        Report { commits, ..Report::new(Ending::Complete(stored), meaning) }
+    }
+}
+
+/// Returns what a client concludes from a response.
+pub(crate) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> Meaning {
+    let status = grpc::status(head, trailers);
+    if status.is_success() || status.is_redirection() {
+        Meaning::Success
+    } else if head.extensions.get() == Some(&Outcome::Done) {
+        Meaning::Verdict
+    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done || is_resent(status, head) {
+        Meaning::Failure
+    } else {
+        Meaning::Refusal
+    }
+}
+
+/// Returns whether an error tells the client to send the same key again, with a new token or after a while.
+fn is_resent(status: StatusCode, head: &response::Parts) -> bool {
+    status == StatusCode::UNAUTHORIZED || status == StatusCode::CONFLICT && head.headers.contains_key(RETRY_AFTER)
+}
+
+/// Returns whether a status is one with which extractors and authentication reject a request.
+fn is_correctable(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 401 | 403 | 413 | 415 | 422)
+}

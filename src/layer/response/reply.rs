@@ -1,0 +1,83 @@
+//! The responses that do not come from the handler: replays and rejections.
+
+use std::mem;
+
+use http::{HeaderMap, HeaderValue, Response, header};
+
+use crate::{
+    layer::{
+        body::OwnBody,
+        config::shared::Shared,
+        framing::frame,
+        outcome::Outcome,
+        protocols::form::remove_stamp,
+        response::rejection::{OtherRun, RequestInfo},
+    },
+    observe,
+    reject::Rejection,
+    response::REPLAYED,
+    run::{Claimant, Reply},
+};
+
+/// Creates the response for a reply of the engine. `request` has the request's headers, unless a handler has taken them.
+pub(crate) fn reply_with(
+    shared: &Shared,
+    claimant: &Claimant,
+    reply: Reply,
+    info: RequestInfo,
+    request: Option<&HeaderMap>,
+) -> Response<OwnBody> {
+    match reply {
+        Reply::Stored(stored) => {
+            let (response, trailers) = stored.decode();
+            let (mut head, data) = response.into_parts();
+            if shared.rules.protocol.serves_browsers {
+                remove_stamp(&mut head.headers, request);
+            }
+            let data = frame(&mut head, data, info.is_head);
+            head.headers.insert(REPLAYED.clone(), HeaderValue::from_static("true"));
+            observe::set_outcome(observe::Outcome::Replayed);
+            Response::from_parts(head, OwnBody::buffered(data, trailers.map(Box::new)))
+        }
+        Reply::Refused(rejection, cause) => {
+            let is_duplicate = rejection == Rejection::InFlight && claimant.attempt == 0;
+            if is_duplicate && !claimant.awaits_recovery {
+                shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &claimant.id);
+            }
+            let lease_secs = is_duplicate.then_some(claimant.owner_lease_secs.into());
+            let recovery_secs = claimant.awaits_recovery.then(|| claimant.owner_lease().as_secs());
+            let other = OtherRun { lease_secs, recovery_secs, response: None };
+            let mut response = reject_for(shared, &rejection, info, other);
+            if let Some(cause) = cause {
+                response.extensions_mut().insert(cause);
+            }
+            response
+        }
+    }
+}
+
+/// Creates the response for a rejection. Another idempotency layer around this one must not store it.
+pub(crate) fn reject(shared: &Shared, rejection: &Rejection, info: RequestInfo) -> Response<OwnBody> {
+    reject_for(shared, rejection, info, OtherRun::default())
+}
+
+/// The same, if something is known about the run that has the key.
+pub(crate) fn reject_for(
+    shared: &Shared,
+    rejection: &Rejection,
+    info: RequestInfo,
+    other: OtherRun<'_>,
+) -> Response<OwnBody> {
+    shared.warnings.of_rejected_delivery(&shared.rules, rejection);
+    shared.warnings.of_rejected_form(rejection, info.is_plain_http);
+    let mut response = shared.rejection_response(rejection, info, other);
+    let has_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
+    response.extensions_mut().insert(if has_run { Outcome::Interrupted } else { Outcome::NothingDone });
+    observe::set_outcome(observe::Outcome::Refused(rejection.name()));
+    if info.is_head {
+        // The length of the body that is not sent. An HTTP/2 server would send the body and break the stream.
+        let length = mem::take(response.body_mut()).len();
+        response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    }
+    response.map(|data| OwnBody::buffered(data, None))
+}
