@@ -5,6 +5,8 @@
 
 use std::{env, str::FromStr};
 
+use percent_encoding::percent_decode_str;
+
 use super::{
     is_unambiguous,
     tls::{Demands, Tls},
@@ -214,14 +216,5 @@ fn plain(text: &str) -> String {
 }
 
 fn decoded(text: &str) -> String {
-    let text = text.replace('+', " ");
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        match part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => bytes.extend([byte].into_iter().chain(part.bytes().skip(2))),
-            None => bytes.extend(b"%".iter().copied().chain(part.bytes())),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }

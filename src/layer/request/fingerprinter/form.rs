@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use http::HeaderMap;
+use percent_encoding::percent_decode;
 
 use super::multipart::{self, MediaType, Split};
 
@@ -47,22 +48,10 @@ fn field(text: &[u8]) -> Field<'_> {
 }
 
 /// A `%` without two hexadecimal digits stands for itself.
-fn decode(mut text: &[u8]) -> Cow<'_, [u8]> {
-    if !text.iter().any(|byte| matches!(byte, b'%' | b'+')) {
-        return Cow::Borrowed(text);
+fn decode(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.contains(&b'+') {
+        return percent_decode(text).into();
     }
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let mut decoded = Vec::with_capacity(text.len());
-    while let [byte, rest @ ..] = text {
-        if let [b'%', high, low, rest @ ..] = text
-            && let Some((high, low)) = digit(high).zip(digit(low))
-        {
-            decoded.push((high * 16 + low) as u8);
-            text = rest;
-        } else {
-            decoded.push(if *byte == b'+' { b' ' } else { *byte });
-            text = rest;
-        }
-    }
-    Cow::Owned(decoded)
+    let spaced = Vec::from_iter(text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }));
+    percent_decode(&spaced).collect()
 }
