@@ -1,64 +1,34 @@
-//! One call of `Once`, from its claim to its result.
+//! The future of one call of `Once`, which erases the types of its work and restores them in its result.
 
 use std::{
     fmt,
+    marker::PhantomData,
     pin::Pin,
-    sync::{Arc, OnceLock},
-    task::{Context, Poll},
-    time::Duration,
+    sync::Arc,
+    task::{Context, Poll, ready},
 };
 
-use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode, header};
-use serde_core::{
-    Serialize,
-    de::{DeserializeOwned, Error as _},
-};
+use serde_core::{Serialize, de::DeserializeOwned};
 
 use super::{
     error::{DetailedError, OnceError},
-    nested::{end_nested, restore, result_in},
+    job::{AnyValue, Job, Running},
+    ran::Ran,
 };
 use crate::{
     fingerprint::Fingerprint,
     key::KeyError,
-    observe::{self, Event},
-    reject::Rejection,
-    response::StoredResponse,
-    run::{
-        Attempt, Claimant, Encoded, Ended, Ending, Engine, EngineHandle, Keeper, Meaning, Mode, Nested, Origin, Reply,
-        Report, Run, Start,
-    },
-    store::{RecordId, StoreError},
-    task::{MustFinish, RunToEndFuture},
+    run::{Attempt, Encoded, EngineHandle},
+    store::RecordId,
 };
 
-/// The result of [`OnceKey::run`](crate::OnceKey::run), and whether its work ran now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ran<T> {
-    /// The work ran in this call.
-    Now(T),
-    /// The work was done earlier. This is its result.
-    Earlier(T),
-}
-
-impl<T> Ran<T> {
-    /// Returns the result of the work, whenever it ran.
-    #[must_use]
-    pub fn into_result(self) -> T {
-        match self {
-            Self::Now(result) | Self::Earlier(result) => result,
-        }
-    }
-}
-
-type Test<E> = Box<dyn Fn(&E) -> bool + Send + Sync>;
+const SAME_TYPE: &str = "a job returns the values of its own work and its own decoder";
 
 /// The future returned by [`OnceKey::run`](crate::OnceKey::run).
 #[must_use = "nothing runs before it is awaited"]
 pub struct OnceFuture<T: 'static, E: 'static> {
-    future: RunToEndFuture<Result<Ran<T>, DetailedError<E>>>,
-    is_nothing: Arc<OnceLock<Test<E>>>,
+    running: Running,
+    output: PhantomData<fn() -> (T, E)>,
 }
 
 impl<T, E> OnceFuture<T, E> {
@@ -95,8 +65,7 @@ impl<T, E> OnceFuture<T, E> {
     /// # fn main() {}
     /// ```
     pub fn nothing_done_if(self, test: impl Fn(&E) -> bool + Send + Sync + 'static) -> Self {
-        // If this is called twice, the first test counts.
-        let _ = self.is_nothing.set(Box::new(test));
+        self.running.nothing_done_if(Box::new(move |error| test(error.downcast_ref().expect(SAME_TYPE))));
         self
     }
 
@@ -107,7 +76,7 @@ impl<T, E> OnceFuture<T, E> {
     ///
     /// See [`OnceError`].
     pub async fn detailed(self) -> Result<Ran<T>, DetailedError<E>> {
-        self.future.await
+        restore_types(self.running.await)
     }
 
     pub(super) fn new<W, F>(
@@ -122,36 +91,12 @@ impl<T, E> OnceFuture<T, E> {
         W: FnOnce(Attempt) -> F + Send + 'static,
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let (must_finish, is_nothing) = (MustFinish::default(), Arc::new(OnceLock::new()));
-        let (finishing, test) = (must_finish.clone(), Arc::clone(&is_nothing));
-        let created_in = Origin::current();
-        let ran = async move {
-            let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
-            observe::identified(&id);
-            let mut claimant = Claimant::new(engine.started(), id, fingerprint, finishing);
-            // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
-            claimant.waits_for_lease = true;
-            let polled_in = Origin::current();
-            let is_spawned = polled_in.is_none();
-            let (keeper, nested) =
-                polled_in.or(created_in).map(|origin| origin.enter(&mut claimant, is_spawned)).unzip();
-            let nested = nested.flatten();
-            let (ran, cause) =
-                match perform(&mut claimant, &engine, work, &test, keeper.as_ref(), nested.as_ref()).await {
-                    Ok(ran) => (ran, None),
-                    Err(Reply::Stored(stored)) => {
-                        observe::set_outcome(observe::Outcome::Replayed);
-                        (read(stored.body()), None)
-                    }
-                    Err(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
-                };
-            nested.filter(|_| ran.as_ref().err().is_none_or(is_for_good)).inspect(Nested::answer);
-            ran.map_err(|error| explain(error, Some(&claimant), cause))
+        let job = Job {
+            work: Box::new(|attempt| Box::pin(async move { erase_types(work(attempt).await) })),
+            encode: |result| Encoded::of::<T>(result.downcast_ref().expect(SAME_TYPE)),
+            decode: |json| Ok(Box::new(serde_json::from_slice::<T>(json)?)),
         };
-        Self {
-            future: RunToEndFuture::new(observe::Route::current().around(observe::request(ran)), must_finish),
-            is_nothing,
-        }
+        Self { running: Running::new(engine, id, fingerprint, job), output: PhantomData }
     }
 }
 
@@ -159,7 +104,8 @@ impl<T, E> Future for OnceFuture<T, E> {
     type Output = Result<Ran<T>, OnceError<E>>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.future).poll(cx).map_err(|detailed| detailed.error)
+        let output = ready!(Pin::new(&mut self.running).poll(cx));
+        Poll::Ready(restore_types(output).map_err(|detailed| detailed.error))
     }
 }
 
@@ -169,139 +115,30 @@ impl<T, E> fmt::Debug for OnceFuture<T, E> {
     }
 }
 
-/// Claims the record and does the work. Returns `Err` for a reply in place of its result.
-async fn perform<T, E, F>(
-    claimant: &mut Claimant,
-    engine: &Engine,
-    work: impl FnOnce(Attempt) -> F,
-    is_nothing: &OnceLock<Test<E>>,
-    keeper: Option<&Keeper>,
-    nested: Option<&Nested>,
-) -> Result<Result<Ran<T>, OnceError<E>>, Reply>
-where
-    T: Serialize + DeserializeOwned,
-    F: Future<Output = Result<T, E>>,
-{
-    let may_begin = async || match nested {
-        Some(nested) => Box::pin(nested.announce()).await,
-        None => true,
-    };
-    let mut run = match claimant.start(None, &|_, _| None, &keep_type).await {
-        Start::Run(run) => run,
-        Start::Unprotected | Start::Nested if !may_begin().await => return Err(Rejection::StoreUnavailable.into()),
-        Start::Unprotected | Start::Nested => {
-            return Ok(Box::pin(work(claimant.unprotected())).await.map(Ran::Now).map_err(OnceError::Failed));
-        }
-        Start::Asked(response) => return Ok(read(response.into_body())),
-        Start::Reply(reply) => {
-            if let Some((keeper, result)) = keeper.zip(result_in(&reply)) {
-                Box::pin(keeper.keep(&result)).await;
-            }
-            return Err(reply);
-        }
-    };
-    if let Some(keeper) = keeper {
-        Box::pin(restore(&mut run, keeper, nested)).await?;
-    }
-    if !may_begin().await {
-        let _ = Box::pin(run.end(Report::nothing_done())).await;
-        return Err(Rejection::StoreUnavailable.into());
-    }
-    let job = async {
-        match work(run.attempt()).await {
-            Ok(result) => {
-                let (json, result) = encode(result);
-                (success(&run, json), result)
-            }
-            Err(error) if is_nothing.get().is_some_and(|test| test(&error)) => {
-                (Report::new(Ending::Release, Meaning::Verdict), Err(OnceError::Failed(error)))
-            }
-            Err(error) if engine.policy.mode == Mode::Resumable => {
-                (Report::nothing_done(), Err(OnceError::Failed(error)))
-            }
-            Err(error) => (Report::interrupted(), Err(OnceError::Failed(error))),
-        }
-    };
-    let (report, result) = match Keeper::enclose(keeper, run.work(job)).await {
-        Ok(worked) => worked,
-        Err(stopped) => return Err(run.stop(stopped).await),
-    };
-    let ended = match keeper {
-        Some(keeper) => Box::pin(end_nested(&mut run, report, keeper)).await?,
-        None => run.end(report).await?,
-    };
-    match nested {
-        Some(nested) if ended == Ended::Released && result.is_err() => nested.retract(),
-        Some(nested) if matches!(result, Err(OnceError::Failed(_))) => Box::pin(nested.fail(&run.attempt())).await,
-        _ => {}
-    }
-    Ok(result.map(Ran::Now))
-}
-
-/// Returns the report for a result, whether the work or a recovery has returned it. Without its JSON, or if that is too
-/// large, only the fact is stored that there was one.
-pub(super) fn success(run: &Run, json: Option<String>) -> Report {
-    let engine = run.engine();
-    let stored =
-        json.filter(|json| json.len() <= engine.policy.response_limit).map(stored_result).unwrap_or_else(|| {
-            engine.warnings.emit(&Event::ResultNotStored(run.id()));
-            StoredResponse::not_replayable(StatusCode::OK)
-        });
-    Report::new(Ending::Complete(stored), Meaning::Success)
-}
-
-/// Returns the record for the response of an `ask` callback.
-pub(super) fn keep_type(response: &mut Response<Bytes>) -> StoredResponse {
-    StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)
-}
-
-/// Returns the JSON that is worth storing, and what the caller gets.
-fn encode<T: Serialize + DeserializeOwned, E>(result: T) -> (Option<String>, Result<T, OnceError<E>>) {
-    let flawed =
-        |json: String, why| Err(OnceError::Unreadable { json: json.into(), error: serde_json::Error::custom(why) });
-    match Encoded::of(&result) {
-        Encoded::Intact(json) => (Some(json), Ok(result)),
-        Encoded::Unreadable(json, error) => {
-            (Some(json.clone()), flawed(json, format!("its type cannot read its own JSON ({error})")))
-        }
-        Encoded::Changed(json) => (None, flawed(json, "it comes back from JSON as another value".to_owned())),
-        Encoded::Unwritable => (None, Ok(result)),
+fn erase_types<T: Send + 'static, E: Send + 'static>(result: Result<T, E>) -> Result<AnyValue, AnyValue> {
+    match result {
+        Ok(value) => Ok(Box::new(value)),
+        Err(error) => Err(Box::new(error)),
     }
 }
 
-pub(super) fn stored_result(json: String) -> StoredResponse {
-    let mut response = Response::new(Bytes::from(json));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    StoredResponse::of(&response)
-}
-
-/// Returns whether each later call gets the same error.
-fn is_for_good<E>(error: &OnceError<E>) -> bool {
-    match error {
-        OnceError::Failed(_) | OnceError::Refused(Rejection::OutcomeUnknown) => false,
-        OnceError::Refused(rejection) => rejection.retry_after().is_none(),
-        OnceError::Unreadable { .. } => true,
+fn restore_types<T: 'static, E: 'static>(
+    output: Result<Ran<AnyValue>, DetailedError<AnyValue>>,
+) -> Result<Ran<T>, DetailedError<E>> {
+    match output {
+        Ok(Ran::Now(value)) => Ok(Ran::Now(downcast(value))),
+        Ok(Ran::Earlier(value)) => Ok(Ran::Earlier(downcast(value))),
+        Err(DetailedError { error, retry_after, attempt, cause }) => {
+            let error = match error {
+                OnceError::Failed(error) => OnceError::Failed(downcast(error)),
+                OnceError::Refused(rejection) => OnceError::Refused(rejection),
+                OnceError::Unreadable { json, error } => OnceError::Unreadable { json, error },
+            };
+            Err(DetailedError { error, retry_after, attempt, cause })
+        }
     }
 }
 
-fn explain<E>(error: OnceError<E>, claimant: Option<&Claimant>, cause: Option<StoreError>) -> DetailedError<E> {
-    let retry_after = match &error {
-        OnceError::Refused(Rejection::InFlight) => claimant.map(Claimant::owner_lease),
-        OnceError::Refused(_) if claimant.is_some_and(|claimant| claimant.awaits_recovery) => {
-            claimant.map(Claimant::owner_lease)
-        }
-        OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),
-        OnceError::Failed(_) | OnceError::Unreadable { .. } => None,
-    };
-    let attempt = claimant.map(|claimant| claimant.attempt).filter(|attempt| *attempt > 0);
-    DetailedError { error, retry_after, attempt, cause }
-}
-
-fn read<T: DeserializeOwned, E>(json: Bytes) -> Result<Ran<T>, OnceError<E>> {
-    serde_json::from_slice(&json).map(Ran::Earlier).map_err(|error| OnceError::Unreadable { json, error })
-}
-
-fn refuse<E>(rejection: Rejection) -> OnceError<E> {
-    observe::set_outcome(observe::Outcome::Refused(rejection.name()));
-    OnceError::Refused(rejection)
+fn downcast<T: 'static>(value: AnyValue) -> T {
+    *value.downcast().expect(SAME_TYPE)
 }

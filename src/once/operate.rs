@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
-use super::{Once, future};
+use super::{Once, job::stored_result};
 use crate::{
     key::Scope,
     run::{Erased, KeyStatus, LookedUp, Settled, StepChange},
@@ -74,7 +74,7 @@ impl Once {
     /// Fails if the store does, or if the result cannot be written as JSON.
     pub async fn settle<T: Serialize + ?Sized>(&self, id: &RecordId, result: &T) -> Result<Settled, StoreError> {
         let json = serde_json::to_string(result).map_err(StoreError::rejected)?;
-        self.engine.started().settle(id, future::stored_result(json), self.as_of).await
+        self.engine.started().settle(id, stored_result(json), self.as_of).await
     }
 
     /// Frees an abandoned key, after you have found out that its work did nothing. The next call runs as attempt 1,

@@ -7,7 +7,7 @@ use tower::BoxError;
 
 use super::{
     Once,
-    future::{keep_type, stored_result, success},
+    job::{keep_type, stored_result, success},
 };
 use crate::{
     options::{SetUp, checked},

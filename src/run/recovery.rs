@@ -28,6 +28,7 @@ use super::{
     policy::{Function, Kind, OnAbandoned, OnOutage, Policy},
     rerun::Encode,
     start::{Run, Start},
+    step_error::Failure,
 };
 use crate::{
     fingerprint::{Digest, Fingerprint},
@@ -45,6 +46,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
 pub(super) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 type Recover = dyn for<'a> Fn(&'a Run) -> Recovered<'a> + Send + Sync;
+
+type Compensate = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxError>> + Send + Sync;
 
 /// A call of the user's function. It ends with what its response means, and with the reason if it has not finished the work.
 pub(crate) type Recovered<'a> = BoxFuture<'a, (Report, Option<BoxError>)>;
@@ -99,6 +102,10 @@ impl Recovery {
     where
         F: Future<Output = Result<StoredResponse, BoxError>> + Send + 'static,
     {
+        Self::of_boxed(name, Box::new(move |attempt| Box::pin(function(attempt))))
+    }
+
+    fn of_boxed(name: &str, function: Box<Compensate>) -> Self {
         let kind = Kind { name: Digest::of(name.as_bytes()).digits(16).into(), decision: None, reads: |_| true };
         let function: Arc<Recover> = Arc::new(move |run| {
             Box::pin(function(run.attempt()).map(|response| match response {
@@ -119,20 +126,30 @@ impl Recovery {
         encode: impl Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync + 'static,
         function: impl for<'a> FnOnce(&'a Run, D) -> Recovered<'a> + Clone + Send + Sync + 'static,
     ) -> Self {
-        let reads = |json: &str| serde_json::from_str::<D>(json).is_ok();
-        let name = Digest::of_two(front_end.as_bytes(), decision.as_bytes()).digits(16).into();
-        let decision = Arc::<str>::from(decision);
-        let kind = Kind { name, decision: Some(Arc::clone(&decision)), reads };
+        let name = Arc::<str>::from(decision);
         let function: Arc<Recover> = Arc::new(move |run| {
-            let (function, decision) = (function.clone(), Arc::clone(&decision));
+            let (function, name) = (function.clone(), Arc::clone(&name));
             Box::pin(async move {
-                match run.continue_from(&decision).await {
+                let read = run.attempt().step_result(&name).await;
+                match run.continue_from(&name, read) {
                     Ok(decision) => function(run, decision).await,
                     Err(error) => (Report::interrupted(), Some(error)),
                 }
             })
         });
-        Self(vec![Recoverer { kind, function: Function(function), encode: Function(Arc::new(encode)) }])
+        let reads = |json: &str| serde_json::from_str::<D>(json).is_ok();
+        Self::of_decision(front_end, decision, reads, Function(function), Function(Arc::new(encode)))
+    }
+
+    fn of_decision(
+        front_end: &str,
+        decision: &str,
+        reads: fn(&str) -> bool,
+        function: Function<Recover>,
+        encode: Function<Encode<'static>>,
+    ) -> Self {
+        let name = Digest::of_two(front_end.as_bytes(), decision.as_bytes()).digits(16).into();
+        Self(vec![Recoverer { kind: Kind { name, decision: Some(decision.into()), reads }, function, encode }])
     }
 
     /// Adds later functions. Each replaces the one for the same records.
@@ -153,8 +170,8 @@ impl Recovery {
 
 impl Run {
     /// Returns the decision from which a completer continues.
-    async fn continue_from<D: DeserializeOwned>(&self, name: &str) -> Result<D, BoxError> {
-        let decision = self.attempt().step_result(name).await?;
+    fn continue_from<D>(&self, name: &str, read: Result<Option<D>, Failure>) -> Result<D, BoxError> {
+        let decision = read?;
         self.ownership.journal().pass_steps_before(name);
         Ok(decision.ok_or_else(|| format!("the record has no decision {name:?}"))?)
     }

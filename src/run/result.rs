@@ -1,6 +1,7 @@
 //! Results as JSON, with the proof that a later attempt reads back what this one wrote.
 
 use std::{
+    any::type_name,
     cell::Cell,
     hash::{DefaultHasher, Hash, Hasher},
 };
@@ -30,11 +31,38 @@ impl Encoded {
     }
 }
 
-/// Returns whether a value is the `Err` of a `Result`. Only serde can tell that for a value of any type.
-pub(super) fn is_refusal<T: Serialize>(value: &T) -> bool {
-    let is_err = Cell::new(false);
-    let _ = value.serialize(Checksum(0, Some(&is_err)));
-    is_err.get()
+/// A result of any type, as non-generic code sees it.
+pub(super) trait Value {
+    fn encode(&self) -> Encoded;
+
+    /// Returns whether it is the `Err` of a `Result`. Only serde can tell that for a value of any type.
+    fn is_refusal(&self) -> bool;
+}
+
+impl<T: Serialize + DeserializeOwned> Value for T {
+    fn encode(&self) -> Encoded {
+        Encoded::of(self)
+    }
+
+    fn is_refusal(&self) -> bool {
+        let is_err = Cell::new(false);
+        let _ = self.serialize(Checksum(0, Some(&is_err)));
+        is_err.get()
+    }
+}
+
+/// The type of a result, as non-generic code sees it.
+#[derive(Clone, Copy)]
+pub(super) struct ResultType {
+    pub(super) name: &'static str,
+    /// Fails unless the JSON is a value of this type.
+    pub(super) check: fn(&str) -> Result<(), Error>,
+}
+
+impl ResultType {
+    pub(super) fn of<T: DeserializeOwned>() -> Self {
+        Self { name: type_name::<T>(), check: |json| serde_json::from_str::<T>(json).map(drop) }
+    }
 }
 
 /// Stands in for `PartialEq`, which results need not have. It ignores the order of elements, because two equal hash

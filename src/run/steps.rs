@@ -1,4 +1,9 @@
 //! Steps: the parts of a run that never run again once they have finished.
+//!
+//! Each method that takes a closure is compiled again for every closure, in the user's crate. So it only awaits the
+//! user's future and converts its result. What precedes and follows that is non-generic, and returns a boxed future,
+//! because an `async fn` is compiled in the crate that polls it. The user's future is never a trait object while it is
+//! suspended, so a step is `Send` exactly if its work is.
 
 // Rustdoc shows the methods of `Attempt` in the order of these modules. The blank lines keep rustfmt from sorting them.
 mod decision;
@@ -6,15 +11,18 @@ mod step;
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 mod commit;
-mod receipt;
+mod commit_once;
 
 mod accounting;
 
+mod begin;
 mod call;
 mod checks;
 mod enclosing;
 mod keys;
+mod receipt;
 mod transaction;
+mod work;
 
 pub(super) use self::enclosing::{RESUMABLE, TRACKED, enclosing_step};
 pub use self::receipt::Receipt;

@@ -2,16 +2,15 @@
 
 use std::{
     any::Any,
-    panic::AssertUnwindSafe,
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
-    task::{Context, Poll, Wake, Waker},
+    task::{Context, Poll, Wake, Waker, ready},
 };
 
-use futures_util::FutureExt;
 use pin_project_lite::pin_project;
 use tokio::time::{Sleep, sleep_until};
 
@@ -36,18 +35,41 @@ pub(crate) enum Stopped {
     Panicked(Box<dyn Any + Send>),
 }
 
+/// Polls the work once, and keeps its output. The supervisor sees only this, so it is not compiled for each type of work.
+type PollWork<'a> = dyn FnMut(&mut Context<'_>) -> Poll<()> + 'a;
+
 impl Run {
     /// Does the work. If it has no result, the caller has to [`stop`](Self::stop) the run.
     pub(crate) fn work<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Stopped>> {
-        AssertUnwindSafe(self.supervise(work))
-            .catch_unwind()
-            .map(|caught| caught.map_err(Stopped::Panicked)?.ok_or(Stopped::TimedOut))
+        Working { work, supervisor: Supervisor::new(&self.ownership) }
     }
 
     /// Awaits a part of the work. Returns `None` if the run has taken too long, and the caller has to abandon it.
     pub(crate) fn supervise<F: Future>(&self, work: F) -> Supervised<'_, F> {
-        let run = &self.ownership;
-        Supervised { work, run, watch: Watch::new(Part::Run, run.monitor.as_ref()), deadline: None }
+        Supervised { work, supervisor: Supervisor::new(&self.ownership) }
+    }
+}
+
+pin_project! {
+    /// The future returned by [`Run::work`].
+    struct Working<'a, F> {
+        #[pin]
+        work: F,
+        supervisor: Supervisor<'a>,
+    }
+}
+
+impl<F: Future> Future for Working<'_, F> {
+    type Output = Result<F::Output, Stopped>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let (mut this, mut output) = (self.project(), Err(Stopped::TimedOut));
+        let mut poll_work = |cx: &mut Context<'_>| {
+            output = Ok(ready!(this.work.as_mut().poll(cx)));
+            Poll::Ready(())
+        };
+        ready!(this.supervisor.poll_and_catch(cx, &mut poll_work))?;
+        Poll::Ready(output)
     }
 }
 
@@ -56,9 +78,7 @@ pin_project! {
     pub(crate) struct Supervised<'a, F> {
         #[pin]
         work: F,
-        run: &'a Arc<Ownership>,
-        watch: Watch<'a>,
-        deadline: Option<Pin<Box<Sleep>>>,
+        supervisor: Supervisor<'a>,
     }
 }
 
@@ -66,39 +86,69 @@ impl<F: Future> Future for Supervised<'_, F> {
     type Output = Option<F::Output>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut this = self.project();
+        let (mut this, mut output) = (self.project(), None);
         let mut poll_work = |cx: &mut Context<'_>| {
-            let policy = &this.run.engine.policy;
-            let mut poll = || match policy.enforces_shape {
-                true => RESUMABLE.sync_scope(Arc::clone(this.run), || this.work.as_mut().poll(cx)),
-                false => this.work.as_mut().poll(cx),
-            };
-            this.watch.poll(|| match policy.mode.tracks_half_done() {
-                true => TRACKED.sync_scope(Some(Arc::clone(this.run)), &mut poll),
-                false => poll(),
-            })
+            output = Some(ready!(this.work.as_mut().poll(cx)));
+            Poll::Ready(())
         };
-        let mut poll = poll_work(cx);
-        if let Some(monitor) = &this.run.monitor
+        ready!(this.supervisor.poll(cx, &mut poll_work));
+        Poll::Ready(output)
+    }
+}
+
+struct Supervisor<'a> {
+    run: &'a Arc<Ownership>,
+    watch: Watch<'a>,
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl<'a> Supervisor<'a> {
+    fn new(run: &'a Arc<Ownership>) -> Self {
+        Self { run, watch: Watch::new(Part::Run, run.monitor.as_ref()), deadline: None }
+    }
+
+    /// Returns a panic as an error, so that the run can be ended before the panic continues.
+    fn poll_and_catch(&mut self, cx: &mut Context<'_>, work: &mut PollWork<'_>) -> Poll<Result<(), Stopped>> {
+        catch_unwind(AssertUnwindSafe(|| self.poll(cx, work))).map_err(Stopped::Panicked)?.map(Ok)
+    }
+
+    /// Is ready when the work is, or when the run has taken too long.
+    fn poll(&mut self, cx: &mut Context<'_>, work: &mut PollWork<'_>) -> Poll<()> {
+        let run = self.run;
+        let mut poll = self.poll_within_run(cx, work);
+        if let Some(monitor) = &run.monitor
             && poll.is_pending()
             && monitor.activity().stall == Stall::Asked
         {
-            poll = test_for_stall(monitor, cx, poll_work);
+            poll = test_for_stall(monitor, cx, |cx| self.poll_within_run(cx, work));
         }
-        let poll = match (poll, this.run.deadline) {
-            (Poll::Pending, Some(at)) => {
-                this.deadline.get_or_insert_with(|| Box::pin(sleep_until(at))).as_mut().poll(cx).map(|()| None)
-            }
-            (poll, _) => poll.map(Some),
-        };
-        match poll.is_ready().then(|| this.watch.finish()) {
+        if let (Poll::Pending, Some(at)) = (poll, run.deadline) {
+            poll = self.deadline.get_or_insert_with(|| Box::pin(sleep_until(at))).as_mut().poll(cx);
+        }
+        match poll.is_ready().then(|| self.watch.finish()) {
             Some(Use::Foreign) => {
-                this.run.journal().note_mistake(Effects::Misused);
-                this.run.engine.warnings.emit(&Event::TransactionMisused(&this.run.id));
+                run.journal().note_mistake(Effects::Misused);
+                run.engine.warnings.emit(&Event::TransactionMisused(&run.id));
             }
-            Some(Use::Unknown) => this.run.warn_of_transaction_around(None),
+            Some(Use::Unknown) => run.warn_of_transaction_around(None),
             _ => {}
         }
+        poll
+    }
+
+    /// Polls the work with the task-locals through which it finds its run.
+    fn poll_within_run(&mut self, cx: &mut Context<'_>, work: &mut PollWork<'_>) -> Poll<()> {
+        let (run, policy, mut poll) = (self.run, &self.run.engine.policy, Poll::Pending);
+        let mut poll_work = || match policy.enforces_shape {
+            true => RESUMABLE.sync_scope(Arc::clone(run), || work(cx)),
+            false => work(cx),
+        };
+        self.watch.poll(&mut || {
+            poll = match policy.mode.tracks_half_done() {
+                true => TRACKED.sync_scope(Some(Arc::clone(run)), &mut poll_work),
+                false => poll_work(),
+            };
+        });
         poll
     }
 }

@@ -1,6 +1,6 @@
 //! Notices which part of the work uses a transaction.
 
-use std::{cell::Cell, future::poll_fn, pin::pin};
+use std::cell::Cell;
 
 use crate::store::{
     TransactionMonitor,
@@ -33,14 +33,8 @@ impl<'a> Watch<'a> {
         Self { part, used: if is_lent { Use::Unknown } else { Use::None }, own, nearby }
     }
 
-    /// Awaits the work of the part. Also returns what it has used.
-    pub(super) async fn run<T>(mut self, work: impl Future<Output = T>) -> (T, Use) {
-        let mut work = pin!(work);
-        let output = poll_fn(|cx| self.poll(|| work.as_mut().poll(cx))).await;
-        (output, self.finish())
-    }
-
-    pub(super) fn poll<T>(&mut self, poll: impl FnOnce() -> T) -> T {
+    /// Calls a function that polls the work of the part once.
+    pub(super) fn poll(&mut self, poll: &mut dyn FnMut()) {
         let may_use = self.own.is_some_and(|own| match self.part {
             Part::Run => true,
             // In a spawned task, no other part encloses it.
@@ -51,7 +45,10 @@ impl<'a> Watch<'a> {
         });
         let transaction = self.own.cloned().or_else(enclosing_transaction);
         let polled = Polled { transaction, may_use, used: Cell::new(Use::None) };
-        let (output, used) = POLLED.sync_scope(polled, || (poll(), POLLED.with(|polled| polled.used.get())));
+        let used = POLLED.sync_scope(polled, || {
+            poll();
+            POLLED.with(|polled| polled.used.get())
+        });
         self.used = self.used.max(used);
         // So has the part around this one, even if this one is dropped later.
         match (used, self.own) {
@@ -59,7 +56,6 @@ impl<'a> Watch<'a> {
             (Use::Own, Some(own)) if self.part == Part::Step => own.record_access(),
             _ => {}
         }
-        output
     }
 
     /// Returns what the part has used so far, including what it may have left to spawned tasks.

@@ -34,6 +34,50 @@ macro_rules! commit_on {
 
 commit_on!(commit_on_mysql: sqlx::MySql, commit_on_postgres: sqlx::Postgres, commit_on_sqlite: sqlx::Sqlite);
 
+/// The bounds that the signatures do not show: which closures and futures are accepted, and when a call is `Send`.
+mod closures {
+    use std::{error::Error, future::ready, rc::Rc};
+
+    use sqlx::PgPool;
+    use tower_idempotency::{Attempt, Once, OnceFuture};
+
+    /// Holds a value that is not `Send` across an await, and changes what it has borrowed.
+    async fn local(count: &mut u8) -> Result<u8, Box<dyn Error>> {
+        let one = Rc::new(1);
+        ready(()).await;
+        *count += *one;
+        Ok(*count)
+    }
+
+    async fn work_may_borrow_and_need_not_be_send(attempt: Attempt, pool: PgPool, mut count: u8) {
+        let _ = attempt.decide("decide", || local(&mut count)).await;
+        let _ = attempt.step("step", |_| local(&mut count)).await;
+        let _ = attempt.item("item", |_| local(&mut count)).await;
+        let _ = attempt.commit("commit", &pool, async |_| local(&mut count).await).await;
+        let _ = attempt.commit_once("commit_once", |_| local(&mut count)).await;
+        let _ = attempt.commit_item("commit_item", |_| local(&mut count)).await;
+    }
+
+    async fn shared(count: &u8) -> Result<u8, Box<dyn Error>> {
+        Ok(*count)
+    }
+
+    fn calls_are_send_although_their_error_is_not(attempt: Attempt, pool: PgPool, count: u8) -> impl Send {
+        async move {
+            let _ = attempt.decide("decide", || shared(&count)).await;
+            let _ = attempt.step("step", |_| shared(&count)).await;
+            let _ = attempt.item("item", |_| shared(&count)).await;
+            let _ = attempt.commit("commit", &pool, async |_| shared(&count).await).await;
+        }
+    }
+
+    /// The work of `Once` may outlive its caller, so it is `Send` and owns what it uses. It need not be `Sync`.
+    fn once_takes_work_that_is_not_sync(once: Once, count: std::cell::Cell<u8>) -> impl Send + Unpin {
+        let future: OnceFuture<_, std::cell::Cell<u8>> = once.key("scope", "key").run(async move |_| Ok(count));
+        future
+    }
+}
+
 mod prelude {
     pub(crate) use std::{
         error::Error,

@@ -5,11 +5,16 @@ use std::convert::Infallible;
 use serde_core::de::DeserializeOwned;
 
 use super::{
-    call::{Call, NEW_FIELD},
+    call::{Call, NEW_FIELD, Phase},
     keys::stable_key,
 };
 use crate::{
-    run::{attempt::Attempt, journal::Effect, step_error::StepError},
+    run::{
+        attempt::Attempt,
+        journal::Effect,
+        result::ResultType,
+        step_error::{Failure, StepError},
+    },
     store::StoredStep,
 };
 
@@ -80,16 +85,8 @@ impl Attempt {
     /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result
     /// of this type.
     pub async fn step_result<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StepError<Infallible>> {
-        let finished = self.read_steps(Some(name)).await?.pop().filter(StoredStep::is_finished);
-        if let Some(call) = Call::new(self, name, false, Effect::Never) {
-            call.accept_settled::<T>().await?;
-        }
-        // Without the text of the error, because that quotes the result.
-        let unreadable =
-            || StepError::Changed(format!("the step {name:?} has finished without a result of this type; {NEW_FIELD}"));
-        let read =
-            |step: StoredStep| step.result().and_then(|json| serde_json::from_str(json).ok()).ok_or_else(unreadable);
-        finished.map(read).transpose()
+        let Some(step) = self.finished_step(name, ResultType::of::<T>()).await? else { return Ok(None) };
+        step.result().and_then(|json| serde_json::from_str(json).ok()).map(Some).ok_or_else(|| unreadable(name))
     }
 
     /// Returns a key for a gateway that depends only on the scope, the idempotency key and `name`. It has 32
@@ -106,9 +103,26 @@ impl Attempt {
         stable_key(&self.id, name)
     }
 
-    async fn read_steps(&self, name: Option<&str>) -> Result<Vec<StoredStep>, StepError<Infallible>> {
-        let Some(run) = &self.run else { return Ok(Vec::new()) };
-        run.load_steps().await?;
-        Ok(run.journal().read(name))
+    fn finished_step<'a>(&'a self, name: &'a str, result: ResultType) -> Phase<'a, Option<StoredStep>> {
+        Box::pin(async move {
+            let finished = self.read_steps(Some(name)).await?.pop().filter(StoredStep::is_finished);
+            if let Some(call) = Call::new(self, name, false, Effect::Never) {
+                call.accept_settled(result).await?;
+            }
+            Ok(finished)
+        })
     }
+
+    fn read_steps<'a>(&'a self, name: Option<&'a str>) -> Phase<'a, Vec<StoredStep>> {
+        Box::pin(async move {
+            let Some(run) = &self.run else { return Ok(Vec::new()) };
+            run.load_steps().await?;
+            Ok(run.journal().read(name))
+        })
+    }
+}
+
+/// Leaves out the error of serde, because that quotes the result.
+fn unreadable(name: &str) -> Failure {
+    Failure::Changed(format!("the step {name:?} has finished without a result of this type; {NEW_FIELD}"))
 }

@@ -1,40 +1,31 @@
-//! One call of a step: find its result, or do its work and save the result.
+//! What all kinds of steps share: how a call saves or replays its result, and reports its end.
 
 use std::{sync::Arc, time::Duration};
 
-use serde_core::{Serialize, de::DeserializeOwned};
+use futures_util::future::BoxFuture;
+use serde_core::de::DeserializeOwned;
 use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
 
-use super::enclosing::{ENCLOSING, Enclosing};
+use super::{
+    enclosing::{ENCLOSING, Enclosing},
+    work::Scope,
+};
 use crate::{
     observe::Event,
     run::{
         attempt::Attempt,
-        clock::now,
-        journal::{Called, Circumstances, Effect, Journal, Next},
-        mode::Mode,
-        ownership::{Ownership, RunStage},
-        result::Encoded,
+        journal::{Called, Effect, Journal},
+        ownership::Ownership,
+        result::{Encoded, Value},
         saving::unconfirmed,
         step_error::{Failure, StepError},
         watch::{Part, Watch},
     },
-    store::{
-        StoreError, TransactionMonitor,
-        monitor::{Hold, Use},
-        steps::{Flag, OUTERMOST, name_hash},
-    },
+    store::steps::{Flag, OUTERMOST, name_hash},
 };
-
-/// How long a new step waits for steps of an earlier attempt that this one has not come back to yet. Other tasks
-/// of the run may be about to begin them.
-const MISSING_STEP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The same for a call that the work can do without. It gives way first, because others may wait for the steps after it.
-const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a finished step waits for those that won a race against it. This attempt may never call them.
 const RIVAL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -58,10 +49,42 @@ pub(super) struct Call<'a> {
     pub(super) is_in_call: bool,
 }
 
+/// How a call has begun.
+pub(super) enum Begun<W> {
+    /// Its work has to run.
+    Work(W),
+    /// It has finished before, with this JSON.
+    Saved(String),
+}
+
+/// A non-generic part of a call, which precedes or follows the user's work.
+pub(super) type Phase<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+
+/// The JSON of a result if it is worth storing, and what is wrong with the result.
+pub(super) type Checked = (Option<String>, Option<String>);
+
 /// Exists while the work of a step is under way, and tells the journal how that work has ended.
 pub(super) struct WorkGuard<'a> {
-    call: &'a Call<'a>,
+    pub(super) call: &'a Call<'a>,
     pub(super) has_returned: bool,
+}
+
+impl WorkGuard<'_> {
+    /// Ends the call with a failure of the engine.
+    pub(super) fn fail<E>(self, failure: Failure) -> StepError<E> {
+        let call = self.call;
+        drop(self);
+        call.fail(failure)
+    }
+
+    /// Ends the call with the error of its work.
+    pub(super) fn pass_on<E>(mut self, error: E) -> StepError<E> {
+        let call = self.call;
+        self.has_returned = true;
+        drop(self);
+        call.note_end(None);
+        StepError::Failed(error)
+    }
 }
 
 impl Drop for WorkGuard<'_> {
@@ -98,56 +121,41 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
+    /// Ends the call with this result.
     pub(super) fn report<T, E>(&self, result: Result<Result<T, E>, Failure>) -> Result<T, StepError<E>> {
-        self.run.journal().set_failed(self.name, result.is_err());
-        if let Err(
-            failure @ (Failure::Changed(_) | Failure::BadResult(_) | Failure::TooMany(_) | Failure::NoReceipt(_)),
-        ) = &result
-        {
-            self.run.engine.warnings.emit(&Event::StepsChanged(&self.attempt.id, self.name, &failure.to_string()));
+        match result {
+            Ok(result) => {
+                self.note_end(None);
+                result.map_err(StepError::Failed)
+            }
+            Err(failure) => Err(self.fail(failure)),
         }
-        result.map_err(Failure::widen)?.map_err(StepError::Failed)
     }
 
-    pub(super) async fn run<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<Result<T, E>, Failure>
-    where
-        T: Serialize + DeserializeOwned,
-    {
-        let Some(mut guard) = self.begin().await? else {
-            if self.run.journal().find(self.name).is_some_and(|step| step.flags.has(Flag::InTransaction)) {
-                self.run.engine.warnings.emit(&Event::StepMayBeUndone(&self.attempt.id, self.name));
-            }
-            self.accept_settled::<T>().await?;
-            return self.decode(&self.deliver().await?).map(Ok);
-        };
-        let (result, used) = self.watch(Part::Step).run(self.enclose(work, false)).await;
-        guard.has_returned = true;
-        let value = match (result, used) {
-            (_, Use::Foreign) => return Err(Failure::Changed(TransactionMonitor::MISUSE.to_owned())),
-            (Err(error), _) => return Ok(Err(error)),
-            (Ok(value), Use::Own) => {
-                // The commit stores the response, and without it the step has to run again. So there is nothing to save.
-                drop(guard);
-                let mut journal = self.run.journal();
-                journal.flag(self.name, Flag::Tolerated);
-                return journal.deliver(self.name).map(|_| Ok(value));
-            }
-            (Ok(value), Use::None | Use::Unknown) => value,
-        };
-        if used == Use::Unknown || ENCLOSING.try_with(|outer| outer.is_in_receipt).unwrap_or_default() {
-            self.run.journal().flag(self.name, Flag::InTransaction);
-            self.run.warn_of_transaction_around(Some(self.name));
-        }
-        // The user's serialization may panic.
-        guard.has_returned = false;
-        let (json, flaw) = self.encode(&value);
-        self.run.journal().finish(self.name, json);
-        guard.has_returned = true;
-        drop(guard);
-        match (self.deliver().await, flaw) {
-            (Ok(_) | Err(Failure::Changed(_)), Some(flaw)) => Err(self.bad_result(&flaw)),
-            (delivered, _) => delivered.map(|_| Ok(value)),
+    /// Ends the call with the result that this JSON stands for.
+    pub(super) fn replay<T: DeserializeOwned, E>(&self, json: String) -> Result<T, StepError<E>> {
+        self.report(self.decode(&json).map(Ok))
+    }
+
+    /// Ends the call with the result of its work, unless that could not be saved.
+    pub(super) fn finish<T, E>(&self, value: T, saved: Result<(), Failure>) -> Result<T, StepError<E>> {
+        self.report(saved.map(|()| Ok(value)))
+    }
+
+    /// Ends the call with a failure of the engine.
+    pub(super) fn fail<E>(&self, failure: Failure) -> StepError<E> {
+        self.note_end(Some(&failure));
+        failure.widen()
+    }
+
+    /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
+    fn note_end(&self, failure: Option<&Failure>) {
+        self.run.journal().set_failed(self.name, failure.is_some());
+        if let Some(
+            failure @ (Failure::Changed(_) | Failure::BadResult(_) | Failure::TooMany(_) | Failure::NoReceipt(_)),
+        ) = failure
+        {
+            self.run.engine.warnings.emit(&Event::StepsChanged(&self.attempt.id, self.name, &failure.to_string()));
         }
     }
 
@@ -155,8 +163,8 @@ impl<'a> Call<'a> {
         Watch::new(part, self.run.monitor.as_ref())
     }
 
-    /// Lets the steps within the work know that this one encloses them.
-    pub(super) fn enclose<F: Future>(&self, work: F, refuses_steps: bool) -> impl Future<Output = F::Output> + use<F> {
+    /// Returns the scope for the work of this call.
+    pub(super) fn scope(&self, watch: Option<Watch<'a>>, refuses_steps: bool) -> Scope<'a> {
         let (run, name_hash) = (Arc::clone(self.run), name_hash(self.name));
         let outer = ENCLOSING.try_with(Arc::clone).ok();
         let (is_item, is_in_receipt) = (self.called.is_item, outer.as_ref().is_some_and(|outer| outer.is_in_receipt));
@@ -164,97 +172,7 @@ impl<'a> Call<'a> {
         let is_in_call =
             self.called.effect == Effect::AnyTime || self.called.effect == Effect::Never && self.is_in_call;
         let own = Enclosing { run, name_hash, is_item, is_in_receipt, is_in_call, refuses_steps, outer };
-        ENCLOSING.scope(Arc::new(own), work)
-    }
-
-    /// Begins the step. Returns `None` if it has finished before.
-    pub(super) async fn begin(&self) -> Result<Option<WorkGuard<'_>>, Failure> {
-        let (run, name, policy) = (self.run, self.name, &self.run.engine.policy);
-        let (effect, is_first) = (self.called.effect, !run.journal().has_calls());
-        if effect != Effect::Never {
-            run.journal().note_call();
-        }
-        self.check_call()?;
-        if is_first && effect == Effect::AnyTime && policy.enforces_shape {
-            self.check_receipts().await?;
-        }
-        run.load_steps().await.inspect_err(|_| run.journal().note_unread(name))?;
-        self.check_repeat()?;
-        if is_first && effect == Effect::AnyTime {
-            self.warn_unless_recoverable();
-        }
-        let is_guarded = effect != Effect::Never && run.policy().mode == Mode::Resumable;
-        if is_guarded && run.journal().follows_commit_in_doubt(&self.called) {
-            self.rule_out(Journal::has_failed_in_doubt).await?;
-        }
-        let (begun, mut is_synced) = (Instant::now(), false);
-        let patience = if run.journal().is_optional(name) { OPTIONAL_STEP_TIMEOUT } else { MISSING_STEP_TIMEOUT };
-        loop {
-            let around =
-                Circumstances { max_steps: policy.max_steps, now: now(), has_snapshot: run.hold() == Hold::Snapshot };
-            let (next, is_owner) = {
-                let mut journal = run.journal();
-                let state = journal.state();
-                if state.stage != RunStage::Running {
-                    return Err(Failure::Lost);
-                }
-                // Otherwise another run may have finished this step.
-                let is_owner = state.has_lease() && (is_synced || !state.is_shared);
-                match journal.next(&self.called, around) {
-                    Ok(Next::Work | Next::Announce) if journal.has_unconfirmed_write() => return Err(unconfirmed()),
-                    Ok(Next::Work) if is_owner => {
-                        journal.begin(name, effect);
-                        let overtaken = (effect != Effect::Never).then(|| journal.overtaken_by(name)).flatten();
-                        drop(journal);
-                        overtaken.inspect(|step| run.engine.warnings.emit(&Event::StepOvertaken(&run.id, step)));
-                        return Ok(Some(WorkGuard { call: self, has_returned: false }));
-                    }
-                    next => (next, is_owner),
-                }
-            };
-            match next {
-                Ok(Next::Deliver) => return Ok(None),
-                Ok(Next::Announce) if is_owner => self.save(Journal::is_unannounced).await?,
-                Ok(Next::Work | Next::Announce) if is_synced && begun.elapsed() >= policy.store_timeout => {
-                    return Err(Failure::Store(StoreError::unavailable("it is slower than the lease allows")));
-                }
-                Ok(Next::Work | Next::Announce) => {
-                    self.save(|_, _| true).await?;
-                    is_synced = true;
-                }
-                Ok(Next::WaitFor(other) | Next::WaitForRepeat(other))
-                    if begun.elapsed() < patience && !run.journal().is_given_up(&other) =>
-                {
-                    sleep((begun.elapsed() / 4).max(Duration::from_millis(2))).await;
-                    is_synced = false;
-                }
-                Ok(Next::WaitFor(earlier)) => {
-                    let how = if run.journal().is_finished(&earlier) { "finished" } else { "begun" };
-                    return Err(Failure::Changed(format!(
-                        "an earlier attempt has {how} the step {earlier:?}, and this one begins {name:?} without it; if it \
-                         was renamed, restore its name, because it would run twice; if a deployment has added {name:?}, \
-                         guard it with a field of the decision that has `#[serde(default)]`; after a rollback, deploy the \
-                         version that has {earlier:?} again; otherwise make the choice \
-                         between them in `decide`, use `Attempt::item` in a loop, or `Attempt::skip_step` to leave a step out"
-                    )));
-                }
-                Ok(Next::WaitForRepeat(failed)) => {
-                    if patience == MISSING_STEP_TIMEOUT {
-                        run.journal().give_up(&failed);
-                    }
-                    return Err(Failure::Changed(format!(
-                        "{failed:?} has failed, and {name:?} would begin without it, but the next attempt may see it succeed \
-                         and take another path; pass its error on with `?`, or return a refusal as a value, such as \
-                         `Ok(Err(SoldOut))`; only if the work can do without {failed:?}, pass that name to `Attempt::skip_step`"
-                    )));
-                }
-                Err(failure) => {
-                    // A clash of names has to survive a crash. If this fails, the last write of the run repeats it.
-                    let _ = self.save(Journal::is_unsaved).await;
-                    return Err(failure);
-                }
-            }
-        }
+        Scope { enclosing: Arc::new(own), watch }
     }
 
     /// Writes the steps, if this step needs it.
@@ -295,10 +213,10 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Returns the JSON that is worth storing, and what is wrong with the result.
-    pub(super) fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> (Option<String>, Option<String>) {
+    /// Writes a result as JSON, and checks that it can be stored and read back.
+    pub(super) fn encode(&self, value: &dyn Value) -> Checked {
         let limit = self.run.engine.policy.results_limit();
-        match Encoded::of(value) {
+        match value.encode() {
             Encoded::Intact(json) | Encoded::Unreadable(json, _) if self.run.journal().size() + json.len() > limit => (
                 None,
                 Some(format!("is too large, because the results of a run have a limit of {limit} bytes; {TOO_LARGE}")),
@@ -313,18 +231,16 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn decode<T: DeserializeOwned>(&self, json: &str) -> Result<T, Failure> {
-        serde_json::from_str(json).map_err(|error| {
-            Failure::Changed(format!(
-                "the result of the finished {} {:?} has another type now, or one that cannot read its own JSON{}; {NEW_FIELD}",
-                if self.called.effect == Effect::Never { "decision" } else { "step" },
-                self.name,
-                missing_field(&error)
-            ))
-        })
+        serde_json::from_str(json).map_err(|error| self.type_changed(&error))
     }
 
-    fn bad_result(&self, flaw: &str) -> Failure {
-        Failure::BadResult(format!("the step {:?} has finished, but its result {flaw}", self.name))
+    fn type_changed(&self, error: &serde_json::Error) -> Failure {
+        Failure::Changed(format!(
+            "the result of the finished {} {:?} has another type now, or one that cannot read its own JSON{}; {NEW_FIELD}",
+            if self.called.effect == Effect::Never { "decision" } else { "step" },
+            self.name,
+            missing_field(error)
+        ))
     }
 }
 

@@ -1,8 +1,6 @@
 //! The reasons for which a call is refused before its work begins.
 
-use std::{any::type_name, time::Duration};
-
-use serde_core::de::DeserializeOwned;
+use std::time::Duration;
 
 use super::call::{Call, missing_field};
 use crate::{
@@ -12,6 +10,7 @@ use crate::{
         ending::Effects,
         journal::{Effect, Journal},
         mode::Role,
+        result::ResultType,
         step_error::Failure,
     },
     store::{StoreError, monitor::Hold, steps::Flag},
@@ -84,18 +83,17 @@ impl Call<'_> {
         )))
     }
 
-    /// Makes a result that an operator has given this step final, before the work acts on it. If it is no `T`, the call
-    /// fails, and the operator can still correct it.
-    pub(super) async fn accept_settled<T: DeserializeOwned>(&self) -> Result<(), Failure> {
+    /// Makes a result that an operator has given this step final, before the work acts on it. If it has another type,
+    /// the call fails, and the operator can still correct it.
+    pub(super) async fn accept_settled(&self, result: ResultType) -> Result<(), Failure> {
         let Some(json) = self.run.journal().settled_result(self.name) else { return Ok(()) };
-        if let Some(lack) = serde_json::from_str::<T>(&json).err().map(|error| missing_field(&error)) {
-            self.run.engine.warnings.emit(&Event::SettledWrongly(&self.attempt.id, self.name, type_name::<T>()));
+        if let Some(lack) = (result.check)(&json).err().map(|error| missing_field(&error)) {
+            self.run.engine.warnings.emit(&Event::SettledWrongly(&self.attempt.id, self.name, result.name));
             self.note_rejection();
             return Err(Failure::Changed(format!(
                 "the result that an operator has given the step {:?} is not the JSON of a `{}`{lack}; repeat \
                  `idempotency settle-step` with one that is",
-                self.name,
-                type_name::<T>()
+                self.name, result.name
             )));
         }
         self.run.journal().accept_settled(self.name);

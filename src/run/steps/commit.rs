@@ -1,21 +1,31 @@
 //! Receipts for sqlx, whose transaction the crate begins, guards and ends.
 
+use futures_util::future::BoxFuture;
 use serde_core::{Serialize, de::DeserializeOwned};
 use sqlx::Pool;
 
-use super::call::Call;
+use super::{
+    call::{Begun, Call, Checked, Phase, WorkGuard},
+    work::Scoped,
+};
 use crate::{
+    response::StoredResponse,
     run::{
         attempt::Attempt,
-        result::is_refusal,
+        result::Value,
         step_error::{Failure, StepError},
         watch::Part,
     },
-    store::{
-        monitor::Use,
-        sql::commit::{Commit, Supported},
-    },
+    store::{ReceiptStatement, SqlSettings, monitor::Use, sql::commit::Supported},
 };
+
+/// How a transaction is about to end.
+enum Intent {
+    /// It commits, and adds this receipt.
+    Commit(StoredResponse),
+    /// It rolls back, because the work has returned this business error.
+    Refuse(Checked),
+}
 
 /// Transactions of sqlx that commit exactly once.
 impl Attempt {
@@ -83,84 +93,119 @@ impl Attempt {
     {
         let name = name.to_owned();
         async move {
-            let call = Call::with_receipt(self, &name, false).map_err(Failure::widen)?;
-            // Boxed, because each future around the work would contain it again.
-            let result = Box::pin(call.commit(pool, work)).await;
-            call.report(result)
+            let call = match Call::with_receipt(self, &name, false) {
+                Ok(call) => call,
+                Err(failure) => return Err(failure.widen()),
+            };
+            let (mut guard, mut transaction) = match call.begin_commit(DB::NAME).await {
+                Ok(Begun::Work((guard, settings))) => (guard, DB::transaction(pool, settings)),
+                Ok(Begun::Saved(json)) => return call.replay(json),
+                Err(failure) => return Err(call.fail(failure)),
+            };
+            let mut level = match transaction.begin().await {
+                Ok(level) => level,
+                Err(error) => return Err(guard.pass_on(error.into())),
+            };
+            let work = Box::pin(work(level.connection()));
+            let returned = Scoped::new(work, call.scope(Some(call.watch(Part::Receipt)), true)).await;
+            let (statement, intent) = match guard.end_work(returned) {
+                Ok(prepared) => prepared,
+                Err(error) => return Err(guard.end_with(error)),
+            };
+            let ending = level.end(statement).await;
+            call.report_commit(call.end_commit(guard, intent, transaction.finish(ending)).await)
+        }
+    }
+}
+
+impl WorkGuard<'_> {
+    /// Decides how the transaction ends. Also returns the statement of the receipt, if there is one.
+    // No value or error of the work is held across an await, so a commit is `Send` even with `Box<dyn Error>`.
+    fn end_work<T: Value, E>(
+        &mut self,
+        returned: (Result<T, E>, Use),
+    ) -> Result<(Option<ReceiptStatement>, Intent), Result<E, Failure>> {
+        self.has_returned = true;
+        self.call.run.journal().end_transaction(self.call.name);
+        match returned {
+            (_, Use::Foreign) => Err(Err(self.call.misused())),
+            (Err(error), _) => Err(Ok(error)),
+            (Ok(value), _) => self.prepare(&value).map_err(Err),
+        }
+    }
+
+    fn prepare(&mut self, value: &dyn Value) -> Result<(Option<ReceiptStatement>, Intent), Failure> {
+        if value.is_refusal() {
+            let refusal = self.call.encode(value);
+            self.has_returned = false;
+            // The rollback fails if the transaction had ended early, because the refusal may rest on an ignored error.
+            return Ok((None, Intent::Refuse(refusal)));
+        }
+        let (statement, receipt) = self.call.statement(value)?;
+        self.has_returned = false;
+        self.call.expect_commit()?;
+        Ok((Some(statement), Intent::Commit(receipt)))
+    }
+
+    /// Ends the call with the error of its work, or with a failure of the engine.
+    fn end_with<E>(self, error: Result<E, Failure>) -> StepError<E> {
+        match error {
+            Ok(error) => self.pass_on(error),
+            Err(failure) => self.fail(failure),
         }
     }
 }
 
 impl Call<'_> {
-    // No value of the work is held across an await, so the future is `Send` even with `Box<dyn Error>`.
-    async fn commit<DB, T, E>(
-        &self,
-        pool: &Pool<DB>,
-        work: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
-    ) -> Result<Result<T, E>, Failure>
+    /// `database` is the name that sqlx has for the database of the pool.
+    fn begin_commit(&self, database: &'static str) -> Phase<'_, Begun<(WorkGuard<'_>, SqlSettings)>> {
+        Box::pin(async move {
+            let Some(guard) = self.begin_transaction().await? else { return self.deliver().await.map(Begun::Saved) };
+            let settings = self.sql_settings().unwrap_or_default();
+            if settings.database.is_some_and(|own| own != database) {
+                return Err(self.no_receipt(format_args!("its pool is one of {database}, and the store is not")));
+            }
+            Ok(Begun::Work((guard, settings)))
+        })
+    }
+
+    /// Awaits the end of the transaction. Returns the JSON of its result, or the error of the driver.
+    fn end_commit<'c>(
+        &'c self,
+        mut guard: WorkGuard<'c>,
+        intent: Intent,
+        ending: BoxFuture<'c, sqlx::Result<()>>,
+    ) -> Phase<'c, sqlx::Result<String>> {
+        Box::pin(async move {
+            let ended = ending.await.map(|()| intent);
+            let read = match &ended {
+                Ok(Intent::Commit(receipt)) => self.run.merge_receipts(Some(vec![receipt.clone()])),
+                // Only the reply may be lost. And the work may have refused because of what another run has committed.
+                _ => self.run.read_receipt(&self.attempt.stable_key(self.name)).await,
+            };
+            guard.has_returned = true;
+            Failure::unless_applied(read)?;
+            let is_finished = self.run.journal().is_finished(self.name);
+            match ended {
+                Err(error) if !is_finished => Ok(Err(error)),
+                Ok(Intent::Refuse(refusal)) if !is_finished => self.refuse(guard, refusal).await.map(Ok),
+                _ => {
+                    drop(guard);
+                    self.deliver().await.map(Ok)
+                }
+            }
+        })
+    }
+
+    fn report_commit<T, E>(&self, ended: Result<sqlx::Result<String>, Failure>) -> Result<T, StepError<E>>
     where
-        DB: Supported,
-        T: Serialize + DeserializeOwned,
+        T: DeserializeOwned,
         E: From<sqlx::Error>,
     {
-        let Some(mut guard) = self.begin_transaction().await? else {
-            return self.decode(&self.deliver().await?).map(Ok);
-        };
-        let settings = self.sql_settings().unwrap_or_default();
-        if settings.database.is_some_and(|database| database != DB::NAME) {
-            return Err(self.no_receipt(format_args!("its pool is one of {}, and the store is not", DB::NAME)));
+        match ended {
+            Ok(Ok(json)) => self.replay(json),
+            Ok(Err(error)) => self.report(Ok(Err(error.into()))),
+            Err(failure) => Err(self.fail(failure)),
         }
-        let mut failed = |error: sqlx::Error| {
-            guard.has_returned = true;
-            Ok(Err(error.into()))
-        };
-        let mut transaction = match Commit::begin(pool, settings).await {
-            Ok(transaction) => transaction,
-            Err(error) => return failed(error),
-        };
-        let mut level = match transaction.enter().await {
-            Ok(level) => level,
-            Err(error) => return failed(error),
-        };
-        let ending = {
-            let work = self.enclose(work(level.connection()), true);
-            let (returned, used) = self.watch(Part::Receipt).run(work).await;
-            guard.has_returned = true;
-            self.run.journal().end_transaction(self.name);
-            match returned {
-                _ if used == Use::Foreign => return Err(self.misused()),
-                Err(error) => return Ok(Err(error)),
-                Ok(value) if is_refusal(&value) => Err(self.encode(&value)),
-                Ok(value) => Ok(self.statement(&value)?),
-            }
-        };
-        guard.has_returned = false;
-        let (statement, outcome) = match ending {
-            Ok((statement, receipt)) => {
-                self.expect_commit()?;
-                (Some(statement), Ok(receipt))
-            }
-            // This fails if the transaction had ended early, because the refusal may rest on an ignored error.
-            Err(refusal) => (None, Err(refusal)),
-        };
-        let ending = level.end(statement).await;
-        let ended = transaction.finish(ending).await.map(|()| outcome);
-        let read = match &ended {
-            Ok(Ok(receipt)) => self.run.merge_receipts(Some(vec![receipt.clone()])),
-            // Only the reply may be lost. And the work may have refused because of what another run has committed.
-            _ => self.run.read_receipt(&self.attempt.stable_key(self.name)).await,
-        };
-        guard.has_returned = true;
-        Failure::unless_applied(read)?;
-        let is_finished = self.run.journal().is_finished(self.name);
-        let json = match ended {
-            Err(error) if !is_finished => return Ok(Err(error.into())),
-            Ok(Err(refusal)) if !is_finished => self.refuse(guard, refusal).await?,
-            _ => {
-                drop(guard);
-                self.deliver().await?
-            }
-        };
-        self.decode(&json).map(Ok)
     }
 }

@@ -2,7 +2,10 @@
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
-use super::call::{Call, WorkGuard};
+use super::{
+    call::{Begun, Call, Checked, Phase, WorkGuard},
+    work::Scoped,
+};
 use crate::{
     observe::Event,
     run::{
@@ -10,9 +13,10 @@ use crate::{
         journal::{Effect, Journal},
         mode::Role,
         policy::Kind,
+        result::Value,
         step_error::{Failure, StepError},
     },
-    store::StoredStep,
+    store::{StoredStep, monitor::Use},
 };
 
 /// Decisions, which keep the world from changing under a charge.
@@ -64,44 +68,66 @@ impl Attempt {
         W: FnOnce() -> F,
         F: Future<Output = Result<T, E>>,
     {
-        let work = async { work().await };
+        let work = Box::pin(async { work().await });
         if !self.is_protected() {
             return work.await.map_err(StepError::Failed);
         }
-        let call = Call::new(self, &name, false, Effect::Never).ok_or(StepError::Lost)?;
-        // Boxed, because each future around the work would contain it again.
-        let result = call.make_decision(Box::pin(work)).await;
-        call.report(result)
+        let Some(call) = Call::new(self, &name, false, Effect::Never) else { return Err(StepError::Lost) };
+        let guard = match call.begin_decision().await {
+            Ok(Begun::Work(guard)) => guard,
+            Ok(Begun::Saved(json)) => return call.replay_decision(json),
+            Err(failure) => return Err(call.fail(failure)),
+        };
+        let returned = Scoped::new(work, call.scope(None, false)).await;
+        let (value, saving) = guard.end_decision(returned)?;
+        call.finish(value, saving.await)
+    }
+}
+
+impl<'a> WorkGuard<'a> {
+    /// Returns the value of the work, and the future that keeps it.
+    // No error of the work is held across an await, so a decision is `Send` even with `Box<dyn Error>`.
+    fn end_decision<T: Value, E>(mut self, returned: (Result<T, E>, Use)) -> Result<(T, Phase<'a, ()>), StepError<E>> {
+        self.has_returned = true;
+        match returned.0 {
+            Ok(value) => {
+                let saving = self.keep_decision(&value);
+                Ok((value, saving))
+            }
+            Err(error) => Err(self.pass_on(error)),
+        }
+    }
+
+    fn keep_decision(self, value: &dyn Value) -> Phase<'a, ()> {
+        let call = self.call;
+        let remembered = call.remember(self, call.encode(value));
+        Box::pin(async move {
+            remembered?;
+            call.name_recovery();
+            if call.is_in_call {
+                // The rest of the step around it may act on it.
+                call.run.journal().rely_on_decisions();
+                if call.run.policy().enforces_shape && !call.run.has_open_transaction() {
+                    call.save(Journal::is_unsaved).await?;
+                }
+            }
+            call.run.journal().deliver(call.name).map(drop)
+        })
     }
 }
 
 impl Call<'_> {
-    async fn make_decision<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<Result<T, E>, Failure>
-    where
-        T: Serialize + DeserializeOwned,
-    {
-        let Some(mut guard) = self.begin().await? else {
-            return self.decode(&self.deliver().await?).inspect(|_| self.name_recovery()).map(Ok);
-        };
-        // No error of the work is held across an await, so the future is `Send` even with `Box<dyn Error>`.
-        let value = {
-            let result = self.enclose(work, false).await;
-            guard.has_returned = true;
-            match result {
-                Ok(value) => value,
-                Err(error) => return Ok(Err(error)),
+    fn begin_decision(&self) -> Phase<'_, Begun<WorkGuard<'_>>> {
+        Box::pin(async move {
+            if let Some(guard) = self.begin().await? {
+                return Ok(Begun::Work(guard));
             }
-        };
-        self.remember(guard, self.encode(&value))?;
-        self.name_recovery();
-        if self.is_in_call {
-            // The rest of the step around it may act on it.
-            self.run.journal().rely_on_decisions();
-            if self.run.policy().enforces_shape && !self.run.has_open_transaction() {
-                self.save(Journal::is_unsaved).await?;
-            }
-        }
-        self.run.journal().deliver(self.name).map(|_| Ok(value))
+            self.deliver().await.map(Begun::Saved)
+        })
+    }
+
+    fn replay_decision<T: DeserializeOwned, E>(&self, json: String) -> Result<T, StepError<E>> {
+        self.report(self.decode(&json).inspect(|_| self.name_recovery()).map(Ok))
     }
 
     /// Gives the record to the function that continues from this decision, if there is one. A recovery keeps its own.
@@ -130,11 +156,7 @@ impl Call<'_> {
     }
 
     /// Finishes a call that has had no effect, without writing to the store. Returns the JSON of its result.
-    pub(super) fn remember(
-        &self,
-        guard: WorkGuard<'_>,
-        encoded: (Option<String>, Option<String>),
-    ) -> Result<String, Failure> {
+    pub(super) fn remember(&self, guard: WorkGuard<'_>, encoded: Checked) -> Result<String, Failure> {
         let (Some(json), None) = encoded else {
             let flaw = encoded.1.unwrap_or_default();
             return Err(Failure::Changed(format!("{:?} has changed nothing, but its result {flaw}", self.name)));

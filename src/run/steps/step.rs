@@ -1,11 +1,25 @@
 //! Steps: calls of other services, whose results later attempts get.
 
+use std::future::ready;
+
 use serde_core::{Serialize, de::DeserializeOwned};
 
-use super::{call::Call, keys::step_key};
+use super::{
+    call::{Begun, Call, Phase, WorkGuard},
+    enclosing::ENCLOSING,
+    keys::step_key,
+    work::Scoped,
+};
 use crate::{
-    run::{attempt::Attempt, journal::Effect, step_error::StepError},
-    store::StoreError,
+    observe::Event,
+    run::{
+        attempt::Attempt,
+        journal::Effect,
+        result::{ResultType, Value},
+        step_error::{Failure, StepError},
+        watch::Part,
+    },
+    store::{StoreError, TransactionMonitor, monitor::Use, steps::Flag},
 };
 
 /// Steps, which never run again once they have finished.
@@ -164,18 +178,94 @@ impl Attempt {
         W: FnOnce(String) -> F,
         F: Future<Output = Result<T, E>>,
     {
-        let work = async { work(step_key(&self.id, self.fingerprint, &name)).await };
-        if self.refuses_steps {
-            return Err(StepError::Store(StoreError::unavailable(
+        let work = Box::pin(async { work(step_key(&self.id, self.fingerprint, &name)).await });
+        let call = match Call::of_step(self, &name, is_item) {
+            Ok(Some(call)) => call,
+            Ok(None) => return work.await.map_err(StepError::Failed),
+            Err(failure) => return Err(failure.widen()),
+        };
+        let guard = match call.begin_step(ResultType::of::<T>()).await {
+            Ok(Begun::Work(guard)) => guard,
+            Ok(Begun::Saved(json)) => return call.replay(json),
+            Err(failure) => return Err(call.fail(failure)),
+        };
+        let returned = Scoped::new(work, call.scope(Some(call.watch(Part::Step)), false)).await;
+        let (value, saving) = guard.end_step(returned)?;
+        call.finish(value, saving.await)
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Returns `None` if the run has no record, so that the work runs unprotected.
+    fn of_step(attempt: &'a Attempt, name: &'a str, is_item: bool) -> Result<Option<Self>, Failure> {
+        if attempt.refuses_steps {
+            return Err(Failure::Store(StoreError::unavailable(
                 "this run has no record, so no commit could book what the step does",
             )));
         }
-        if !self.is_protected() {
-            return work.await.map_err(StepError::Failed);
+        if !attempt.is_protected() {
+            return Ok(None);
         }
-        let call = Call::new(self, &name, is_item, Effect::AnyTime).ok_or(StepError::Lost)?;
-        // Boxed, because each future around the work would contain it again.
-        let result = call.run(Box::pin(work)).await;
-        call.report(result)
+        Self::new(attempt, name, is_item, Effect::AnyTime).ok_or(Failure::Lost).map(Some)
+    }
+
+    fn begin_step(&self, result: ResultType) -> Phase<'_, Begun<WorkGuard<'_>>> {
+        Box::pin(async move {
+            if let Some(guard) = self.begin().await? {
+                return Ok(Begun::Work(guard));
+            }
+            if self.run.journal().find(self.name).is_some_and(|step| step.flags.has(Flag::InTransaction)) {
+                self.run.engine.warnings.emit(&Event::StepMayBeUndone(&self.attempt.id, self.name));
+            }
+            self.accept_settled(result).await?;
+            self.deliver().await.map(Begun::Saved)
+        })
+    }
+
+    fn bad_result(&self, flaw: &str) -> Failure {
+        Failure::BadResult(format!("the step {:?} has finished, but its result {flaw}", self.name))
+    }
+}
+
+impl<'a> WorkGuard<'a> {
+    /// Returns the value of the work, and the future that saves it.
+    // No error of the work is held across an await, so a step is `Send` even with `Box<dyn Error>`.
+    fn end_step<T: Value, E>(mut self, returned: (Result<T, E>, Use)) -> Result<(T, Phase<'a, ()>), StepError<E>> {
+        self.has_returned = true;
+        match returned {
+            (_, Use::Foreign) => Err(self.fail(Failure::Changed(TransactionMonitor::MISUSE.to_owned()))),
+            (Err(error), _) => Err(self.pass_on(error)),
+            (Ok(value), used) => {
+                let saving = self.save_result(&value, used);
+                Ok((value, saving))
+            }
+        }
+    }
+
+    fn save_result(mut self, value: &dyn Value, used: Use) -> Phase<'a, ()> {
+        let call @ Call { run, name, .. } = self.call;
+        if used == Use::Own {
+            // The commit stores the response, and without it the step has to run again. So there is nothing to save.
+            drop(self);
+            let mut journal = run.journal();
+            journal.flag(name, Flag::Tolerated);
+            return Box::pin(ready(journal.deliver(name).map(drop)));
+        }
+        if used == Use::Unknown || ENCLOSING.try_with(|outer| outer.is_in_receipt).unwrap_or_default() {
+            run.journal().flag(name, Flag::InTransaction);
+            run.warn_of_transaction_around(Some(name));
+        }
+        // The user's serialization may panic.
+        self.has_returned = false;
+        let (json, flaw) = call.encode(value);
+        run.journal().finish(name, json);
+        self.has_returned = true;
+        drop(self);
+        Box::pin(async move {
+            match (call.deliver().await, flaw) {
+                (Ok(_) | Err(Failure::Changed(_)), Some(flaw)) => Err(call.bad_result(&flaw)),
+                (delivered, _) => delivered.map(drop),
+            }
+        })
     }
 }

@@ -2,16 +2,16 @@
 
 use std::{error::Error, fmt, time::Duration};
 
-use serde_core::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
-use super::call::{Call, WorkGuard};
+use super::call::{Call, Checked, WorkGuard};
 use crate::{
     response::StoredResponse,
     run::{
         attempt::Attempt,
         journal::{Effect, Journal},
         ownership::RunStage,
+        result::Value,
         step_error::Failure,
     },
     store::{ReceiptStatement, SqlSettings, StoreError, TransactionMonitor},
@@ -41,11 +41,7 @@ impl<'a> Call<'a> {
     }
 
     /// Remembers the refusal of a transaction that was rolled back, and returns its JSON.
-    pub(super) async fn refuse(
-        &self,
-        mut guard: WorkGuard<'_>,
-        refusal: (Option<String>, Option<String>),
-    ) -> Result<String, Failure> {
+    pub(super) async fn refuse(&self, mut guard: WorkGuard<'_>, refusal: Checked) -> Result<String, Failure> {
         guard.has_returned = true;
         if self.run.journal().is_in_doubt(self.name) {
             // A commit is ruled out only while no work can make another statement for it.
@@ -113,10 +109,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the statement that saves a result, and the receipt that it adds.
-    pub(super) fn statement<T>(&self, result: &T) -> Result<(ReceiptStatement, StoredResponse), Failure>
-    where
-        T: Serialize + DeserializeOwned,
-    {
+    pub(super) fn statement(&self, result: &dyn Value) -> Result<(ReceiptStatement, StoredResponse), Failure> {
         if let Some(reaction) = self.run.journal().reaction_to(self.name) {
             return Err(Failure::Changed(format!(
                 "an earlier attempt went on to the step {reaction:?} after the transaction {:?} had failed, so that \

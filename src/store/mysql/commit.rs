@@ -4,10 +4,7 @@
 //! The server refuses every other commit within one: that of a statement such as `truncate`, and the one that sqlx sends
 //! after it has lost count of its savepoints.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use sqlx::{AssertSqlSafe, Connection, Error, MySql, MySqlPool, Transaction, query, raw_sql};
@@ -21,7 +18,7 @@ use crate::{
     store::{
         ReceiptStatement, SqlSettings,
         sql::{
-            commit::{Supported, WithReceipt},
+            commit::{self, Commit, Supported, WithReceipt},
             logging::muted,
             mysql_number,
             pools::Pools,
@@ -60,10 +57,16 @@ struct OfPool {
 }
 
 impl Supported for MySql {
-    fn sessions(pool: &MySqlPool, settings: SqlSettings) -> Arc<dyn WithReceipt<Self>> {
+    fn transaction(pool: &MySqlPool, settings: SqlSettings) -> Box<dyn Commit<Self>> {
         let xid = format!("'tower-idempotency {}'", random_uuid());
         let has_setting = AtomicBool::new(!REFUSES_SETTING.of(pool).load(Relaxed));
-        Arc::new(OfPool { pool: pool.clone(), isolation: settings.isolation, xid, has_xa: true.into(), has_setting })
+        commit::transaction(OfPool {
+            pool: pool.clone(),
+            isolation: settings.isolation,
+            xid,
+            has_xa: true.into(),
+            has_setting,
+        })
     }
 }
 

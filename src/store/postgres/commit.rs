@@ -32,7 +32,7 @@ use crate::store::{
     ReceiptStatement, SqlSettings,
     sql::{
         code,
-        commit::{Spare, Supported, WithReceipt},
+        commit::{self, Commit, Spare, Supported, WithReceipt},
         is_forbidden,
         logging::muted,
         pools::Pools,
@@ -72,9 +72,9 @@ struct OfPool {
 }
 
 impl Supported for Postgres {
-    fn sessions(pool: &PgPool, settings: SqlSettings) -> Arc<dyn WithReceipt<Self>> {
+    fn transaction(pool: &PgPool, settings: SqlSettings) -> Box<dyn Commit<Self>> {
         let (pool, isolation, known) = (pool.clone(), settings.isolation, POOLS.of(pool));
-        Arc::new(OfPool {
+        commit::transaction(OfPool {
             pool,
             isolation,
             known,

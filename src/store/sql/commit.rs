@@ -18,8 +18,20 @@ use crate::{
     note = "for another driver or another version of sqlx, use `commit_once`"
 )]
 pub(crate) trait Supported: Database {
-    /// Returns what begins and ends one transaction on this pool.
-    fn sessions(pool: &Pool<Self>, settings: SqlSettings) -> Arc<dyn WithReceipt<Self>>;
+    /// Returns a transaction on this pool, which has not begun yet.
+    // Each database creates the trait object itself, so the code behind it is compiled in this crate and not the user's.
+    fn transaction(pool: &Pool<Self>, settings: SqlSettings) -> Box<dyn Commit<Self>>;
+}
+
+/// One transaction. If it is dropped while it is open, it is rolled back in the background.
+#[async_trait]
+pub(crate) trait Commit<DB: Database>: Send {
+    /// Begins, and returns the level on which the closure runs.
+    async fn begin<'a>(&'a mut self) -> Result<Level<'a, DB>, Error>;
+
+    /// Does what [`Level::end`] has left to do. After an error, the transaction may have committed all the same. A rollback
+    /// fails if the transaction had ended before.
+    async fn finish(self: Box<Self>, ending: Ending) -> Result<(), Error>;
 }
 
 /// What each database implements for a transaction with a receipt. Its `begin` also keeps sqlx from committing.
@@ -50,39 +62,41 @@ pub(crate) trait Spare<DB: Database>: Send + Sync {
     fn abandon(&self, open: &mut DB::Connection);
 }
 
-/// An open transaction. If it is dropped, it is rolled back in the background.
-pub(crate) struct Commit<DB: Database>(Open<DB, dyn WithReceipt<DB>>);
+/// Returns the transaction that these sessions begin and end.
+pub(crate) fn transaction<DB: Database>(sessions: impl WithReceipt<DB>) -> Box<dyn Commit<DB>> {
+    Box::new(Guarded { sessions: Arc::new(sessions), open: None })
+}
 
-impl<DB: Supported> Commit<DB> {
-    pub(crate) async fn begin(pool: &Pool<DB>, settings: SqlSettings) -> Result<Self, Error> {
+struct Guarded<DB: Database> {
+    sessions: Arc<dyn WithReceipt<DB>>,
+    open: Option<Open<DB, dyn WithReceipt<DB>>>,
+}
+
+#[async_trait]
+impl<DB: Database> Commit<DB> for Guarded<DB> {
+    async fn begin<'a>(&'a mut self) -> Result<Level<'a, DB>, Error> {
         // Otherwise a connection could return to its pool with an open transaction, or with the settings for one.
-        to_end(Open::begin(DB::sessions(pool, settings))).await.map(Self)
-    }
-
-    /// Returns the level on which the closure runs.
-    pub(crate) async fn enter(&mut self) -> Result<Level<'_, DB>, Error> {
-        let spare = self.0.sessions().spare();
-        let open = self.0.connection_mut();
-        Ok(match spare {
-            Some(spare) => Level::Spare { nested: spare.enter(open).await?, spare, has_ended: false },
-            None => Level::Outer(open),
+        let open = to_end(Open::begin(Arc::clone(&self.sessions))).await?;
+        let connection = self.open.insert(open).connection_mut();
+        Ok(match Arc::clone(&self.sessions).spare() {
+            Some(spare) => Level::Spare { nested: spare.enter(connection).await?, spare, has_ended: false },
+            None => Level::Outer(connection),
         })
     }
 
-    /// Does what [`Level::end`] has left to do. After an error, the transaction may have committed all the same. A rollback
-    /// fails if the transaction had ended before.
-    pub(crate) async fn finish(self, ending: Ending) -> Result<(), Error> {
-        let is_intact = self.0.connection().is_in_transaction();
+    async fn finish(self: Box<Self>, ending: Ending) -> Result<(), Error> {
+        let open = self.open.expect("an ending comes from the level that `begin` has returned");
+        let is_intact = open.connection().is_in_transaction();
         let ended = match ending {
             Ending::Commit(receipt) if is_intact => {
-                let (sessions, transaction) = self.0.into_parts();
+                let (sessions, transaction) = open.into_parts();
                 return to_end(async move { sessions.commit(transaction, receipt).await }).await;
             }
-            Ending::Commit(_) => return to_end(self.0.undo()).await.and(Err(ended_early())),
-            Ending::RollBack => return to_end(self.0.undo()).await,
+            Ending::Commit(_) => return to_end(open.undo()).await.and(Err(ended_early())),
+            Ending::RollBack => return to_end(open.undo()).await,
             Ending::Ended(ended) => ended,
         };
-        drop(self.0.into_parts());
+        drop(open.into_parts());
         // If sqlx has lost count, leaving the spare level has taken its last one.
         if is_intact { ended } else { Err(ended_early()) }
     }

@@ -1,7 +1,5 @@
 //! Begins and ends the transactions of `Attempt::commit`.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use sqlx::{AssertSqlSafe, Error, Sqlite, SqlitePool, Transaction, query, raw_sql};
 
@@ -13,7 +11,7 @@ use super::{
 use crate::store::{
     ReceiptStatement, SqlSettings,
     sql::{
-        commit::{Supported, WithReceipt},
+        commit::{self, Commit, Supported, WithReceipt},
         transaction::{Sessions, ended_early},
     },
 };
@@ -21,8 +19,8 @@ use crate::store::{
 struct OfPool(SqlitePool);
 
 impl Supported for Sqlite {
-    fn sessions(pool: &SqlitePool, _: SqlSettings) -> Arc<dyn WithReceipt<Self>> {
-        Arc::new(OfPool(pool.clone()))
+    fn transaction(pool: &SqlitePool, _: SqlSettings) -> Box<dyn Commit<Self>> {
+        commit::transaction(OfPool(pool.clone()))
     }
 }
 

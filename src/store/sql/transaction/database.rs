@@ -106,10 +106,6 @@ impl<DB: Database, S: Sessions<DB> + ?Sized> Open<DB, S> {
         }
     }
 
-    pub(crate) fn sessions(&self) -> Arc<S> {
-        Arc::clone(&self.database)
-    }
-
     pub(crate) fn connection(&self) -> &DB::Connection {
         self.transaction.as_ref().expect(OPEN)
     }

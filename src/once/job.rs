@@ -1,0 +1,244 @@
+//! One call of `Once`, from its claim to its result. Nothing here is generic, so users do not compile it again.
+
+use std::{
+    any::Any,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_core::de::Error as _;
+
+use super::{
+    error::{DetailedError, OnceError},
+    nested::{end_nested, restore, result_in},
+    ran::Ran,
+};
+use crate::{
+    fingerprint::Fingerprint,
+    key::KeyError,
+    observe::{self, Event},
+    reject::Rejection,
+    response::StoredResponse,
+    run::{
+        Attempt, Claimant, Encoded, Ended, Ending, Engine, EngineHandle, Keeper, Meaning, Mode, Nested, Origin, Reply,
+        Report, Run, Start,
+    },
+    store::{RecordId, StoreError},
+    task::{MustFinish, RunToEndFuture},
+};
+
+/// The result or the error of the user's work.
+pub(super) type AnyValue = Box<dyn Any + Send>;
+
+type Work = Box<dyn FnOnce(Attempt) -> BoxFuture<'static, Result<AnyValue, AnyValue>> + Send>;
+type Encode = fn(&AnyValue) -> Encoded;
+type Decode = fn(&[u8]) -> serde_json::Result<AnyValue>;
+type Test = Box<dyn Fn(&AnyValue) -> bool + Send + Sync>;
+
+/// The user's work, and the conversions of its result to and from JSON.
+pub(super) struct Job {
+    pub(super) work: Work,
+    pub(super) encode: Encode,
+    pub(super) decode: Decode,
+}
+
+/// The future of a job.
+pub(super) struct Running {
+    future: RunToEndFuture<Result<Ran<AnyValue>, DetailedError<AnyValue>>>,
+    is_nothing: Arc<OnceLock<Test>>,
+}
+
+impl Running {
+    pub(super) fn new(
+        engine: Arc<EngineHandle>,
+        id: Result<RecordId, KeyError>,
+        fingerprint: Fingerprint,
+        job: Job,
+    ) -> Self {
+        let (must_finish, is_nothing) = (MustFinish::default(), Arc::new(OnceLock::new()));
+        let (finishing, test) = (must_finish.clone(), Arc::clone(&is_nothing));
+        let (created_in, decode) = (Origin::current(), job.decode);
+        let ran = async move {
+            let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
+            observe::identified(&id);
+            let mut claimant = Claimant::new(engine.started(), id, fingerprint, finishing);
+            // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
+            claimant.waits_for_lease = true;
+            let polled_in = Origin::current();
+            let is_spawned = polled_in.is_none();
+            let (keeper, nested) =
+                polled_in.or(created_in).map(|origin| origin.enter(&mut claimant, is_spawned)).unzip();
+            let nested = nested.flatten();
+            let (ran, cause) = match perform(&mut claimant, &engine, job, &test, keeper.as_ref(), nested.as_ref()).await
+            {
+                Ok(ran) => (ran, None),
+                Err(Reply::Stored(stored)) => {
+                    observe::set_outcome(observe::Outcome::Replayed);
+                    (read(stored.body(), decode), None)
+                }
+                Err(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
+            };
+            nested.filter(|_| ran.as_ref().err().is_none_or(is_for_good)).inspect(Nested::answer);
+            ran.map_err(|error| explain(error, Some(&claimant), cause))
+        };
+        Self {
+            future: RunToEndFuture::new(observe::Route::current().around(observe::request(ran)), must_finish),
+            is_nothing,
+        }
+    }
+
+    /// If this is called twice, the first test counts.
+    pub(super) fn nothing_done_if(&self, test: Test) {
+        let _ = self.is_nothing.set(test);
+    }
+}
+
+impl Future for Running {
+    type Output = Result<Ran<AnyValue>, DetailedError<AnyValue>>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.future).poll(cx)
+    }
+}
+
+/// Claims the record and does the work. Returns `Err` for a reply in place of its result.
+async fn perform(
+    claimant: &mut Claimant,
+    engine: &Engine,
+    job: Job,
+    is_nothing: &OnceLock<Test>,
+    keeper: Option<&Keeper>,
+    nested: Option<&Nested>,
+) -> Result<Result<Ran<AnyValue>, OnceError<AnyValue>>, Reply> {
+    let may_begin = async || match nested {
+        Some(nested) => Box::pin(nested.announce()).await,
+        None => true,
+    };
+    let mut run = match claimant.start(None, &|_, _| None, &keep_type).await {
+        Start::Run(run) => run,
+        Start::Unprotected | Start::Nested if !may_begin().await => return Err(Rejection::StoreUnavailable.into()),
+        Start::Unprotected | Start::Nested => {
+            return Ok((job.work)(claimant.unprotected()).await.map(Ran::Now).map_err(OnceError::Failed));
+        }
+        Start::Asked(response) => return Ok(read(response.into_body(), job.decode)),
+        Start::Reply(reply) => {
+            if let Some((keeper, result)) = keeper.zip(result_in(&reply)) {
+                Box::pin(keeper.keep(&result)).await;
+            }
+            return Err(reply);
+        }
+    };
+    if let Some(keeper) = keeper {
+        Box::pin(restore(&mut run, keeper, nested)).await?;
+    }
+    if !may_begin().await {
+        let _ = Box::pin(run.end(Report::nothing_done())).await;
+        return Err(Rejection::StoreUnavailable.into());
+    }
+    let work = async {
+        match (job.work)(run.attempt()).await {
+            Ok(result) => {
+                let (json, result) = encode(result, job.encode);
+                (success(&run, json), result)
+            }
+            Err(error) if is_nothing.get().is_some_and(|test| test(&error)) => {
+                (Report::new(Ending::Release, Meaning::Verdict), Err(OnceError::Failed(error)))
+            }
+            Err(error) if engine.policy.mode == Mode::Resumable => {
+                (Report::nothing_done(), Err(OnceError::Failed(error)))
+            }
+            Err(error) => (Report::interrupted(), Err(OnceError::Failed(error))),
+        }
+    };
+    let (report, result) = match Keeper::enclose(keeper, run.work(work)).await {
+        Ok(worked) => worked,
+        Err(stopped) => return Err(run.stop(stopped).await),
+    };
+    let ended = match keeper {
+        Some(keeper) => Box::pin(end_nested(&mut run, report, keeper)).await?,
+        None => run.end(report).await?,
+    };
+    match nested {
+        Some(nested) if ended == Ended::Released && result.is_err() => nested.retract(),
+        Some(nested) if matches!(result, Err(OnceError::Failed(_))) => Box::pin(nested.fail(&run.attempt())).await,
+        _ => {}
+    }
+    Ok(result.map(Ran::Now))
+}
+
+/// Returns the report for a result, whether the work or a recovery has returned it. Without its JSON, or if that is too
+/// large, only the fact is stored that there was one.
+pub(super) fn success(run: &Run, json: Option<String>) -> Report {
+    let engine = run.engine();
+    let stored =
+        json.filter(|json| json.len() <= engine.policy.response_limit).map(stored_result).unwrap_or_else(|| {
+            engine.warnings.emit(&Event::ResultNotStored(run.id()));
+            StoredResponse::not_replayable(StatusCode::OK)
+        });
+    Report::new(Ending::Complete(stored), Meaning::Success)
+}
+
+/// Returns the record for the response of an `ask` callback.
+pub(super) fn keep_type(response: &mut Response<Bytes>) -> StoredResponse {
+    StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)
+}
+
+/// Returns the JSON that is worth storing, and what the caller gets.
+fn encode(result: AnyValue, encode: Encode) -> (Option<String>, Result<AnyValue, OnceError<AnyValue>>) {
+    let flawed =
+        |json: String, why| Err(OnceError::Unreadable { json: json.into(), error: serde_json::Error::custom(why) });
+    match encode(&result) {
+        Encoded::Intact(json) => (Some(json), Ok(result)),
+        Encoded::Unreadable(json, error) => {
+            (Some(json.clone()), flawed(json, format!("its type cannot read its own JSON ({error})")))
+        }
+        Encoded::Changed(json) => (None, flawed(json, "it comes back from JSON as another value".to_owned())),
+        Encoded::Unwritable => (None, Ok(result)),
+    }
+}
+
+pub(super) fn stored_result(json: String) -> StoredResponse {
+    let mut response = Response::new(Bytes::from(json));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    StoredResponse::of(&response)
+}
+
+/// Returns whether each later call gets the same error.
+fn is_for_good(error: &OnceError<AnyValue>) -> bool {
+    match error {
+        OnceError::Failed(_) | OnceError::Refused(Rejection::OutcomeUnknown) => false,
+        OnceError::Refused(rejection) => rejection.retry_after().is_none(),
+        OnceError::Unreadable { .. } => true,
+    }
+}
+
+fn explain(
+    error: OnceError<AnyValue>,
+    claimant: Option<&Claimant>,
+    cause: Option<StoreError>,
+) -> DetailedError<AnyValue> {
+    let retry_after = match &error {
+        OnceError::Refused(Rejection::InFlight) => claimant.map(Claimant::owner_lease),
+        OnceError::Refused(_) if claimant.is_some_and(|claimant| claimant.awaits_recovery) => {
+            claimant.map(Claimant::owner_lease)
+        }
+        OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),
+        OnceError::Failed(_) | OnceError::Unreadable { .. } => None,
+    };
+    let attempt = claimant.map(|claimant| claimant.attempt).filter(|attempt| *attempt > 0);
+    DetailedError { error, retry_after, attempt, cause }
+}
+
+fn read(json: Bytes, decode: Decode) -> Result<Ran<AnyValue>, OnceError<AnyValue>> {
+    decode(&json).map(Ran::Earlier).map_err(|error| OnceError::Unreadable { json, error })
+}
+
+fn refuse(rejection: Rejection) -> OnceError<AnyValue> {
+    observe::set_outcome(observe::Outcome::Refused(rejection.name()));
+    OnceError::Refused(rejection)
+}

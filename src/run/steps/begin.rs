@@ -1,0 +1,118 @@
+//! The start of a call: it waits for its turn among the steps, and records its intent.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::call::{Call, WorkGuard};
+use crate::{
+    observe::Event,
+    run::{
+        clock::now,
+        journal::{Circumstances, Effect, Journal, Next},
+        mode::Mode,
+        ownership::RunStage,
+        saving::unconfirmed,
+        step_error::Failure,
+    },
+    store::{StoreError, monitor::Hold},
+};
+
+/// How long a new step waits for steps of an earlier attempt that this one has not come back to yet. Other tasks
+/// of the run may be about to begin them.
+const MISSING_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same for a call that the work can do without. It gives way first, because others may wait for the steps after it.
+const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Call<'_> {
+    /// Begins the step. Returns `None` if it has finished before.
+    pub(super) async fn begin(&self) -> Result<Option<WorkGuard<'_>>, Failure> {
+        let (run, name, policy) = (self.run, self.name, &self.run.engine.policy);
+        let (effect, is_first) = (self.called.effect, !run.journal().has_calls());
+        if effect != Effect::Never {
+            run.journal().note_call();
+        }
+        self.check_call()?;
+        if is_first && effect == Effect::AnyTime && policy.enforces_shape {
+            self.check_receipts().await?;
+        }
+        run.load_steps().await.inspect_err(|_| run.journal().note_unread(name))?;
+        self.check_repeat()?;
+        if is_first && effect == Effect::AnyTime {
+            self.warn_unless_recoverable();
+        }
+        let is_guarded = effect != Effect::Never && run.policy().mode == Mode::Resumable;
+        if is_guarded && run.journal().follows_commit_in_doubt(&self.called) {
+            self.rule_out(Journal::has_failed_in_doubt).await?;
+        }
+        let (begun, mut is_synced) = (Instant::now(), false);
+        let patience = if run.journal().is_optional(name) { OPTIONAL_STEP_TIMEOUT } else { MISSING_STEP_TIMEOUT };
+        loop {
+            let around =
+                Circumstances { max_steps: policy.max_steps, now: now(), has_snapshot: run.hold() == Hold::Snapshot };
+            let (next, is_owner) = {
+                let mut journal = run.journal();
+                let state = journal.state();
+                if state.stage != RunStage::Running {
+                    return Err(Failure::Lost);
+                }
+                // Otherwise another run may have finished this step.
+                let is_owner = state.has_lease() && (is_synced || !state.is_shared);
+                match journal.next(&self.called, around) {
+                    Ok(Next::Work | Next::Announce) if journal.has_unconfirmed_write() => return Err(unconfirmed()),
+                    Ok(Next::Work) if is_owner => {
+                        journal.begin(name, effect);
+                        let overtaken = (effect != Effect::Never).then(|| journal.overtaken_by(name)).flatten();
+                        drop(journal);
+                        overtaken.inspect(|step| run.engine.warnings.emit(&Event::StepOvertaken(&run.id, step)));
+                        return Ok(Some(WorkGuard { call: self, has_returned: false }));
+                    }
+                    next => (next, is_owner),
+                }
+            };
+            match next {
+                Ok(Next::Deliver) => return Ok(None),
+                Ok(Next::Announce) if is_owner => self.save(Journal::is_unannounced).await?,
+                Ok(Next::Work | Next::Announce) if is_synced && begun.elapsed() >= policy.store_timeout => {
+                    return Err(Failure::Store(StoreError::unavailable("it is slower than the lease allows")));
+                }
+                Ok(Next::Work | Next::Announce) => {
+                    self.save(|_, _| true).await?;
+                    is_synced = true;
+                }
+                Ok(Next::WaitFor(other) | Next::WaitForRepeat(other))
+                    if begun.elapsed() < patience && !run.journal().is_given_up(&other) =>
+                {
+                    sleep((begun.elapsed() / 4).max(Duration::from_millis(2))).await;
+                    is_synced = false;
+                }
+                Ok(Next::WaitFor(earlier)) => {
+                    let how = if run.journal().is_finished(&earlier) { "finished" } else { "begun" };
+                    return Err(Failure::Changed(format!(
+                        "an earlier attempt has {how} the step {earlier:?}, and this one begins {name:?} without it; if it \
+                         was renamed, restore its name, because it would run twice; if a deployment has added {name:?}, \
+                         guard it with a field of the decision that has `#[serde(default)]`; after a rollback, deploy the \
+                         version that has {earlier:?} again; otherwise make the choice \
+                         between them in `decide`, use `Attempt::item` in a loop, or `Attempt::skip_step` to leave a step out"
+                    )));
+                }
+                Ok(Next::WaitForRepeat(failed)) => {
+                    if patience == MISSING_STEP_TIMEOUT {
+                        run.journal().give_up(&failed);
+                    }
+                    return Err(Failure::Changed(format!(
+                        "{failed:?} has failed, and {name:?} would begin without it, but the next attempt may see it succeed \
+                         and take another path; pass its error on with `?`, or return a refusal as a value, such as \
+                         `Ok(Err(SoldOut))`; only if the work can do without {failed:?}, pass that name to `Attempt::skip_step`"
+                    )));
+                }
+                Err(failure) => {
+                    // A clash of names has to survive a crash. If this fails, the last write of the run repeats it.
+                    let _ = self.save(Journal::is_unsaved).await;
+                    return Err(failure);
+                }
+            }
+        }
+    }
+}
