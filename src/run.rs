@@ -9,84 +9,58 @@
 //!
 //! Nothing in this file or its folder knows a request, a front end or a driver, except that `steps/commit.rs` takes a
 //! pool of sqlx. Of a response, the engine reads only the status.
-//! Each group of modules below imports only from itself and the groups before it, and never in a loop.
 
-// Values and pure rules.
-mod admission;
-pub(crate) mod clock;
-mod ending;
-mod journal;
-mod last_calls;
-mod mode;
-mod policy;
-mod result;
-mod step_error;
-mod watch;
+// Each module imports only from those below it. Rustdoc shows the methods of `Attempt` in this order too, and the blank
+// lines keep rustfmt from sorting the modules.
+mod handle;
 
-// The store, and the record that a run owns.
-mod engine;
-mod executions;
-mod marking;
-mod ownership;
-mod saving;
-mod waiters;
-mod writes;
+mod recovery;
 
-// What the work sees. Rustdoc shows the methods of `Attempt` in this order.
+mod admin;
+
+mod nesting;
+
+mod lifecycle;
+
 mod steps;
 
-mod attempt;
+mod state;
 
-// A run from its claim to its end.
-mod claim;
-mod conclusion;
-mod coordinator;
-mod copies;
-mod finish;
-mod leases;
-mod nesting;
-mod rerun;
-mod stacking;
-mod start;
-mod supervision;
-mod transaction;
+mod journal;
 
-// Operators' commands, and work in the background.
-mod forgetting;
-mod handle;
-#[allow(missing_docs, reason = "it is not part of the API")]
-pub mod listing;
-mod recovery;
-mod search;
-mod settling;
-mod status;
+mod rules;
 
 pub(crate) use self::{
-    admission::Reply,
-    claim::{Claimant, Recognize},
-    coordinator::Coordinator,
-    copies::Keeper,
-    ending::{Ending, Meaning, Report},
-    engine::Engine,
-    finish::Ended,
+    admin::settle::StepChange,
     handle::EngineHandle,
-    last_calls::LookedUp,
-    mode::Mode,
-    nesting::{Nested, Origin},
-    ownership::Progress,
-    policy::{Function, Policy},
+    journal::last_calls::LookedUp,
+    lifecycle::{
+        claim::{Claimant, Recognize},
+        end::Ended,
+        run::{Run, Start},
+    },
+    nesting::{
+        copies::Keeper,
+        inner_layer::OuterRun,
+        inner_once::{Nested, Origin},
+    },
     recovery::Recovery,
-    result::Encoded,
-    settling::StepChange,
-    stacking::OuterRun,
-    start::{Run, Start},
+    rules::{
+        admission::Reply,
+        clock,
+        final_write::{Ending, Meaning, Report},
+        mode::Mode,
+        policy::{Function, Policy},
+        result::Encoded,
+    },
+    state::{context::Progress, coordinator::Coordinator, engine::Engine},
 };
 pub use self::{
-    attempt::{Attempt, NoTransaction},
-    forgetting::Erased,
-    policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
-    settling::Settled,
-    status::KeyStatus,
-    step_error::StepError,
+    admin::{erase::Erased, listing, settle::Settled, status::KeyStatus},
+    rules::{
+        policy::{Abandoned, Ask, OnAbandoned, OnOutage, Verdict},
+        step_error::StepError,
+    },
+    state::attempt::{Attempt, NoTransaction},
     steps::Receipt,
 };

@@ -9,13 +9,11 @@ use std::{
 use tokio::time::sleep;
 
 use super::{
-    coordinator::Coordinator,
-    engine::Engine,
-    last_calls::LookedUp,
-    policy::Policy,
-    recovery::{Recovery, Searched},
-    search::Search,
-    settling::{Settled, StepChange},
+    admin::settle::{Settled, StepChange},
+    journal::last_calls::LookedUp,
+    recovery::{Recovery, Searched, scan::Search},
+    rules::policy::Policy,
+    state::{coordinator::Coordinator, engine::Engine},
 };
 use crate::{
     observe,

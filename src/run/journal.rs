@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashSet};
 
 use self::state::{Commit, Origin, Saved, Sent, Step, Visit, Work};
-use super::{
-    ending::Effects,
+use super::rules::{
+    final_write::Effects,
     mode::{Mode, Role},
     step_error::Failure,
 };
@@ -13,10 +13,10 @@ use crate::store::{
     steps::{Flag, Owner, name_hash},
 };
 
-mod announcing;
-mod debts;
 mod decisions;
+mod intent;
 mod items;
+pub(super) mod last_calls;
 mod lenient;
 mod nested;
 mod receipts;
@@ -25,6 +25,7 @@ mod settling;
 mod state;
 mod stored;
 mod table;
+mod unresolved;
 
 #[derive(Debug)]
 pub(super) struct Journal {

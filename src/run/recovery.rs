@@ -1,7 +1,10 @@
-//! Finishes or undoes half-done work that nobody retries.
+//! Finishes or compensates partially completed work that nobody retries.
 //!
-//! A record is half done if it is abandoned and has a step or a receipt. A step that has only begun counts too, because it
-//! may have taken effect. A recovery is a run that has a function in place of a request, so it ends as any other run does.
+//! A record is partially completed if it is abandoned and has a step or a receipt. A step that has only begun counts
+//! too, because it may have had a side effect. A recovery is a run that has a function in place of a request, so it
+//! ends as any other run does.
+
+pub(super) mod scan;
 
 use std::{
     pin::pin,
@@ -17,18 +20,24 @@ use tokio::time::{Instant, sleep_until};
 use tower::BoxError;
 
 use super::{
-    admission::Reply,
-    attempt::Attempt,
-    claim::{Claimant, whole_secs},
-    coordinator::Coordinator,
-    ending::{Ending, Meaning, Report},
-    finish::Ended,
-    mode::{Mode, Role},
-    ownership::{Ownership, Tenure},
-    policy::{Function, Kind, OnAbandoned, OnOutage, Policy},
-    rerun::Encode,
-    start::{Run, Start},
-    step_error::Failure,
+    lifecycle::{
+        claim::{Claimant, whole_secs},
+        end::Ended,
+        rerun::Encode,
+        run::{Run, Start},
+    },
+    rules::{
+        admission::Reply,
+        final_write::{Ending, Meaning, Report},
+        mode::{Mode, Role},
+        policy::{Function, Kind, OnAbandoned, OnOutage, Policy},
+        step_error::Failure,
+    },
+    state::{
+        attempt::Attempt,
+        context::{Ownership, Tenure},
+        coordinator::Coordinator,
+    },
 };
 use crate::{
     fingerprint::{Digest, Fingerprint},

@@ -6,7 +6,7 @@ use super::{
     Called, Journal,
     state::{Commit, Step},
 };
-use crate::run::mode::Mode;
+use crate::run::rules::mode::Mode;
 
 impl Journal {
     /// Returns the first of these steps that is not in another item than this call.

@@ -1,5 +1,5 @@
-//! The rules for work that is not resumable, and for the function of `recover`. Such code leaves steps out for good
-//! reasons too, so its debts have degrees and excuses.
+//! The rules for work that is not resumable, and for the function of `recover`. Such code also skips steps for good
+//! reasons, so an unresolved step restricts it only by degrees.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::{
     state::{Origin, Step, Visit, Work},
 };
 use crate::{
-    run::{ending::Debt, mode::Role},
+    run::rules::{final_write::Debt, mode::Role},
     store::steps::Flag,
 };
 
@@ -130,7 +130,7 @@ fn is_superseded(step: &Step, role: Role, excuses: Excuses) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{super::state::tests::all, *};
-    use crate::run::mode::Mode;
+    use crate::run::rules::mode::Mode;
 
     /// Returns a journal whose only step is this one.
     fn journal(mode: Mode, step: Step) -> Journal {

@@ -5,7 +5,7 @@
 
 use super::{Effect, Journal, Saved, Sent, Step, Visit};
 use crate::{
-    run::ending::Effects,
+    run::rules::final_write::Effects,
     store::steps::{Flag, OUTERMOST},
 };
 

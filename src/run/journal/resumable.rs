@@ -1,12 +1,12 @@
-//! The rules for resumable work. Its retry repeats no effect, so no response has to be stored over a debt.
+//! The rules for resumable work. Its retry repeats no side effect, so no response is stored over an unresolved step.
 
 use super::{
     Called, Effect, Journal,
     state::{Commit, Origin, Step, Visit, Work},
 };
 use crate::{
-    run::{
-        ending::{Debt, Effects},
+    run::rules::{
+        final_write::{Debt, Effects},
         mode::Mode,
     },
     store::steps::Flag,

@@ -1,12 +1,9 @@
 //! The steps of a record as an operator sees and changes them.
 
-use super::{Effect, Journal, Saved, Sent, Step, Work, nested};
+use super::{Effect, Journal, Saved, Sent, Step, Work, last_calls::LastCalls, nested};
 use crate::{
     response::StoredResponse,
-    run::{
-        last_calls::LastCalls,
-        mode::{Mode, Role},
-    },
+    run::rules::mode::{Mode, Role},
     store::{
         Record, StoreError, StoredStep, Token,
         steps::{Flag, Owner, decode},

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use super::Effect;
 use crate::{
-    run::ending::Effects,
+    run::rules::final_write::Effects,
     store::{
         StoredStep,
         steps::{Flag, name_hash},

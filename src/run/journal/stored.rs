@@ -3,7 +3,7 @@
 use super::{Journal, Origin, Saved, Sent, Step, Visit, Work};
 use crate::{
     response::StoredResponse,
-    run::{ending::Effects, mode::Mode},
+    run::rules::{final_write::Effects, mode::Mode},
     store::{StoredStep, steps::Flag},
 };
 

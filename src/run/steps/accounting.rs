@@ -10,10 +10,12 @@ use super::{
 };
 use crate::{
     run::{
-        attempt::Attempt,
         journal::Effect,
-        result::ResultType,
-        step_error::{Failure, StepError},
+        rules::{
+            result::ResultType,
+            step_error::{Failure, StepError},
+        },
+        state::attempt::Attempt,
     },
     store::StoredStep,
 };

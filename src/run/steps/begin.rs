@@ -8,12 +8,9 @@ use super::call::{Call, WorkGuard};
 use crate::{
     observe::Event,
     run::{
-        clock::now,
         journal::{Circumstances, Effect, Journal, Next},
-        mode::Mode,
-        ownership::RunStage,
-        saving::unconfirmed,
-        step_error::Failure,
+        rules::{clock::now, mode::Mode, step_error::Failure},
+        state::{context::RunStage, persistence::unconfirmed},
     },
     store::{StoreError, monitor::Hold},
 };

@@ -16,13 +16,17 @@ use super::{
 use crate::{
     observe::Event,
     run::{
-        attempt::Attempt,
         journal::{Called, Effect, Journal},
-        ownership::Ownership,
-        result::{Encoded, Value},
-        saving::unconfirmed,
-        step_error::{Failure, StepError},
-        watch::{Part, Watch},
+        rules::{
+            result::{Encoded, Value},
+            step_error::{Failure, StepError},
+        },
+        state::{
+            attempt::Attempt,
+            context::Ownership,
+            persistence::unconfirmed,
+            transaction_watch::{Part, Watch},
+        },
     },
     store::steps::{Flag, OUTERMOST, name_hash},
 };

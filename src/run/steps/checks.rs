@@ -6,12 +6,14 @@ use super::call::{Call, missing_field};
 use crate::{
     observe::Event,
     run::{
-        clock::{ago, now},
-        ending::Effects,
         journal::{Effect, Journal},
-        mode::Role,
-        result::ResultType,
-        step_error::Failure,
+        rules::{
+            clock::{ago, now},
+            final_write::Effects,
+            mode::Role,
+            result::ResultType,
+            step_error::Failure,
+        },
     },
     store::{StoreError, monitor::Hold, steps::Flag},
 };

@@ -11,10 +11,11 @@ use super::{
 use crate::{
     response::StoredResponse,
     run::{
-        attempt::Attempt,
-        result::Value,
-        step_error::{Failure, StepError},
-        watch::Part,
+        rules::{
+            result::Value,
+            step_error::{Failure, StepError},
+        },
+        state::{attempt::Attempt, transaction_watch::Part},
     },
     store::{ReceiptStatement, SqlSettings, monitor::Use, sql::commit::Supported},
 };

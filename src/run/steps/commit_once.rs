@@ -10,12 +10,13 @@ use super::{
 use crate::{
     observe::Event,
     run::{
-        attempt::Attempt,
         journal::Journal,
-        mode::Mode,
-        result::Value,
-        step_error::{Failure, StepError},
-        watch::Part,
+        rules::{
+            mode::Mode,
+            result::Value,
+            step_error::{Failure, StepError},
+        },
+        state::{attempt::Attempt, transaction_watch::Part},
     },
     store::monitor::Use,
 };

@@ -9,12 +9,14 @@ use super::{
 use crate::{
     observe::Event,
     run::{
-        attempt::Attempt,
         journal::{Effect, Journal},
-        mode::Role,
-        policy::Kind,
-        result::Value,
-        step_error::{Failure, StepError},
+        rules::{
+            mode::Role,
+            policy::Kind,
+            result::Value,
+            step_error::{Failure, StepError},
+        },
+        state::attempt::Attempt,
     },
     store::{StoredStep, monitor::Use},
 };

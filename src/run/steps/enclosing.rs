@@ -2,7 +2,7 @@
 
 use std::{iter::successors, sync::Arc};
 
-use crate::run::ownership::Ownership;
+use crate::run::state::context::Ownership;
 
 tokio::task_local! {
     /// The innermost step that is being polled.

@@ -11,7 +11,11 @@ use serde_core::{Serialize, de::DeserializeOwned};
 use super::call::{Call, Checked};
 use crate::{
     observe::Event,
-    run::{attempt::Attempt, journal::Effect, policy::Function, result::Value, step_error::Failure, watch::Watch},
+    run::{
+        journal::Effect,
+        rules::{policy::Function, result::Value, step_error::Failure},
+        state::{attempt::Attempt, transaction_watch::Watch},
+    },
     store::ReceiptStatement,
 };
 

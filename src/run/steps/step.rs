@@ -13,11 +13,12 @@ use super::{
 use crate::{
     observe::Event,
     run::{
-        attempt::Attempt,
         journal::Effect,
-        result::{ResultType, Value},
-        step_error::{Failure, StepError},
-        watch::Part,
+        rules::{
+            result::{ResultType, Value},
+            step_error::{Failure, StepError},
+        },
+        state::{attempt::Attempt, transaction_watch::Part},
     },
     store::{StoreError, TransactionMonitor, monitor::Use, steps::Flag},
 };

@@ -8,11 +8,9 @@ use super::call::{Call, Checked, WorkGuard};
 use crate::{
     response::StoredResponse,
     run::{
-        attempt::Attempt,
         journal::{Effect, Journal},
-        ownership::RunStage,
-        result::Value,
-        step_error::Failure,
+        rules::{result::Value, step_error::Failure},
+        state::{attempt::Attempt, context::RunStage},
     },
     store::{ReceiptStatement, SqlSettings, StoreError, TransactionMonitor},
 };

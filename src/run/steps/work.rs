@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::enclosing::{ENCLOSING, Enclosing};
-use crate::{run::watch::Watch, store::monitor::Use};
+use crate::{run::state::transaction_watch::Watch, store::monitor::Use};
 
 /// What the work of a step is polled in.
 pub(super) struct Scope<'a> {

@@ -49,9 +49,11 @@ fn imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn the_files_of_a_level_import_each_other_without_a_loop() {
-    for folder in ["layer", "run", "store/sql"] {
-        let mut left = imports(folder);
-        assert!(left.values().flatten().filter(|other| left.contains_key(*other)).count() > 1, "{left:?}");
+    let of_run = ["admin", "lifecycle", "nesting", "recovery/scan", "rules", "state", "steps"];
+    let levels = ["layer", "run", "store/sql"].map(|folder| (folder.to_owned(), 2));
+    for (folder, fewest) in levels.into_iter().chain(of_run.map(|folder| (format!("run/{folder}"), 1))) {
+        let mut left = imports(&folder);
+        assert!(left.values().flatten().filter(|other| left.contains_key(*other)).count() >= fewest, "{left:?}");
         while let Some((lowest, _)) = left.iter().find(|(_, others)| !others.iter().any(|it| left.contains_key(it))) {
             left.remove(&lowest.clone());
         }

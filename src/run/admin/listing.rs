@@ -1,0 +1,156 @@
+//! The steps of a record as the CLI lists them. This module is public only for the CLI, and may change.
+
+use std::time::{Duration, SystemTime};
+
+use uuid::Uuid;
+
+pub use crate::run::journal::last_calls::LookedUp;
+use crate::{
+    response::StoredResponse,
+    run::{
+        journal::Journal,
+        steps::{stable_key, step_key},
+    },
+    store::{
+        Filter, Record, RecordId, StoreError, StoredStep, Summary,
+        search::{MARKED, Part},
+        steps::{Flag, Owner},
+    },
+};
+
+/// A decision, a step or a commit.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    pub name: String,
+    pub stage: Stage,
+    /// When a step that is in doubt first began, if the record says so.
+    pub began: Option<SystemTime>,
+    /// The key that a step of this name passes to its work, and what `stable_key` returns for this name.
+    pub key: String,
+    pub stable_key: String,
+}
+
+/// What the record says about an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// A decision, or a commit that has refused.
+    Decided,
+    Committed,
+    /// A commit or a decision that has not finished, and so has had no effect.
+    NotCommitted,
+    Finished,
+    /// A step that has begun and not finished.
+    InDoubt,
+    /// A step whose work has said that it sent nothing.
+    Unsent,
+    /// A step to which an operator has given a result that no attempt has read yet.
+    Settled,
+    /// A step of which an operator has said that it never took effect.
+    Retracted,
+}
+
+/// What can continue the work of an abandoned record.
+#[derive(Debug, Clone, Copy)]
+pub struct Outlook {
+    pub retry: bool,
+    pub recovery: bool,
+    /// Whether its retries come from other work, in which it is nested.
+    pub is_nested: bool,
+}
+
+/// Returns a filter whose first page has this record, if it exists. The stores of this crate read nothing else for it.
+#[must_use]
+pub fn only(id: &RecordId) -> Filter {
+    Filter::new().scope(id.scope().clone()).part(Part::Key(id.key().clone()))
+}
+
+/// Limits a filter to the records that a SQL store has marked for the search. A record may be on two pages.
+#[must_use]
+pub fn marked(filter: Filter) -> Filter {
+    filter.part(Part::PurgedIn(MARKED))
+}
+
+/// Returns the entries of a record and of its receipts, in the order in which the next attempt would find them.
+///
+/// # Errors
+///
+/// Fails if they are encrypted or damaged.
+pub fn entries(id: &RecordId, record: &Record, receipts: &[StoredResponse]) -> Result<Vec<Entry>, StoreError> {
+    let entry = |step: &StoredStep| Entry {
+        name: step.name.clone(),
+        stage: Stage::of(step),
+        began: step.begun_at.and_then(|millis| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(millis))),
+        key: step_key(id, record.fingerprint, &step.name),
+        stable_key: stable_key(id, &step.name),
+    };
+    Ok(Journal::of_record(record, receipts)?.stored_steps().map(entry).collect())
+}
+
+/// Returns why no recovery can finish a key, if the recovery scan of a service has marked it: `blocked`, `step-too-old`,
+/// `wrong-result` or `no-recovery`. Each takeover removes the mark.
+#[must_use]
+pub fn stuck(summary: &Summary) -> Option<&'static str> {
+    summary.stuck.map(|reason| reason.name())
+}
+
+/// Checks that an operator may give the step with this name a result, or retract it.
+///
+/// # Errors
+///
+/// Says why not.
+pub fn check_changeable<'a>(name: &str, all: impl Iterator<Item = (&'a str, Stage)> + Clone) -> Result<(), String> {
+    const MOST_NAMES: usize = 10;
+    let Some((_, stage)) = all.clone().find(|(other, _)| *other == name) else {
+        let open = all.filter(|(_, stage)| *stage == Stage::InDoubt).take(MOST_NAMES);
+        return Err(match Vec::from_iter(open.map(|(other, _)| format!("{other:?}"))).join(", ") {
+            open if open.is_empty() => format!("the key has no step {name:?}, and none that is unfinished"),
+            open => format!("the key has no step {name:?}; unfinished: {open}"),
+        });
+    };
+    Err(match stage {
+        Stage::InDoubt | Stage::Unsent | Stage::Settled | Stage::Retracted => return Ok(()),
+        Stage::Finished => {
+            format!("the step {name:?} has finished, so its result stands; `resume` lets the work go on")
+        }
+        Stage::Committed => format!("{name:?} is a transaction that has committed, so its result stands"),
+        Stage::Decided => format!("{name:?} is a decision or a refusal that has finished, so its result stands"),
+        Stage::NotCommitted => {
+            format!("{name:?} is a transaction or a decision that has had no effect, so the next attempt runs it")
+        }
+    })
+}
+
+impl Outlook {
+    /// `has_work` says whether the record has an entry that is not [harmless](Stage::is_harmless).
+    #[must_use]
+    pub fn of(id: &RecordId, record: &Record, receipts: &[StoredResponse], has_work: bool) -> Self {
+        let owner = record.steps.iter().chain(receipts).find_map(Owner::of);
+        let is_keyless = id.key().as_str().strip_prefix("keyless-").is_some_and(|rest| Uuid::try_parse(rest).is_ok());
+        let is_left_to_recovery = owner.as_ref().is_some_and(|owner| owner.is_recovering);
+        let is_nested = record.token.is_nested();
+        Self { retry: !is_keyless && !is_left_to_recovery, recovery: owner.is_some() && has_work, is_nested }
+    }
+}
+
+impl Stage {
+    /// Returns whether such an entry leaves nothing to finish.
+    #[must_use]
+    pub fn is_harmless(self) -> bool {
+        matches!(self, Self::Decided | Self::NotCommitted | Self::Unsent)
+    }
+
+    #[must_use]
+    pub fn of(step: &StoredStep) -> Self {
+        let has = |flag| step.flags.has(flag);
+        match step.is_finished() {
+            true if has(Flag::Decision) => Self::Decided,
+            true if has(Flag::Receipt) => Self::Committed,
+            true if has(Flag::Settled) => Self::Settled,
+            true => Self::Finished,
+            false if step.is_in_doubt() => Self::InDoubt,
+            false if has(Flag::Retracted) => Self::Retracted,
+            false if has(Flag::Unsent) => Self::Unsent,
+            false => Self::NotCommitted,
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! An operator's commands for an abandoned key: resume its work, settle it with a response, or release it.
+
+use std::time::Duration;
+
+use serde_core::Serialize;
+
+use super::listing::{Stage, check_changeable};
+use crate::{
+    observe::Event,
+    response::StoredResponse,
+    run::{
+        journal::{
+            Journal,
+            last_calls::{LastCalls, LookedUp},
+        },
+        rules::final_write::Ending,
+        state::coordinator::Coordinator,
+    },
+    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token, Unfit},
+};
+
+/// The result of a command for one key or step, such as [`settle`](crate::IdempotencyLayer::settle).
+#[must_use = "only `Done` means that the record was changed"]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Settled {
+    /// The command has changed the record.
+    Done,
+    /// There is no record. Nothing was changed.
+    Absent,
+    /// The key is in flight, perhaps because a retry has just taken it over. Nothing was changed.
+    InFlight,
+    /// The key already has a response. Nothing was changed.
+    Completed,
+    /// The key was not released, because a transaction has committed a [receipt](crate::Attempt::commit_once). Settle
+    /// the key, or let a retry finish it. Its record is kept until then.
+    HasReceipt,
+    /// The key is abandoned, so it has no response to erase or forget. Nothing was changed.
+    Abandoned,
+}
+
+impl From<Fenced> for Settled {
+    fn from(fenced: Fenced) -> Self {
+        match fenced {
+            Fenced::Applied => Self::Done,
+            Fenced::Lost => Self::InFlight,
+        }
+    }
+}
+
+/// What an operator has found out about a step.
+#[derive(Debug)]
+pub(crate) struct StepChange<'a> {
+    name: &'a str,
+    /// Its result as JSON, or `None` if it never took effect.
+    result: Option<String>,
+}
+
+/// What an operator does with a record after taking it over.
+enum Command<'a> {
+    End(Ending),
+    Resume(Option<&'a StepChange<'a>>),
+}
+
+impl<'a> StepChange<'a> {
+    pub(crate) fn result<T: Serialize + ?Sized>(name: &'a str, result: &T) -> Result<Self, StoreError> {
+        let json = serde_json::to_string(result).map_err(|error| unfit(format!("the result is not JSON: {error}")))?;
+        Ok(Self { name, result: Some(json) })
+    }
+
+    pub(crate) fn retraction(name: &'a str) -> Self {
+        Self { name, result: None }
+    }
+}
+
+impl Coordinator {
+    /// Stores a response for an abandoned record.
+    pub(crate) async fn settle(
+        &self,
+        id: &RecordId,
+        stored: StoredResponse,
+        as_of: Option<LookedUp>,
+    ) -> Result<Settled, StoreError> {
+        match self.abandoned(id, as_of, None).await? {
+            Ok(abandoned) => self.take_over_for(id, &abandoned, Command::End(Ending::Complete(stored))).await,
+            Err(otherwise) => Ok(otherwise),
+        }
+    }
+
+    /// Lets the work of an abandoned record go on, after a change to one of its steps if there is one.
+    pub(in crate::run) async fn resume(
+        &self,
+        id: &RecordId,
+        change: Option<&StepChange<'_>>,
+        as_of: Option<LookedUp>,
+    ) -> Result<Settled, StoreError> {
+        match self.abandoned(id, as_of, change).await? {
+            // The change is tried before the takeover, so that a refusal leaves the record as it is.
+            Ok(abandoned) if self.changed_steps(id, &abandoned, change).await?.is_none() => Ok(Settled::InFlight),
+            Ok(abandoned) => self.take_over_for(id, &abandoned, Command::Resume(change)).await,
+            Err(otherwise) => Ok(otherwise),
+        }
+    }
+
+    /// Returns the list that lets the work of a record go on, or `None` if the record has another token by now.
+    async fn changed_steps(
+        &self,
+        id: &RecordId,
+        record: &Record,
+        change: Option<&StepChange<'_>>,
+    ) -> Result<Option<StoredResponse>, StoreError> {
+        let Some(receipts) = self.receipts(id, record.token).await? else { return Ok(None) };
+        let mut journal = Journal::of_record(record, &receipts)?;
+        if let Some(StepChange { name, result }) = change {
+            let stages = journal.stored_steps().map(|step| (step.name(), Stage::of(step)));
+            check_changeable(name, stages).map_err(unfit)?;
+            let limit = self.policy.results_limit();
+            if result.as_ref().is_some_and(|json| json.len() > limit) {
+                return Err(unfit(format!("the result has more than {limit} bytes")));
+            }
+            journal.settle(name, result.as_deref());
+        }
+        Ok(Some(journal.encode_resumed(record.token)))
+    }
+
+    async fn take_over_for(
+        &self,
+        id: &RecordId,
+        abandoned: &Record,
+        command: Command<'_>,
+    ) -> Result<Settled, StoreError> {
+        // Taken over first, so that a late run in another process cannot believe that its own response was stored. If
+        // this is interrupted, the record is kept forever. The service may have another policy than this layer, and a
+        // key that has to be settled must not expire.
+        let lease = Lease { unsettled: Duration::MAX, ..self.policy.lease() };
+        let claim = Claim::new(Token::random().succeeding(abandoned.token), abandoned.fingerprint, lease)
+            .replacing(abandoned.token);
+        let settled = match self.with_timeout("claim", self.store.claim(id, &claim)).await {
+            Err(error) => Err(error),
+            Ok(Claimed::Existing(Record { state: State::Completed(_), .. })) => Ok(Settled::Completed),
+            Ok(Claimed::Existing(record)) if record.token != claim.token => Ok(Settled::InFlight),
+            // This includes a claim that the store repeated.
+            Ok(_) => match command {
+                Command::End(ending) => self.end_taken(id, &claim, &ending).await,
+                Command::Resume(change) => self.resume_taken(id, &claim, change, LastCalls::of(abandoned)).await,
+            },
+        };
+        if matches!(settled, Err(_) | Ok(Settled::HasReceipt)) {
+            // Abandoned again, so that you can retry before the lease ends.
+            let _ = self.write(id, &claim, &Ending::Abandon, None).await;
+        }
+        settled
+    }
+
+    async fn end_taken(&self, id: &RecordId, claim: &Claim, ending: &Ending) -> Result<Settled, StoreError> {
+        if let Ending::Release = ending {
+            match self.with_timeout("lookup", self.store.receipts(id, claim.token)).await? {
+                None => return Ok(Settled::InFlight),
+                Some(receipts) if !receipts.is_empty() => return Ok(Settled::HasReceipt),
+                Some(_) => {}
+            }
+        }
+        self.write(id, claim, ending, None).await.map(Settled::from)
+    }
+
+    async fn resume_taken(
+        &self,
+        id: &RecordId,
+        claim: &Claim,
+        change: Option<&StepChange<'_>>,
+        calls: LastCalls,
+    ) -> Result<Settled, StoreError> {
+        // Until the takeover, a late run could still finish a step or commit.
+        let Some(record) = self.look_up(id).await?.filter(|record| record.token == claim.token) else {
+            return Ok(Settled::InFlight);
+        };
+        let Some(steps) = self.changed_steps(id, &record, change).await? else { return Ok(Settled::InFlight) };
+        let steps = calls.write(steps, claim.token, record.attempt);
+        self.write(id, claim, &Ending::Abandon, Some(steps)).await.map(Settled::from)
+    }
+
+    /// Removes an abandoned record, unless it has a receipt.
+    pub(crate) async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
+        self.release_as_of(id, None).await
+    }
+
+    pub(crate) async fn release_as_of(&self, id: &RecordId, as_of: Option<LookedUp>) -> Result<Settled, StoreError> {
+        let abandoned = match self.abandoned(id, as_of, None).await? {
+            Ok(abandoned) => abandoned,
+            Err(otherwise) => return Ok(otherwise),
+        };
+        let settled = if self.keeps_receipts().await? {
+            // The takeover waits for a commit that is under way, and prevents later ones.
+            self.take_over_for(id, &abandoned, Command::End(Ending::Release)).await?
+        } else {
+            self.with_timeout("release", self.store.release(id, abandoned.token)).await?.into()
+        };
+        if let Some(steps) = finished_steps(&abandoned).filter(|_| settled == Settled::Done) {
+            self.warnings.emit(&Event::StepsErased(id, &steps));
+        }
+        Ok(settled)
+    }
+
+    /// Returns the record if it is abandoned, and otherwise the reason why it cannot be settled.
+    ///
+    /// Each command replaces the token of this record, so no attempt can come between this check and the change.
+    async fn abandoned(
+        &self,
+        id: &RecordId,
+        as_of: Option<LookedUp>,
+        change: Option<&StepChange<'_>>,
+    ) -> Result<Result<Record, Settled>, StoreError> {
+        let Some(record) = self.current_record(id).await? else { return Ok(Err(Settled::Absent)) };
+        Ok(match record.state {
+            State::Abandoned { .. } => {
+                let (step, is_retraction) = (change.map(|it| it.name), change.is_some_and(|it| it.result.is_none()));
+                as_of.map_or(Ok(()), |as_of| as_of.check(&record, step, is_retraction)).map_err(unfit)?;
+                Ok(record)
+            }
+            State::InFlight { .. } => Err(Settled::InFlight),
+            State::Completed(_) => Err(Settled::Completed),
+        })
+    }
+}
+
+/// Names the finished steps of a record, if it may have any.
+fn finished_steps(record: &Record) -> Option<String> {
+    const MOST_NAMES: usize = 10;
+    let Ok(steps) = record.decode_steps() else { return Some("(encrypted or unreadable)".to_owned()) };
+    let finished = steps.iter().filter(|step| step.is_finished() && step.may_have_taken_effect());
+    let mut names = Vec::from_iter(finished.map(|step| format!("{:?}", step.name())));
+    if names.len() > MOST_NAMES {
+        let more = names.split_off(MOST_NAMES).len();
+        names.push(format!("and {more} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn unfit(why: String) -> StoreError {
+    StoreError::rejected(Unfit(why))
+}

@@ -1,0 +1,112 @@
+//! Records the intent of a step before it begins, and the name of the recovery function that owns the record.
+
+use std::sync::Arc;
+
+use super::{
+    Called, Circumstances, Effect, Journal, receipts,
+    state::{Origin, Saved, Sent, Step, Visit, Work},
+};
+use crate::{
+    run::rules::mode::{Mode, Role},
+    store::steps::{Flag, Owner},
+};
+
+impl Journal {
+    /// Switches to the rules of resumable work, for a resumable layer within the owner of the record.
+    pub(in crate::run) fn tighten(&mut self) {
+        (self.mode, self.is_stacked) = (Mode::Resumable, true);
+    }
+
+    /// Notes what later attempts have to know of a step that is about to begin.
+    pub(super) fn prepare(&mut self, index: usize, call: &Called<'_>, now: u64) {
+        if self.mode == Mode::Plain {
+            return;
+        }
+        let Step { stored, origin, work, sent, .. } = &mut self.steps[index];
+        if call.effect == Effect::WithCommit {
+            if (*origin, *work) == (Origin::ThisRun, Work::NotBegun) {
+                stored.flags.add(Flag::Receipt);
+            }
+        } else if stored.flags.take(Flag::Receipt) {
+            (*sent, stored.begun_at) = (Sent::Nothing, Some(now));
+            self.steps.unnamed.insert(index);
+        } else if *sent == Sent::Nothing {
+            stored.begun_at.get_or_insert(now);
+        }
+        if self.is_stacked {
+            self.steps[index].stored.flags.add(Flag::Stacked);
+        }
+        self.note_concurrency(index);
+        if self.mode == Mode::Resumable { self.note_fallback(index) } else { self.note_reaction(index) }
+    }
+
+    /// Marks a step that is no item, and the others that are running beside it.
+    fn note_concurrency(&mut self, index: usize) {
+        for other in if self.steps[index].stored.is_item { Vec::new() } else { self.running_beside(index) } {
+            [index, other].into_iter().for_each(|at| self.steps[at].stored.flags.add(Flag::Concurrent));
+        }
+    }
+
+    pub(super) fn running_beside(&self, index: usize) -> Vec<usize> {
+        self.calls.running.iter().copied().filter(|other| !self.enclosing(index).any(|outer| outer == *other)).collect()
+    }
+
+    pub(super) fn must_announce(&self, call: &Called<'_>, around: Circumstances) -> bool {
+        let is_receipt = call.effect == Effect::WithCommit;
+        match self.mode {
+            // What the work has decided has to be in the record before it acts on that. A receipt carries a few decisions.
+            _ if self.unsaved_decisions().nth(if is_receipt { receipts::MOST_NAMES } else { 0 }).is_some() => true,
+            // Retries have to be refused before a new step of a recovery can take effect.
+            _ if self.leaves_handlers_path() => self.is_unnamed(call.name),
+            // A claim reads only the list, and has to learn from it that an inner layer's rules apply.
+            _ if is_receipt && self.is_stacked && !self.lists_stacked_step() && self.is_unnamed(call.name) => true,
+            _ if is_receipt => self.has_many_unnamed_before(call.name),
+            Mode::Plain => false,
+            Mode::Tracked | Mode::Resumable if around.has_snapshot => !self.is_in_record(),
+            Mode::Tracked | Mode::Resumable => self.is_unnamed(call.name),
+        }
+    }
+
+    fn lists_stacked_step(&self) -> bool {
+        (0..self.steps.len())
+            .any(|at| self.steps[at].stored.flags.has(Flag::Stacked) && !self.steps.unnamed.contains(&at))
+    }
+
+    /// Returns whether a new step of this attempt may undo what a retry would finish, as a refund does.
+    pub(super) fn leaves_handlers_path(&self) -> bool {
+        let is_left_out = |step: &Step| {
+            (step.visit, step.work) == (Visit::Skipped, Work::NotBegun)
+                && step.may_have_taken_effect()
+                && !step.stored.is_finished()
+                && !step.was_optional
+        };
+        self.role == Role::Compensator || self.role == Role::Completer && self.steps.iter().any(is_left_out)
+    }
+
+    /// Makes the next write say that the recovery function with this name gets the record.
+    pub(in crate::run) fn give_to(&mut self, name: &Arc<str>) {
+        let is_recovering = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
+        self.owner = Some(Owner { name: Arc::clone(name), is_recovering });
+    }
+
+    pub(in crate::run) fn owner_name(&self) -> Option<&str> {
+        self.owner.as_ref().map(|owner| &*owner.name)
+    }
+
+    /// If this attempt is a recovery, makes its next write say that no handler may continue the work.
+    pub(in crate::run) fn keep_from_retries(&mut self) {
+        if let Some(owner) = &mut self.owner {
+            owner.is_recovering = self.role != Role::Handler;
+        }
+    }
+
+    /// Returns whether the record lacks this step, or a decision on which it may depend.
+    pub(in crate::run) fn is_unannounced(&self, name: &str) -> bool {
+        self.is_unnamed(name) || self.unsaved_decisions().any(|index| self.steps[index].saved == Saved::NotYet)
+    }
+
+    /// Returns whether neither the record nor a receipt names this step yet.
+    fn is_unnamed(&self, name: &str) -> bool {
+        self.steps.position(name).is_some_and(|index| self.steps.unnamed.contains(&index))
+    }
+}

@@ -1,0 +1,167 @@
+//! Which attempt may last have called each step, so that an operator's outdated lookup can be rejected.
+//!
+//! An unfinished step is repeated without a write, so every takeover counts as a call of every step. Only an owner that
+//! knows better says so with its last write, in the header `steps-called`:
+//!
+//! ```text
+//! holder series attempt [hash:attempt]...
+//! ```
+//!
+//! The header counts only while the record has the token that `holder` stands for. So a crash, or a release that does not
+//! know the header, makes all earlier lookups outdated.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use http::{HeaderName, StatusCode};
+
+use crate::{
+    fingerprint::Digest,
+    response::{Encoder, StoredResponse},
+    store::{
+        Record, State, StoredStep, Token,
+        steps::{Flag, name_hash},
+    },
+};
+
+static CALLED: HeaderName = HeaderName::from_static("steps-called");
+
+/// The last calls of a record, as one of its owners has left it.
+#[derive(Debug, Clone)]
+pub(in crate::run) struct LastCalls {
+    holder: u32,
+    /// Identifies the attempts that have passed this knowledge on. A key that is released counts from 1 again, so a number
+    /// alone may name an attempt of another record.
+    series: u32,
+    /// The last attempt that may have had any side effect.
+    any: u32,
+    /// The steps whose last call is earlier than that, by the hashes of their names.
+    earlier: BTreeMap<String, u32>,
+}
+
+/// The attempt that an operator has looked up. Its text is the field `attempt_id` of the CLI, or only the number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LookedUp {
+    /// The number of the attempt.
+    pub attempt: u32,
+    series: Option<u32>,
+}
+
+impl LastCalls {
+    /// Assumes that the attempt with this token has called every step.
+    pub(in crate::run) fn assumed(token: Token, attempt: u32) -> Self {
+        Self { holder: tag(token), series: tag(token), any: attempt, earlier: BTreeMap::new() }
+    }
+
+    pub(in crate::run) fn of(record: &Record) -> Self {
+        let mut calls = Self::assumed(record.token, record.attempt);
+        calls.read(record.steps.as_ref());
+        calls
+    }
+
+    /// Replaces the assumption with what the same owner has written, if it has.
+    pub(in crate::run) fn read(&mut self, steps: Option<&StoredResponse>) {
+        let written = steps.filter(|steps| !steps.is_sealed()).and_then(|steps| {
+            let (response, _) = steps.decode();
+            Self::parse(response.headers().get(&CALLED)?.to_str().ok()?)
+        });
+        if let Some(written) = written.filter(|written| written.holder == self.holder && written.any <= self.any) {
+            *self = written;
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let mut hex = || u32::from_str_radix(words.next()?, 16).ok();
+        let (holder, series) = (hex()?, hex()?);
+        let any = words.next()?.parse().ok()?;
+        let step = |word: &str| word.split_once(':').and_then(|(hash, at)| Some((hash.to_owned(), at.parse().ok()?)));
+        Some(Self { holder, series, any, earlier: words.map(step).collect::<Option<_>>()? })
+    }
+
+    fn of_step(&self, name: &str) -> u32 {
+        self.earlier.get(&name_hash(name)).copied().unwrap_or(self.any)
+    }
+
+    /// Adds an attempt that may have had side effects, but has not called these steps.
+    pub(in crate::run) fn and<'a>(&self, attempt: u32, uncalled: impl Iterator<Item = &'a str>) -> Self {
+        let earlier = uncalled.map(|name| (name_hash(name), self.of_step(name))).collect();
+        Self { any: attempt, earlier, ..*self }
+    }
+
+    /// Adds the header to the steps that the owner with this token and attempt writes last, unless it would say nothing.
+    pub(in crate::run) fn write(&self, steps: StoredResponse, token: Token, attempt: u32) -> StoredResponse {
+        if self.any == attempt && self.earlier.is_empty() || steps.is_sealed() {
+            return steps;
+        }
+        let mut words = vec![format!("{:08x} {:08x} {}", tag(token), self.series, self.any)];
+        words.extend(self.earlier.iter().map(|(hash, attempt)| format!("{hash}:{attempt}")));
+        let (mut head, body) = steps.decode().0.into_parts();
+        head.headers.insert(&CALLED, words.join(" ").try_into().expect("it was a header, or has only digits"));
+        let mut encoder = Encoder::new(StatusCode::OK, &head.headers, |_| true, body.len());
+        encoder.push(&body);
+        encoder.finish(None, |_| true)
+    }
+}
+
+impl LookedUp {
+    /// Returns the attempt of this record. If that is still running, no lookup can be final, so this is before all attempts.
+    #[must_use]
+    pub fn of(record: &Record) -> Self {
+        let attempt = if let State::Abandoned { .. } = record.state { record.attempt } else { 0 };
+        Self { attempt, series: Some(LastCalls::of(record).series) }
+    }
+
+    /// Checks that the lookup still holds for the step with this name, or else for the whole key.
+    ///
+    /// # Errors
+    ///
+    /// Says why not.
+    pub fn check(self, record: &Record, step: Option<&str>, is_retraction: bool) -> Result<(), String> {
+        let (calls, attempt) = (LastCalls::of(record), self.attempt);
+        let last = step.map_or(calls.any, |name| calls.of_step(name));
+        let is_settled = |stored: &StoredStep| Some(stored.name()) == step && stored.flags.has(Flag::Settled);
+        let has_result = || record.decode_steps().is_ok_and(|steps| steps.iter().any(is_settled));
+        let why = match step {
+            _ if attempt == 0 => "the key was not abandoned at that time".to_owned(),
+            Some(name) if last > attempt => format!("attempt {last} may have called the step {name:?} since"),
+            None if last > attempt => format!("attempt {last} may have taken effect since"),
+            _ if attempt > record.attempt || self.series.is_some_and(|series| series != calls.series) => {
+                format!(
+                    "this record has had no such attempt {attempt}, so the key may have been released and run again"
+                )
+            }
+            // Otherwise the repeat of an old script would undo a correction, and the step would take effect twice.
+            Some(name) if is_retraction && attempt < record.attempt && has_result() => {
+                format!("the step {name:?} has been settled, perhaps after a later lookup")
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("the lookup is outdated, because {why}; list the key and look it up again"))
+    }
+}
+
+impl fmt::Display for LookedUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.attempt)?;
+        self.series.map_or(Ok(()), |series| write!(f, "-{series:08x}"))
+    }
+}
+
+impl FromStr for LookedUp {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let (attempt, series) = match text.split_once('-') {
+                Some((attempt, hex)) if hex.len() == 8 => (attempt, Some(u32::from_str_radix(hex, 16).ok()?)),
+                _ => (text, None),
+            };
+            Some(Self { attempt: attempt.parse().ok().filter(|attempt| *attempt > 0)?, series })
+        };
+        parse().ok_or("must be the `attempt` or the `attempt_id` that `list` or `show` has printed")
+    }
+}
+
+fn tag(token: Token) -> u32 {
+    u32::from_str_radix(&Digest::of(token.as_uuid().as_bytes()).digits(8), 16).expect("it has eight digits")
+}

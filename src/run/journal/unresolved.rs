@@ -1,0 +1,259 @@
+//! Unresolved steps: an attempt has to replay or skip each step that an earlier attempt has begun.
+
+use std::iter::successors;
+
+use super::{
+    Called, Effect, Journal, resumable,
+    state::{Origin, Step, Visit, Work},
+};
+use crate::{
+    run::rules::{
+        final_write::Debt,
+        mode::{Mode, Role},
+    },
+    store::{
+        StoredStep,
+        steps::{Flag, OUTERMOST},
+    },
+};
+
+impl Journal {
+    /// Returns the largest debt, and its step. `is_error` says whether the attempt ends with an error.
+    pub(in crate::run) fn debt(&self, is_error: bool) -> Option<(Debt, &StoredStep)> {
+        let debts = (0..self.steps.len()).map(|index| (self.debt_of(index), index));
+        // An error before such a step would drop the work. Only the function of `recover` may decide that.
+        let keeps_requests = is_error && self.mode == Mode::Resumable && self.role != Role::Compensator;
+        let is_requested = |step: &Step| keeps_requests && step.is_requested() && step.visit != Visit::Skipped;
+        let requested = (0..self.steps.len()).filter(|at| is_requested(&self.steps[*at]));
+        let debts = debts.chain(requested.filter(|at| !self.is_passed(*at)).map(|index| (Debt::Errors, index)));
+        let (debt, index) = debts.filter(|(debt, _)| *debt > Debt::None).rev().max_by_key(|(debt, _)| *debt)?;
+        Some((if self.denies(debt, is_error) { Debt::Everything } else { debt }, &self.steps[index].stored))
+    }
+
+    /// Returns the first step that is owed and has not finished.
+    pub(in crate::run) fn unfinished_debt(&self) -> Option<&StoredStep> {
+        let is_owed = |index: &usize| !self.steps[*index].stored.is_finished() && self.debt_of(*index) != Debt::None;
+        (0..self.steps.len()).find(is_owed).map(|index| &self.steps[index].stored)
+    }
+
+    /// Returns the first step whose work has failed or is still running, or else one that an earlier attempt has left so.
+    pub(in crate::run) fn unresolved_step(&self) -> Option<&StoredStep> {
+        self.steps.iter().find(|step| step.is_open()).map(|step| &step.stored).or_else(|| self.unfinished_debt())
+    }
+
+    /// Returns whether a step or a commit of any attempt may have taken effect, or an operator has told the work to go on.
+    /// The record has to show that.
+    pub(in crate::run) fn is_half_done(&self) -> bool {
+        self.mode.tracks_half_done()
+            && self.steps.iter().any(|step| step.may_have_taken_effect() || step.is_requested())
+    }
+
+    /// The same as the search may see it before the last write. It cannot tell whether an announced call was sent.
+    pub(in crate::run) fn looks_half_done(&self) -> bool {
+        self.mode.tracks_half_done() && self.steps.iter().any(|step| step.stored.needs_recovery())
+    }
+
+    /// Returns whether an earlier attempt may have sent this step, which has not finished, and this one has not repeated it.
+    pub(in crate::run) fn would_repeat(&self, name: &str) -> bool {
+        let is_owed = |step: &Step| step.work == Work::NotBegun && !step.stored.is_finished();
+        self.steps.position(name).is_some_and(|at| is_owed(&self.steps[at]) && self.steps[at].may_have_taken_effect())
+    }
+
+    /// Returns whether a step that ran beside this finished one has finished before it, and has not returned yet.
+    pub(in crate::run) fn has_faster_rival(&self, name: &str) -> bool {
+        let is_racing = |at: usize| self.steps[at].stored.flags.has(Flag::Concurrent) && !self.steps[at].stored.is_item;
+        let Some(own) = self.steps.position(name).filter(|own| is_racing(*own)) else { return false };
+        let is_faster = |at: &usize| {
+            let Step { stored, visit, .. } = &self.steps[*at];
+            let is_to_come = matches!(visit, Visit::Unseen | Visit::Covered | Visit::Called);
+            is_to_come && stored.is_finished() && stored.order < self.steps[own].stored.order && is_racing(*at)
+        };
+        (0..self.steps.len()).filter(is_faster).any(|at| !self.is_passed(at))
+    }
+
+    /// Returns whether another run has begun or finished one of these steps without this run knowing it.
+    pub(in crate::run) fn is_behind(&self, others: &[StoredStep]) -> bool {
+        let is_known =
+            |other: &StoredStep| self.find(&other.name).is_some_and(|own| own.order >= other.order.map(|_| 0));
+        !others.iter().filter(|other| other.may_have_taken_effect()).all(is_known)
+    }
+
+    /// Returns the steps with this name, or all, as an attempt may see them, so without void results.
+    pub(in crate::run) fn read(&mut self, name: Option<&str>) -> Vec<StoredStep> {
+        let positions = match name {
+            Some(name) => self.steps.position(name).map_or(0..0, |index| index..index + 1),
+            None => 0..self.steps.len(),
+        };
+        self.calls.read = true;
+        self.calls.absent_result |= name.is_some() && positions.is_empty();
+        // A handler may list its steps only to log them.
+        if name.is_some() || self.role == Role::Compensator {
+            positions.clone().for_each(|index| self.meet(index, Visit::Read));
+        }
+        let steps = positions.map(|index| &self.steps[index].stored);
+        steps.map(|step| StoredStep { result: step.result.clone().filter(|_| !step.is_void), ..step.clone() }).collect()
+    }
+
+    pub(in crate::run) fn skip(&mut self, name: &str) {
+        self.calls.skipped.insert(name.to_owned());
+        let Some(index) = self.steps.position(name) else { return };
+        self.meet(index, Visit::Skipped);
+        if self.mode == Mode::Resumable {
+            self.tolerate(index);
+        }
+    }
+
+    /// Returns a step with which an earlier attempt went on after this transaction had failed, such as a refund.
+    pub(in crate::run) fn reaction_to(&self, name: &str) -> Option<&str> {
+        let own = self.steps.position(name)?;
+        let stored = &self.steps[own].stored;
+        let mut later = (own + 1..self.steps.len()).filter(|index| self.steps[*index].visit == Visit::Unseen);
+        let is_debt = |index: &usize| {
+            let later = &self.steps[*index].stored;
+            let is_of_other_branch = later.is_item && later.flags.has(Flag::Concurrent);
+            !is_of_other_branch && self.debt_of(*index) >= Debt::Errors && !self.enclosing(*index).any(|at| at == own)
+        };
+        if !stored.flags.has(Flag::Tolerated) || stored.is_finished() {
+            return None;
+        }
+        let reaction = if stored.is_item { self.reaction_in_item(own, later) } else { later.find(is_debt) };
+        reaction.map(|index| self.steps[index].stored.name())
+    }
+
+    /// Returns the step of an earlier attempt that this call has to wait for. `known` is the position of its own step.
+    pub(super) fn awaited_by(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
+        // No transaction commits over a debt, even if it is an item or has failed before.
+        let commits = call.effect == Effect::WithCommit && self.mode.tracks_half_done();
+        let name = |index: usize| self.steps[index].stored.name();
+        match known {
+            _ if call.effect == Effect::Never => None,
+            _ if !commits && call.is_item => None,
+            None => self.first_awaited(usize::MAX),
+            Some(own) if self.steps[own].is_unsent() || self.commits_anew(&self.steps[own]) => {
+                // It can replay the steps within it only after it has begun, and so can the other branches of a join.
+                let is_entered = |outer| outer == own || self.calls.reentered.contains(&outer);
+                self.awaited(usize::MAX).find(|at| !self.enclosing(*at).any(is_entered)).map(name)
+            }
+            Some(own) if commits && !self.steps[own].stored.is_finished() => self.first_awaited(own),
+            _ => None,
+        }
+    }
+
+    /// Returns a debt that this step begins without, although it may be another way to do the same. Returns only one in
+    /// each run.
+    pub(in crate::run) fn overtaken_by(&mut self, name: &str) -> Option<String> {
+        let own = self.steps.position(name).filter(|_| self.mode.tracks_half_done() && !self.calls.has_overtaken)?;
+        let is_debt = |at: &usize| self.steps[*at].visit == Visit::Unseen && self.debt_of(*at) >= Debt::Errors;
+        // The other items of a loop may come in any order.
+        let step = match self.steps[own].stored.is_item {
+            true => self.first_awaited(own)?,
+            false => self.steps[(0..own).find(is_debt)?].stored.name(),
+        };
+        let step = step.to_owned();
+        self.calls.has_overtaken = true;
+        Some(step)
+    }
+
+    pub(super) fn first_awaited(&self, before: usize) -> Option<&str> {
+        self.awaited(before).next().map(|index| self.steps[index].stored.name())
+    }
+
+    fn awaited(&self, before: usize) -> impl Iterator<Item = usize> {
+        self.steps.expected.range(..before).copied().filter(|at| self.is_awaited(*at) && !self.is_passed(*at))
+    }
+
+    /// Returns whether a new step has to wait for this one, because it may be the same under another name, or another way
+    /// to do the same.
+    fn is_awaited(&self, index: usize) -> bool {
+        let step @ Step { stored, visit, .. } = &self.steps[index];
+        let is_met = match (visit, self.role) {
+            (Visit::Unseen, _) | (Visit::Read, Role::Handler) => false,
+            (Visit::Read, Role::Completer) => stored.is_finished(),
+            _ => true,
+        };
+        match stored.is_finished() {
+            _ if is_met || stored.is_item || step.origin == Origin::ThisRun => false,
+            true => !self.is_superseded(index),
+            false => self.mode.tracks_half_done() && step.may_have_taken_effect() && !stored.flags.has(Flag::Tolerated),
+        }
+    }
+
+    /// Notes that this attempt has come to a step, and so has passed those that began and finished within it.
+    pub(super) fn meet(&mut self, index: usize, visit: Visit) {
+        self.steps[index].visit(visit);
+        let Some(order) = self.steps[index].stored.order else { return };
+        if visit != Visit::Skipped {
+            self.calls.latest = self.calls.latest.max(index);
+        }
+        // If it has failed and finished later, the steps in between were not within it.
+        let step = &self.steps[index];
+        if step.work != Work::NotBegun || step.stored.flags.has(Flag::Tolerated) || step.is_decision() {
+            return;
+        }
+        for later in Vec::from_iter(self.steps.expected.range(index + 1..).copied()) {
+            let StoredStep { order: finished, flags, .. } = self.steps[later].stored;
+            if finished.is_some_and(|other| other <= order) && !flags.has(Flag::LeftOut) {
+                self.steps[later].visit(Visit::Covered);
+            }
+        }
+    }
+
+    /// Keeps the debts within a step that is about to finish, because no later attempt will enter it.
+    pub(super) fn keep_debts_within(&mut self, outer: usize) {
+        let is_left = |index: &usize| {
+            // The step around it has seen this call fail, whether in its work or before that.
+            let is_called = self.mode == Mode::Resumable && self.steps[*index].visit == Visit::Called;
+            let is_owed = !is_called && !self.steps[*index].is_open() && self.debt_of(*index) >= Debt::Errors;
+            is_owed && self.enclosing(*index).any(|at| at == outer)
+        };
+        let has_earlier = self.steps[outer].origin == Origin::AnotherRun;
+        for index in Vec::from_iter((outer + 1..if has_earlier { self.steps.len() } else { 0 }).filter(is_left)) {
+            self.steps[index].stored.flags.add(Flag::LeftOut);
+        }
+    }
+
+    /// Returns the positions of the steps around this one, from the inside out.
+    pub(super) fn enclosing(&self, index: usize) -> impl Iterator<Item = usize> {
+        let outer = |inner: &usize| {
+            let within =
+                Some(&self.steps[*inner].stored.within).filter(|hash| !hash.is_empty() && *hash != OUTERMOST)?;
+            (0..*inner).rev().find(|outer| self.steps[*outer].name_hash() == within)
+        };
+        successors(Some(index), outer).skip(1)
+    }
+
+    fn debt_of(&self, index: usize) -> Debt {
+        let step = &self.steps[index];
+        let debt = match self.mode {
+            // The function of `recover` need not come back to each finished step.
+            Mode::Resumable if self.role == Role::Compensator && step.stored.is_finished() => {
+                Some(self.lenient_debt(index)).filter(|debt| *debt < Debt::Commits).unwrap_or(Debt::Everything)
+            }
+            // The handler may have made this call between its decision and the function of `recover_from`. That cannot be
+            // told from another path, so no new step begins, but a success needs none.
+            Mode::Resumable
+                if self.role == Role::Completer && step.stored.is_finished() && index < self.calls.latest =>
+            {
+                resumable::debt(step, self.calls.item).min(Debt::Errors)
+            }
+            Mode::Resumable => resumable::debt(step, self.calls.item),
+            Mode::Tracked => self.lenient_debt(index),
+            // The record lacks steps that have only begun, so nothing is sure enough to keep a response from being stored.
+            Mode::Plain if step.may_have_taken_effect() && self.is_awaited(index) => Debt::Doubtful,
+            Mode::Plain => Debt::None,
+        };
+        if debt > Debt::None && self.is_passed(index) { Debt::None } else { debt }
+    }
+
+    /// Returns whether this attempt has passed a finished step that encloses this one, or has skipped such a step. Their
+    /// order does not always show it, because a commit can arrive after the step around it has finished.
+    pub(super) fn is_passed(&self, index: usize) -> bool {
+        let is_left_out = self.steps[index].stored.flags.has(Flag::LeftOut);
+        self.enclosing(index).any(|at| {
+            let outer = &self.steps[at];
+            let is_met =
+                outer.visit != Visit::Unseen || outer.stored.is_item && self.calls.item && self.mode.tracks_half_done();
+            outer.visit == Visit::Skipped || outer.stored.is_finished() && is_met && !is_left_out
+        })
+    }
+}

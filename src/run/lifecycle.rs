@@ -1,0 +1,10 @@
+//! A run from its claim to its final write.
+
+pub(super) mod claim;
+pub(super) mod end;
+mod leases;
+pub(super) mod rerun;
+pub(super) mod run;
+mod supervision;
+mod transaction;
+mod writes;

@@ -1,0 +1,354 @@
+//! Claims a record, and waits for its owner or takes it over if another run has it.
+
+mod other_work;
+
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    leases,
+    rerun::Encode,
+    run::{Run, Start},
+};
+use crate::{
+    fingerprint::Fingerprint,
+    observe::{self, Event, Outcome},
+    reject::Rejection,
+    response::StoredResponse,
+    run::{
+        journal::last_calls::LastCalls,
+        rules::{
+            admission::{Admission, Contender, Reply, admit},
+            final_write::{Ending, Report},
+            mode::Role,
+            policy::OnOutage,
+        },
+        state::{
+            active_runs::{Execution, Registered},
+            attempt::Attempt,
+            context::{Ownership, Takeover},
+            coordinator::Coordinator,
+            engine::{Engine, RENEWALS_PER_LEASE},
+            waiters::Place,
+        },
+    },
+    store::{
+        Claim, Claimed, Fenced, Record, RecordId, State, StoreError, Token, search::UNTIL_FINISHED, steps::is_stacked,
+    },
+    task::MustFinish,
+};
+
+/// How often a run tries to take over a record while others are faster, before it is refused with 503.
+const TAKEOVERS: u32 = 64;
+
+/// The longest wait for a lease that the user has not asked for.
+const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
+
+/// A caller that wants to run a key.
+pub(crate) struct Claimant {
+    coordinator: Arc<Coordinator>,
+    pub(crate) id: RecordId,
+    pub(in crate::run) claim: Claim,
+    /// The attempt of its run, or 0 while it has none.
+    pub(crate) attempt: u32,
+    /// The whole seconds that were left of the lease of another run, when a claim last met one. If it awaits a recovery,
+    /// they are those until that begins.
+    pub(crate) owner_lease_secs: u32,
+    pub(crate) awaits_recovery: bool,
+    /// What a claim has last seen of an abandoned record.
+    pub(in crate::run) takeover: Takeover,
+    /// Exists from just before a claim is sent. A drain waits for it.
+    execution: Option<Execution>,
+    /// Whether it has to continue after its client has disconnected. See [`RunToEndFuture`](crate::RunToEndFuture).
+    must_finish: MustFinish,
+    /// Whether to wait for the lease of another process, which may have died, if the policy sets no wait.
+    pub(crate) waits_for_lease: bool,
+}
+
+/// Gets the stored fingerprint and the run's own after a mismatch. If the record is for the same work all the same, returns
+/// the fingerprint that the run continues with. The keys of its steps depend on that.
+pub(crate) trait Recognize: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync {}
+
+impl<F: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
+
+impl Claimant {
+    /// The fingerprint distinguishes its work from other work with the same key.
+    pub(crate) fn new(
+        coordinator: &Arc<Coordinator>,
+        id: RecordId,
+        fingerprint: Fingerprint,
+        must_finish: MustFinish,
+    ) -> Self {
+        let (coordinator, claim) = (Arc::clone(coordinator), coordinator.terms.claim(coordinator, fingerprint));
+        Self {
+            coordinator,
+            id,
+            claim,
+            attempt: 0,
+            owner_lease_secs: 0,
+            awaits_recovery: false,
+            takeover: Takeover::default(),
+            execution: None,
+            must_finish,
+            waits_for_lease: false,
+        }
+    }
+
+    /// Returns a time after which the lease that the last claim met has ended, unless it is renewed.
+    pub(crate) fn owner_lease(&self) -> Duration {
+        Duration::from_secs(u64::from(self.owner_lease_secs) + 1)
+    }
+
+    /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
+    /// this one for the same request, if there is one.
+    // Each request allocates this future, so rare parts are boxed, here and in what it calls. See `guard`.
+    pub(crate) async fn start(
+        &mut self,
+        outer: Option<Token>,
+        recognize: &dyn Recognize,
+        encode: &Encode<'_>,
+    ) -> Start {
+        let start = match self.contend(outer, recognize).await {
+            Start::Run(run) if self.attempt > 1 => Box::pin(run.prepare_rerun(self.takeover, encode)).await,
+            start => start,
+        };
+        if let Start::Reply(Reply::Refused(Rejection::OutcomeUnknown, _)) = start
+            && self.coordinator.policy.role == Role::Handler
+            && !self.awaits_recovery
+        {
+            self.coordinator.warnings.emit(&Event::RetryBlocked(&self.id));
+        }
+        let Start::Run(mut run) = start else { return start };
+        if run.prepare_transaction().is_ok() {
+            return Start::Run(run);
+        }
+        let _ = Box::pin(run.end(Report::nothing_done())).await;
+        refusal(Rejection::StoreUnavailable)
+    }
+
+    pub(in crate::run) fn engine(&self) -> Arc<Engine> {
+        Arc::clone(&self.coordinator.engine)
+    }
+
+    /// Returns what work without a record sees.
+    pub(crate) fn unprotected(&self) -> Attempt {
+        Attempt::unprotected(&self.coordinator, &self.id, self.claim.fingerprint)
+    }
+
+    async fn contend(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
+        let (mut deadline, mut takeovers, mut place) = (None, 0, Place::default());
+        let start = loop {
+            let contender = match self.claim(outer, recognize).await {
+                // The store has reported another run, so do not run unprotected beside it.
+                Ok(Start::Unprotected) if deadline.is_some() => break refusal(Rejection::StoreUnavailable),
+                Ok(Start::Unprotected) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                // A drain waits for this run too.
+                Ok(Start::Unprotected) => return Start::Unprotected,
+                Ok(start) => break start,
+                // Another run was faster, and the next search shows what it has left.
+                Err(_) if self.coordinator.policy.role != Role::Handler => break refusal(Rejection::InFlight),
+                Err(contender) => contender,
+            };
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
+            takeovers += u32::from(!matches!(contender, Contender::Owner(_)));
+            match contender {
+                _ if takeovers >= TAKEOVERS => break refusal(Rejection::StoreUnavailable),
+                // If this run is refused, it leaves the record to the earlier run, which may only be slow.
+                Contender::Abandoned(_) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                Contender::Abandoned(token) => self.claim.replaces = Some(token),
+                Contender::Successor => {}
+                Contender::Owner(token) => {
+                    self.execution().pause();
+                    self.must_finish.set(false);
+                    if deadline <= Instant::now()
+                        || !place.enter(&self.coordinator.waiters, self.coordinator.policy.max_waiters)
+                    {
+                        break refusal(Rejection::InFlight);
+                    }
+                    if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
+                        break Start::Reply(Reply::Stored(response));
+                    }
+                    self.execution().resume();
+                }
+            }
+        };
+        place.leave(if let Start::Reply(Reply::Stored(response)) = &start { Some(response) } else { None });
+        self.execution = None;
+        start
+    }
+
+    /// Waits until it is worth claiming again. Returns the response if another retry has found it meanwhile.
+    async fn wait(&self, place: &mut Place, owner: Token, deadline: Instant) -> Option<StoredResponse> {
+        let request = (self.id.clone(), self.claim.fingerprint);
+        if let ControlFlow::Break(found) = place.queue_up(&self.coordinator.waiters, request, deadline).await {
+            return found;
+        }
+        self.coordinator.wait_for(&self.id, owner, deadline).await;
+        None
+    }
+
+    fn longest_wait(&self, contender: &Contender) -> Duration {
+        let is_local = |owner| self.coordinator.executions.find(&self.id, owner).is_some_and(|run| run.is_running());
+        match (self.coordinator.policy.wait, contender) {
+            (Some(wait), _) => wait,
+            (None, Contender::Owner(owner)) if self.waits_for_lease && !is_local(*owner) => {
+                self.owner_lease().min(LONGEST_LEASE_WAIT)
+            }
+            (None, _) => Duration::ZERO,
+        }
+    }
+
+    /// Sends one claim, the atomic step that makes one run the owner. Nothing is read before it.
+    async fn claim(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Result<Start, Contender> {
+        self.execution();
+        // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
+        self.must_finish.set(true);
+        if let Some(previous) = self.claim.replaces {
+            self.claim.token = self.claim.token.succeeding(previous);
+        }
+        let sent = Instant::now();
+        let claimed =
+            match self.coordinator.with_timeout("claim", self.coordinator.store.claim(&self.id, &self.claim)).await {
+                Ok(Claimed::Existing(record)) if Some(record.token) == outer => {
+                    self.must_finish.set(false);
+                    observe::set_outcome(Outcome::Nested);
+                    return Ok(Start::Nested);
+                }
+                Ok(Claimed::Existing(record)) => Claimed::Existing(self.interpret(record, recognize)),
+                Ok(acquired) => acquired,
+                Err(error) => return Ok(self.failed(error)),
+            };
+        self.attempt = match admit(claimed, &self.claim, &self.coordinator.policy) {
+            Admission::Run { attempt } => attempt,
+            Admission::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
+            Admission::Refuse(rejection) => return Ok(refusal(rejection)),
+            Admission::Contend(contender) => return Err(contender),
+            Admission::AwaitRecovery(rejection, wait) => {
+                (self.owner_lease_secs, self.awaits_recovery) = (whole_secs(wait), true);
+                return Ok(refusal(rejection));
+            }
+        };
+        self.hold(sent).await
+    }
+
+    /// Adds what this process knows about a record, and notes how much of the owner's lease is left.
+    fn interpret(&mut self, mut record: Record, recognize: &dyn Recognize) -> Record {
+        if record.fingerprint != self.claim.fingerprint
+            && let Some(agreed) = recognize(record.fingerprint, self.claim.fingerprint)
+        {
+            (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
+        }
+        // If this process is still running the key, only a renewal failed, or a retry that ran nothing took over the record.
+        if matches!(record.state, State::Abandoned { .. })
+            && record.token != self.claim.token
+            && let Some(token) = self.coordinator.executions.local_owner(&self.id, record.token)
+        {
+            (record.token, record.state) = (token, State::InFlight { lease_left: self.coordinator.policy.lease });
+        }
+        match record.state {
+            State::InFlight { lease_left } => self.owner_lease_secs = whole_secs(lease_left),
+            State::Abandoned { since } => {
+                let is_stacked =
+                    self.coordinator.policy.role == Role::Handler && record.steps.as_ref().is_some_and(is_stacked);
+                self.takeover = Takeover { idle_secs: whole_secs(since), is_cleared: record.is_cleared(), is_stacked };
+                if is_stacked {
+                    self.claim.lease.unsettled = self.claim.lease.unsettled.max(UNTIL_FINISHED);
+                }
+            }
+            State::Completed(_) => {}
+        }
+        record
+    }
+
+    /// Starts to renew the lease after a successful claim, and takes one of the turns for runs.
+    async fn hold(&mut self, mut since: Instant) -> Result<Start, Contender> {
+        if since.elapsed() >= self.claim.lease.term / RENEWALS_PER_LEASE {
+            // The lease may have ended in the meantime.
+            since = match Box::pin(self.coordinator.confirm(&self.id, self.claim.token)).await {
+                Ok(confirmed) => confirmed.ok_or(Contender::Successor)?,
+                Err(error) => return Ok(self.failed(error)),
+            };
+        }
+        // The record that this claim took over is its own now. If it loses the record, it has to find the new owner
+        // again.
+        let ownership = {
+            let replaced = self.claim.replaces.take().filter(|_| self.attempt > 1);
+            let ownership = self.ownership(Some(since));
+            if let Some(token) = replaced {
+                ownership.state().last_calls = Some(Box::new(LastCalls::assumed(token, self.attempt - 1)));
+            }
+            ownership
+        };
+        match self.execution().register(&ownership) {
+            Registered::Added => {}
+            Registered::NeedsRenewer(task) => Box::pin(leases::start(&self.coordinator, task)).await,
+            Registered::AlreadyRunning(live) => return Err(Box::pin(self.give_back(live)).await),
+        }
+        observe::claimed(&self.coordinator.warnings, &self.id, self.attempt);
+        let has_turn = self.try_acquire_permit();
+        let mut run = Run { ownership, execution: self.execution.take(), transaction: None };
+        if has_turn {
+            return Ok(Start::Run(run));
+        }
+        let _ = Box::pin(async move { run.end(Report::nothing_done()).await }).await;
+        Ok(refusal(Rejection::TooManyRuns))
+    }
+
+    /// Returns the record to a run of this process. The store lost it, or it expired while this process was paused.
+    async fn give_back(&self, live: Arc<Ownership>) -> Contender {
+        // If something fails here, the next renewal of the run repeats it.
+        if let Ok(Fenced::Applied) = self.coordinator.write(&self.id, &self.claim, &Ending::Abandon, None).await {
+            // Nothing ran under this claim, whether it was for the same request or for another one. With a later
+            // attempt, others ran before.
+            let _ = live.recover((self.attempt == 1).then_some(self.claim.token)).await;
+        }
+        Contender::Owner(live.token())
+    }
+
+    /// Handles a failed claim. If the claim was written all the same, its record is freed in the background.
+    fn failed(&mut self, error: StoreError) -> Start {
+        if let Some(execution) = self.execution.take_if(|_| error.is_unavailable()) {
+            self.ownership(None).undo_failed_claim(execution);
+        }
+        let rejection = match self.coordinator.policy.outage {
+            _ if error.is_damaged() => Rejection::RecordDamaged,
+            // This is no outage, and every retry would run unprotected too.
+            _ if error.is_rejected() => Rejection::StoreRejected,
+            OnOutage::Proceed => {
+                self.execution();
+                observe::ran(&self.coordinator.warnings, &self.id, 0, Outcome::Unprotected);
+                return Start::Unprotected;
+            }
+            OnOutage::Refuse if error.is_full() => Rejection::StoreFull,
+            OnOutage::Refuse => Rejection::StoreUnavailable,
+        };
+        Start::Reply(Reply::Refused(rejection, Some(error)))
+    }
+
+    fn ownership(&self, since: Option<Instant>) -> Arc<Ownership> {
+        Arc::new(Ownership::new(&self.coordinator.engine, self.id.clone(), self.claim.clone(), self.attempt, since))
+    }
+
+    fn execution(&mut self) -> &mut Execution {
+        self.execution.get_or_insert_with(|| self.coordinator.executions.enter())
+    }
+
+    /// Takes one of the turns for runs. Returns `false` if there is none left.
+    pub(in crate::run) fn try_acquire_permit(&mut self) -> bool {
+        let Some(permits) = self.coordinator.policy.max_runs.clone() else { return true };
+        let permit = &mut self.execution().permit;
+        if permit.is_none() {
+            *permit = permits.try_acquire_owned().ok();
+        }
+        permit.is_some()
+    }
+}
+
+pub(in crate::run) fn whole_secs(time: Duration) -> u32 {
+    time.as_secs().try_into().unwrap_or(u32::MAX)
+}
+
+fn refusal(rejection: Rejection) -> Start {
+    Start::Reply(rejection.into())
+}

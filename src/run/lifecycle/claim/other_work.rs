@@ -1,0 +1,41 @@
+//! Waits for a key that belongs to a different request, which the caller can neither run nor take over.
+
+use tokio::time::Instant;
+
+use super::Claimant;
+use crate::{
+    run::state::waiters::Place,
+    store::{State, StoreError},
+};
+
+/// What became of the work that has a key.
+pub(crate) struct OtherWork {
+    /// `None` if the key is free.
+    pub(crate) state: Option<State>,
+    pub(crate) was_in_flight: bool,
+}
+
+impl Claimant {
+    /// Waits as a retry does while the record is in flight, whatever its fingerprint. It changes nothing.
+    pub(crate) async fn wait_for_other_work(&mut self) -> Result<OtherWork, StoreError> {
+        self.must_finish.set(false);
+        // A drain waits for this caller, because it may yet run.
+        let mut execution = self.coordinator.executions.enter();
+        execution.pause();
+        let (coordinator, mut place, mut was_in_flight) = (&self.coordinator, Place::default(), false);
+        let deadline = Instant::now() + coordinator.policy.wait.unwrap_or_default();
+        loop {
+            let record = coordinator.current_record(&self.id).await?;
+            match record.as_ref().filter(|record| matches!(record.state, State::InFlight { .. })) {
+                Some(owner)
+                    if Instant::now() < deadline
+                        && place.enter(&coordinator.waiters, coordinator.policy.max_waiters) =>
+                {
+                    was_in_flight = true;
+                    coordinator.wait_for(&self.id, owner.token, deadline).await;
+                }
+                _ => return Ok(OtherWork { state: record.map(|record| record.state), was_in_flight }),
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Ends a run: commits or rolls back its transaction, and sends its final write.
+
+use std::{panic::resume_unwind, sync::Arc};
+
+use tokio::time::sleep;
+
+use super::{run::Run, supervision::Stopped};
+use crate::{
+    observe::{self, Event, Outcome},
+    reject::Rejection,
+    run::{
+        rules::{
+            admission::Reply,
+            final_write::{ClientGets, Ending, Meaning, Report},
+            mode::Role,
+        },
+        state::{engine::FIRST_PAUSE, facts::Noticed},
+    },
+    store::{Committed, Fenced, Record, State, StoreError},
+};
+
+/// What has become of the record of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Completed,
+    Released,
+    Abandoned,
+}
+
+/// What the store has said to the last write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Written {
+    Confirmed,
+    Unconfirmed,
+    /// Another run has had the record.
+    Lost,
+}
+
+impl Run {
+    /// Ends this run as [`judge`](crate::run::rules::final_write::judge) says. After a partial report, the run continues
+    /// instead, unless its transaction or its interruption has ended it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reply that the caller gets in place of the result of the work.
+    // A closure in a generic caller would compile `end_with` once more for each handler.
+    pub(crate) fn end(&mut self, report: Report) -> impl Future<Output = Result<Ended, Reply>> {
+        self.end_with(report, || ())
+    }
+
+    /// Does the same as [`end`](Self::end). `let_go` drops whatever may still use the transaction.
+    pub(crate) async fn end_with(&mut self, report: Report, let_go: impl FnOnce()) -> Result<Ended, Reply> {
+        // A rollback may show only now that the transaction has failed. And a commit in doubt may be waiting for its locks.
+        if !report.commits || self.ownership.has_misused_transaction() {
+            self.roll_back().await;
+        }
+        if report.needs_certainty() && self.ownership.has_commit_in_doubt() {
+            Box::pin(self.ownership.resolve_commits()).await;
+        }
+        let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.ending, Ending::Release));
+        let is_verdict = report.meaning == Meaning::Verdict;
+        let mut noticed = Noticed { has_writes: self.has_open_transaction(), is_behind: false };
+        if noticed.has_writes && self.ownership.bars_commits() {
+            noticed.has_writes = Box::pin(self.has_written()).await;
+        }
+        if self.ownership.may_be_behind(&report) {
+            noticed.is_behind = Box::pin(self.ownership.read_steps_if(|_| true)).await.is_err();
+        }
+        let (mut ending, client_gets) = self.ownership.conclude(report, noticed);
+        if let Ending::Complete(response) = &mut ending {
+            if self.transaction.is_some() {
+                // The function of `recover` states the outcome of its successes too.
+                let is_verdict = is_verdict
+                    && (self.ownership.engine.policy.role != Role::Compensator || response.status().as_u16() >= 400);
+                match Box::pin(self.commit(response)).await {
+                    Ok(Committed::Applied) => return Ok(Ended::Completed),
+                    Ok(Committed::Untouched) => {}
+                    // The handler has seen its statement fail, and every retry would end in the same way.
+                    Err(_)
+                        if is_verdict
+                            && self.ownership.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_aborted) =>
+                    {
+                        self.ownership.engine.warnings.emit(&Event::WritesAborted(self.id()));
+                    }
+                    failed => {
+                        let_go();
+                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| Ended::Completed);
+                    }
+                }
+            }
+            if is_partial {
+                return Ok(Ended::Completed);
+            }
+        } else if client_gets == ClientGets::NotCommitted {
+            let_go();
+        }
+        self.roll_back().await;
+        let ended = match ending {
+            Ending::Complete(_) => Ended::Completed,
+            Ending::Release => Ended::Released,
+            Ending::Abandon => Ended::Abandoned,
+        };
+        let written = self.write_last(ending, is_interrupted).await;
+        if written == Written::Lost && is_interrupted {
+            self.ownership.report_loss();
+            // A key has only one response.
+            if ended == Ended::Completed
+                && let Some(reply) = Box::pin(self.ownership.superseding()).await
+            {
+                return Err(reply);
+            }
+        }
+        match (client_gets, written) {
+            (ClientGets::Own, _) | (ClientGets::OwnIfSaved, Written::Confirmed) => Ok(ended),
+            _ => Err(Reply::Refused(Rejection::NotCommitted, self.ownership.misuse())),
+        }
+    }
+
+    /// Ends an interrupted run. Its lease ends at once, and the next run has a higher attempt number.
+    pub(crate) async fn abandon(&mut self) {
+        let _ = self.end(Report::interrupted()).await;
+    }
+
+    /// Ends a run whose work has not returned. A panic of the work continues after that.
+    pub(crate) async fn stop(&mut self, stopped: Stopped) -> Reply {
+        self.abandon().await;
+        match stopped {
+            Stopped::TimedOut => Rejection::TimedOut.into(),
+            Stopped::Panicked(panic) => resume_unwind(panic),
+        }
+    }
+
+    /// Ends a run whose commit has not reported a success. Succeeds if the record shows that it has committed.
+    async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
+        // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
+        // may have taken effect elsewhere.
+        self.ownership.state().stop();
+        let superseding = match self.write_last(Ending::Abandon, false).await {
+            Written::Confirmed | Written::Unconfirmed => None,
+            Written::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {
+                Some(Record { token, state: State::Completed(_), .. }) if token == self.ownership.token() => {
+                    observe::set_outcome(Outcome::Completed);
+                    return Ok(());
+                }
+                record => {
+                    self.ownership.report_loss();
+                    let other = record.filter(|record| record.token != self.ownership.token());
+                    other.and_then(|record| self.ownership.reply_of(record))
+                }
+            },
+        };
+        // The response would claim that something was done, so it must not be sent.
+        Err(superseding.unwrap_or(Reply::Refused(Rejection::NotCommitted, cause)))
+    }
+
+    /// Writes the ending. If the store fails, the write is retried in the
+    /// background, and the execution continues there. Only the lease of work that was interrupted is left to run out.
+    ///
+    /// At most [`BACKLOG`](crate::run::state::engine::BACKLOG) complete responses wait for the store. For further ones,
+    /// and for a response that the store rejects, only the fact is stored that there was a response.
+    async fn write_last(&mut self, mut ending: Ending, is_interrupted: bool) -> Written {
+        let run = &*self.ownership;
+        if let Ending::Abandon = ending {
+            Box::pin(run.prepare_abandoning()).await;
+        }
+        let mut written = run.write(&ending).await;
+        let mut fenced = *written.as_ref().unwrap_or(&Fenced::Applied);
+        if fenced == Fenced::Lost && !matches!(ending, Ending::Release) {
+            written = Box::pin(run.write_again(&ending)).await;
+            // From now on, another run may have the key, and its response takes precedence.
+            fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
+        }
+        let (mut execution, is_confirmed) = (self.execution.take(), written.is_ok());
+        if let Ok(Fenced::Applied) = written {
+            run.remove_copies(!matches!(ending, Ending::Abandon), execution.as_ref());
+        }
+        let outcome = match (&ending, written) {
+            (Ending::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
+            (Ending::Complete(_), Ok(_)) => Outcome::Completed,
+            (Ending::Abandon, _) if is_interrupted => Outcome::Abandoned,
+            (_, Ok(_)) => Outcome::Released,
+            (_, Err(error)) => {
+                let permit = Arc::clone(&run.engine.backlog).try_acquire_owned().ok();
+                if error.is_rejected() || permit.is_none() {
+                    ending.reduce();
+                }
+                // The run is over, so another one may have its turn.
+                execution.iter_mut().for_each(|execution| execution.permit = None);
+                let (run, pending) =
+                    (Arc::clone(&self.ownership), (fenced == Fenced::Applied).then(observe::Level::pending));
+                tokio::spawn(async move {
+                    // When a drain ends with this execution, the gauge must be at 0.
+                    let (until_then, is_over) = ((pending, execution, permit), !matches!(ending, Ending::Abandon));
+                    sleep(FIRST_PAUSE).await;
+                    match run.retry(ending, run.engine.policy.retention).await {
+                        Some(Fenced::Applied) => run.remove_copies(is_over, until_then.1.as_ref()),
+                        Some(Fenced::Lost) => {}
+                        None => run.engine.warnings.emit(&Event::GivenUp(&run.id)),
+                    }
+                });
+                if fenced == Fenced::Applied { Outcome::Pending } else { Outcome::Superseded }
+            }
+        };
+        observe::ran(&run.engine.warnings, &run.id, run.attempt, outcome);
+        match fenced {
+            Fenced::Applied if is_confirmed => Written::Confirmed,
+            Fenced::Applied => Written::Unconfirmed,
+            Fenced::Lost => Written::Lost,
+        }
+    }
+}

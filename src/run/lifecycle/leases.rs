@@ -1,0 +1,180 @@
+//! Renews the leases of active runs. Each runtime has one task for all of them, which ends when none is left.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{self, RecvTimeoutError, Sender},
+    },
+    thread,
+    time::Duration,
+};
+
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::{Semaphore, oneshot},
+    task::{JoinSet, yield_now},
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::writes::Reclaimed;
+use crate::{
+    observe::Event,
+    run::{
+        rules::step_error::StepError,
+        state::{
+            active_runs::Executions,
+            context::{Ownership, RunStage, Schedule, Tenure},
+            coordinator::Coordinator,
+            engine::RENEWALS_PER_LEASE,
+        },
+    },
+    store::{Claim, Fenced},
+    task::RuntimeId,
+};
+
+/// The maximum number of renewals that start at the same time. A slow renewal passes its turn on, so if a part of the
+/// store hangs, the other leases are still renewed.
+const CONCURRENT: usize = 1024;
+
+/// Starts to renew the leases of this runtime's executions.
+///
+/// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
+/// not polled would lose its key.
+pub(in crate::run) async fn start(coordinator: &Coordinator, dropped: oneshot::Receiver<()>) {
+    let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
+    let awake = has_workers.then(|| keep_awake(coordinator.policy.lease / (4 * RENEWALS_PER_LEASE)));
+    let schedule = (RuntimeId::current(), coordinator.policy.lease);
+    tokio::spawn(run(Arc::downgrade(&coordinator.executions), schedule, dropped, awake));
+    // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
+    // would start the task.
+    yield_now().await;
+}
+
+/// Renews leases until there are none, or until the last layer is dropped. It keeps no store alive while it sleeps.
+async fn run(
+    executions: Weak<Executions>,
+    schedule: Schedule,
+    mut dropped: oneshot::Receiver<()>,
+    _awake: Option<Sender<()>>,
+) {
+    let (_, term) = schedule;
+    let permits = Arc::new(Semaphore::new(CONCURRENT));
+    let mut renewals = JoinSet::new();
+    while let Some(executions) = executions.upgrade() {
+        let now = Instant::now();
+        let (due, next) = executions.take_due(schedule, now);
+        for run in due {
+            renewals.spawn(run.renew(Arc::clone(&permits)));
+        }
+        while renewals.try_join_next().is_some() {}
+        if next.is_none() && renewals.is_empty() && executions.stop_renewing(schedule) {
+            return;
+        }
+        drop(executions);
+        // A renewal in progress may fail, and its retry must not come too late.
+        let at_latest =
+            now + if renewals.is_empty() { term / RENEWALS_PER_LEASE } else { term / (4 * RENEWALS_PER_LEASE) };
+        let not_before = now + term / (4 * RENEWALS_PER_LEASE);
+        let _ = timeout_at(next.map_or(at_latest, |next| next.clamp(not_before, at_latest)), &mut dropped).await;
+    }
+}
+
+impl Ownership {
+    async fn renew(self: Arc<Self>, permits: Arc<Semaphore>) {
+        let permit = permits.acquire().await;
+        let _renewing = self.renewing.lock().await;
+        if self.state().stage == RunStage::Ended {
+            return;
+        }
+        if self.state().slow_at.take_if(|at| *at <= Instant::now()).is_some() {
+            self.engine.warnings.emit(&Event::SlowRun(&self.id));
+        }
+        let (engine, Claim { token, lease, .. }, sent) = (&self.engine, self.claim(), Instant::now());
+        let (third, short) = (lease.term / RENEWALS_PER_LEASE, lease.term / (4 * RENEWALS_PER_LEASE));
+        // If a renewal hangs, it is given up early enough for another one before the lease ends.
+        let mut renewal =
+            pin!(timeout(third, engine.with_timeout("renew", engine.store.renew(&self.id, token, lease, None))));
+        let outcome = match timeout(short, &mut renewal).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                drop(permit);
+                renewal.await
+            }
+        };
+        let soon = Instant::now() + short;
+        let next = match outcome {
+            Ok(Ok(Fenced::Applied)) => {
+                self.state().set_tenure(Tenure::Since(sent));
+                Some(sent + third)
+            }
+            Ok(Ok(Fenced::Lost)) => match self.regain().await {
+                Reclaimed::Ours => Some(soon),
+                lost => {
+                    self.state().set_tenure(Tenure::Taken);
+                    // That run may end without a response, and this one continues.
+                    matches!(lost, Reclaimed::Taken).then(|| Instant::now() + third)
+                }
+            },
+            Ok(Err(_)) => Some(soon),
+            Err(_) => {
+                engine.warnings.emit(&Event::RenewalTooSlow(&self.id));
+                Some(soon)
+            }
+        };
+        let mut state = self.state();
+        state.renew_at = next.filter(|_| state.stage != RunStage::Ended);
+    }
+
+    /// Takes the record back after a lost renewal. If the store fails, it counts as ours until the next renewal.
+    async fn regain(&self) -> Reclaimed {
+        self.state().set_tenure(Tenure::Unknown);
+        if self.state().journal.is_none() {
+            return self.recover(None).await.unwrap_or(Reclaimed::Ours);
+        }
+        // The store may have lost the steps together with the record.
+        match self.save_steps(|_| true).await {
+            Err(StepError::Lost) => Reclaimed::Taken,
+            Ok(()) | Err(_) => Reclaimed::Ours,
+        }
+    }
+}
+
+/// Wakes up this runtime about every `interval`, so that its timers run even if a task blocks a thread. Ends when the
+/// result is dropped.
+///
+/// In a multi-threaded runtime, the thread that watches timers and sockets also runs tasks. While a task blocks it and
+/// nothing else happens, the idle threads sleep, and no timer runs. A task from outside of the runtime wakes up one of
+/// them.
+fn keep_awake(interval: Duration) -> Sender<()> {
+    let (awake, dropped) = mpsc::channel();
+    let (runtime, is_waiting) = (Handle::current(), Arc::<AtomicBool>::default());
+    // If no thread can be started, leases are only renewed when the runtime's own timers run.
+    let _ = thread::Builder::new().name("idempotency-kick".to_owned()).spawn(move || {
+        while dropped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            // One at a time, because a blocked runtime would collect them.
+            if !is_waiting.swap(true, Ordering::AcqRel) {
+                let is_waiting = Arc::clone(&is_waiting);
+                runtime.spawn(async move { is_waiting.store(false, Ordering::Release) });
+            }
+        }
+    });
+    awake
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runtime_that_stands_still_collects_no_tasks() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let _awake = runtime.block_on(async { keep_awake(Duration::from_micros(100)) });
+        while runtime.metrics().global_queue_depth() == 0 {
+            thread::yield_now();
+        }
+        thread::sleep(Duration::from_millis(20));
+        assert_eq!(runtime.metrics().global_queue_depth(), 1);
+    }
+}

@@ -1,0 +1,111 @@
+//! Prepares a run after a takeover: asks the user's `on_abandoned` callback, and loads the earlier steps.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::Response;
+
+use super::{
+    run::{Run, Start},
+    supervision::Stopped,
+};
+use crate::{
+    reject::Rejection,
+    response::StoredResponse,
+    run::{
+        rules::{
+            admission::Reply,
+            clock,
+            final_write::{Ending, Meaning, Report},
+            mode::Role,
+            policy::{Abandoned, OnAbandoned, Verdict},
+            step_error::StepError,
+        },
+        state::context::{Ownership, Takeover},
+    },
+    store::{StoreError, search::Stuck},
+};
+
+/// Returns the record for the response of an [`OnAbandoned::ask`] callback.
+pub(in crate::run) type Encode<'a> = dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync + 'a;
+
+/// The rejection of a retry that cannot read the steps of earlier attempts, and the failure of the store behind it.
+pub(in crate::run) type Unread = (Rejection, Option<StoreError>);
+
+impl Run {
+    /// Prepares an attempt after the first.
+    pub(super) async fn prepare_rerun(mut self, takeover: Takeover, encode: &Encode<'_>) -> Start {
+        self.ownership.state().takeover = takeover;
+        if !takeover.is_cleared
+            && let Some(start) = self.ask(encode).await
+        {
+            return start;
+        }
+        // Middleware may respond before the request reaches the inner layer again.
+        if takeover.is_stacked {
+            self.ownership.tighten(|_| {});
+        }
+        // Before the work, because a read that fails after it would have to discard what it has done.
+        if self.ownership.policy().mode.tracks_half_done()
+            && let Err((rejection, cause)) = self.ownership.read_earlier_steps().await
+        {
+            let _ = self.end(Report::nothing_done()).await;
+            return Start::Reply(Reply::Refused(rejection, cause));
+        }
+        Start::Run(self)
+    }
+
+    /// Asks the user's callback about the earlier runs, if there is one. Returns `None` if the work should run.
+    async fn ask(&mut self, encode: &Encode<'_>) -> Option<Start> {
+        let run = Arc::clone(&self.ownership);
+        let OnAbandoned::Ask(ask) = &run.engine.policy.abandoned else { return None };
+        let abandoned = Abandoned { id: run.id.clone(), attempt: run.attempt };
+        let verdict = self.work(ask.verdict(abandoned)).await;
+        Some(Start::Reply(match verdict {
+            // The callback may have taken longer than the lease could be renewed.
+            Ok(Verdict::Rerun) => match run.engine.confirm(&run.id, run.token()).await {
+                Ok(Some(_)) => return None,
+                Ok(None) => {
+                    // If no other run has the key, the next one has to learn of the earlier runs.
+                    self.abandon().await;
+                    run.superseding().await.unwrap_or(Rejection::InFlight.into())
+                }
+                Err(_) => {
+                    let _ = self.end(Report::nothing_done()).await;
+                    Rejection::StoreUnavailable.into()
+                }
+            },
+            Ok(Verdict::Refuse) | Err(Stopped::TimedOut) => {
+                // Nothing else would tell the scan that the callback has blocked this recovery.
+                if run.engine.policy.role != Role::Handler {
+                    run.state().claim.lease.unsettled = Stuck::Blocked.mark();
+                }
+                self.abandon().await;
+                run.note_no_calls().await;
+                Rejection::OutcomeUnknown.into()
+            }
+            #[expect(deprecated, reason = "an older name of the same verdict")]
+            Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
+                let report = Report::new(Ending::Complete(encode(&mut response)), Meaning::Verdict);
+                match self.end(report).await {
+                    Ok(_) => return Some(Start::Asked(Box::new(response))),
+                    Err(reply) => reply,
+                }
+            }
+            Err(panic) => self.stop(panic).await,
+        }))
+    }
+}
+
+impl Ownership {
+    pub(in crate::run) async fn read_earlier_steps(&self) -> Result<(), Unread> {
+        self.load_steps().await.map_err(|failure| match failure {
+            StepError::Store(error) if error.is_damaged() => (Rejection::RecordDamaged, Some(error)),
+            StepError::Store(error) => (Rejection::StoreUnavailable, Some(error)),
+            _ => (Rejection::InFlight, None),
+        })?;
+        let latest = clock::ago(Duration::from_secs(self.state().takeover.idle_secs.into()));
+        self.journal().date(latest, self.engine.policy.record_age.map(clock::ago));
+        Ok(())
+    }
+}

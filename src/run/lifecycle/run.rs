@@ -1,0 +1,75 @@
+//! A run that owns its record, and the other results that a claim can have.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Extensions, Response};
+
+use crate::{
+    run::{
+        rules::admission::Reply,
+        state::{
+            active_runs::Execution,
+            context::{Ownership, Progress},
+            engine::Engine,
+        },
+    },
+    store::{RecordId, StoreTransaction},
+};
+
+/// How a run starts.
+pub(crate) enum Start {
+    /// The record is ours. Do the work, then end the run.
+    Run(Run),
+    /// The store is unavailable. Do the work without protection.
+    Unprotected,
+    /// A layer around this one has claimed the record for the same request. Do the work, and leave the record to that
+    /// layer.
+    Nested,
+    /// Do nothing, and send the response of an `OnAbandoned::ask` callback, which is now stored.
+    Asked(Box<Response<Bytes>>),
+    /// Do nothing, and send this reply.
+    Reply(Reply),
+}
+
+/// A run that owns its record.
+pub(crate) struct Run {
+    pub(in crate::run) ownership: Arc<Ownership>,
+    /// Exists until the last write. A drain waits for it.
+    pub(in crate::run) execution: Option<Execution>,
+    /// The writes of the work in the database, until they are committed or rolled back.
+    pub(super) transaction: Option<Box<Transaction>>,
+}
+
+/// The transaction of a run: the engine's side, and what the store has added for the work.
+pub(super) struct Transaction {
+    pub(in crate::run) own: Box<dyn StoreTransaction>,
+    pub(super) access: Extensions,
+}
+
+impl Run {
+    pub(crate) fn id(&self) -> &RecordId {
+        &self.ownership.id
+    }
+
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.ownership.engine
+    }
+
+    /// Returns whether the last write is done or left to the background.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.execution.is_none()
+    }
+
+    /// Gives the turn of this run to another one, because this run only waits from now on.
+    pub(crate) fn release_permit(&mut self) {
+        if let Some(execution) = &mut self.execution {
+            execution.permit = None;
+        }
+    }
+
+    /// Returns what this key has begun. In a later attempt, this may have to read the record.
+    pub(crate) async fn progress(&self) -> Progress {
+        self.ownership.progress().await
+    }
+}

@@ -1,0 +1,92 @@
+//! Transactional mode: the writes of the work and its response commit together, or neither does.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    thread,
+};
+
+use http::Extensions;
+
+use super::run::{Run, Transaction};
+use crate::{
+    observe::{self, Outcome},
+    response::StoredResponse,
+    run::state::attempt::Attempt,
+    store::{Committed, StoreError, monitor::WriteCheck},
+};
+
+impl Run {
+    /// Prepares the transaction if the layer is transactional. It begins when the work first uses it.
+    pub(super) fn prepare_transaction(&mut self) -> thread::Result<()> {
+        let run = &self.ownership;
+        if let (Some(store), Some(monitor)) = (&run.engine.transactions, &run.monitor) {
+            let mut access = Extensions::new();
+            access.insert(monitor.clone());
+            if run.bars_commits() {
+                access.insert(WriteCheck::default());
+            }
+            // The store may fail in any way, and a panic here would block the key for its lease.
+            let own = catch_unwind(AssertUnwindSafe(|| store.prepare(&run.id, run.token(), &mut access)))?;
+            self.transaction = Some(Box::new(Transaction { own, access }));
+        }
+        Ok(())
+    }
+
+    /// Returns what the work sees of this run.
+    pub(crate) fn attempt(&self) -> Attempt {
+        let run = &self.ownership;
+        Attempt {
+            id: run.id.clone(),
+            number: run.attempt,
+            transaction: self.transaction.as_ref().map(|transaction| transaction.access.clone()).unwrap_or_default(),
+            fingerprint: run.state().claim.fingerprint,
+            run: Some(Arc::clone(run)),
+            refuses_steps: false,
+            layer: None,
+        }
+    }
+
+    /// Returns whether the work may have writes that wait for a commit.
+    pub(crate) fn has_open_transaction(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|transaction| !transaction.own.is_untouched())
+    }
+
+    /// Returns whether the open transaction has written something, as far as the store can tell.
+    pub(super) async fn has_written(&self) -> bool {
+        let check = self.transaction.as_ref().and_then(|transaction| transaction.access.get::<WriteCheck>());
+        let Some(WriteCheck(Some(has_written))) = check else { return true };
+        self.ownership.engine.with_timeout("lookup", has_written()).await.unwrap_or(true)
+    }
+
+    /// Commits the writes of the work together with the completion. The transaction is dropped afterwards, because it may
+    /// have locked the record.
+    pub(in crate::run) async fn commit(&mut self, response: &mut StoredResponse) -> Result<Committed, StoreError> {
+        let Some(mut transaction) = self.transaction.take() else { return Ok(Committed::Untouched) };
+        let (engine, retention) = (&self.ownership.engine, self.ownership.engine.retention(&self.ownership.claim()));
+        let mut committed =
+            engine.with_write_timeout(Some(response), "commit", transaction.own.commit(response, retention)).await;
+        if committed.as_ref().is_err_and(StoreError::is_rejected) {
+            *response = StoredResponse::not_replayable(response.status());
+            committed = engine.with_timeout("commit", transaction.own.commit(response, retention)).await;
+        }
+        drop(transaction);
+        if let Ok(Committed::Applied) = committed {
+            self.ownership.remove_copies(true, self.execution.take().as_ref());
+            observe::set_outcome(Outcome::Completed);
+        }
+        committed
+    }
+
+    /// Rolls back the transaction of the work, if there is an open one.
+    pub(super) async fn roll_back(&mut self) {
+        if let Some(mut transaction) = self.transaction.take() {
+            let rolled_back = Box::pin(async move {
+                transaction.own.rollback().await;
+                Ok(())
+            });
+            // If this takes too long, the transaction is dropped, which also rolls it back.
+            let _ = Box::pin(self.ownership.engine.with_timeout("rollback", rolled_back)).await;
+        }
+    }
+}

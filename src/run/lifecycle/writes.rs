@@ -1,0 +1,279 @@
+//! The fenced writes of a run, and their retries if the store fails or has lost the record.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    observe::{self, Event, Outcome},
+    reject::Rejection,
+    run::{
+        journal::Journal,
+        rules::{
+            admission::{Admission, Reply, admit},
+            final_write::Ending,
+            mode::{Mode, Role},
+            policy::OnAbandoned,
+            step_error::Failure,
+        },
+        state::{
+            active_runs::Execution,
+            context::{Ownership, RunStage},
+            engine::FIRST_PAUSE,
+        },
+    },
+    store::{Claimed, Fenced, Record, State, StoreError, Token, steps::decode},
+};
+
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// How many more times to look for a failed claim, each time after the time limit for a store call.
+const LATE_CLAIMS: u32 = 3;
+
+/// Whether a run can get its record back.
+pub(super) enum Reclaimed {
+    /// It has the record again.
+    Ours,
+    /// Another run is running.
+    Taken,
+    /// The key has a response, or was freed and used for another request.
+    Over,
+}
+
+impl Ownership {
+    /// Frees in the background what a failed claim may have written. Otherwise the key would be blocked for the rest of
+    /// its lease, or longer if an abandoned key has to be settled. A takeover is abandoned again.
+    pub(super) fn undo_failed_claim(self: Arc<Self>, mut execution: Execution) {
+        // Above the limit nothing is freed, and the leases run out.
+        let Ok(permit) = Arc::clone(&self.engine.failed_claims).try_acquire_owned() else { return };
+        // Nothing runs for it, so another key can have its turn.
+        execution.permit = None;
+        // Until then, other requests in this process see the key as in flight, and not as one with an unknown outcome.
+        let _ = execution.register(&self);
+        tokio::spawn(async move {
+            let (_permit, mut execution, policy) = (permit, Some(execution), &self.engine.policy);
+            let is_rerun = matches!(policy.abandoned, OnAbandoned::Rerun);
+            let longest = if is_rerun { policy.lease } else { policy.retention.max(policy.lease) };
+            for look in 0..=LATE_CLAIMS {
+                let ending = if self.claim().replaces.is_some() { Ending::Abandon } else { Ending::Release };
+                match self.retry(ending, longest).await {
+                    Some(Fenced::Applied) => return,
+                    None if look == 0 => return,
+                    Some(Fenced::Lost) | None => {}
+                }
+                // The claim does not exist, or not yet, because the store may execute it after the time limit.
+                drop(execution.take());
+                sleep(policy.store_timeout).await;
+            }
+        });
+    }
+
+    /// Writes the steps and renews the lease, if that is still needed when it is this write's turn. Takes back a lost
+    /// record if it can. Repeats this for at most the time limit of one call.
+    pub(in crate::run) async fn save_steps(&self, is_needed: impl FnOnce(&Journal) -> bool) -> Result<(), Failure> {
+        let _saving = self.saving.lock().await;
+        if !is_needed(&self.journal()) {
+            return Ok(());
+        }
+        let (begun, mut is_recovered) = (Instant::now(), false);
+        // The run may end in the meantime.
+        while self.is_running() {
+            match self.write_steps().await {
+                Ok(Fenced::Applied) => return Ok(()),
+                Ok(Fenced::Lost) if is_recovered => break,
+                Ok(Fenced::Lost) => match self.recover(None).await.map_err(Failure::Store)? {
+                    Reclaimed::Ours => is_recovered = true,
+                    Reclaimed::Taken | Reclaimed::Over => break,
+                },
+                Err(error) if error.is_rejected() && self.journal().shrink() => {}
+                Err(error) if !error.is_rejected() && begun.elapsed() < self.engine.policy.store_timeout => {
+                    sleep(FIRST_PAUSE).await;
+                }
+                Err(error) => return Err(Failure::Store(error)),
+            }
+        }
+        Err(Failure::Lost)
+    }
+
+    /// Takes back the record of a run that continues, so that no other run begins beside it. `replaces` is a claim under
+    /// which nothing ran.
+    pub(super) async fn recover(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
+        // A retry that found nothing done may have refused the request, and freed the key.
+        let is_untouched = self.is_untouched(self.state().journal.as_deref());
+        if !self.is_running() || self.could_erase_steps() || is_untouched {
+            return Ok(Reclaimed::Over);
+        }
+        let reclaimed = self.reclaim(replaces).await?;
+        if matches!(reclaimed, Reclaimed::Ours) && !self.is_running() {
+            // The run has ended in the meantime, so nothing else renews or ends the record that was written for it.
+            let _ = self.write(&Ending::Abandon).await?;
+            return Ok(Reclaimed::Over);
+        }
+        Ok(reclaimed)
+    }
+
+    /// Reports that this run has ended after another run had taken over its record.
+    pub(super) fn report_loss(&self) {
+        self.engine.warnings.emit(&Event::LeaseLost(&self.id));
+    }
+
+    /// Returns the reply for a key that another run has taken over, if there is such a run.
+    pub(super) async fn superseding(&self) -> Option<Reply> {
+        let rejection = match self.engine.look_up(&self.id).await {
+            Ok(record) => return self.reply_of(record?),
+            Err(error) if error.is_damaged() => Rejection::RecordDamaged,
+            // A retry gets the response.
+            Err(_) => Rejection::InFlight,
+        };
+        observe::set_outcome(Outcome::Superseded);
+        Some(rejection.into())
+    }
+
+    /// Returns the reply that this record means for the caller, or `None` if the record belongs to another request.
+    pub(super) fn reply_of(&self, record: Record) -> Option<Reply> {
+        let reply = match admit(Claimed::Existing(record), &self.claim(), &self.engine.policy) {
+            Admission::Run { .. } | Admission::Refuse(Rejection::Mismatch) => return None,
+            Admission::Replay(response) => Reply::Stored(response),
+            Admission::Refuse(rejection) => rejection.into(),
+            Admission::Contend(_) | Admission::AwaitRecovery(..) => Rejection::InFlight.into(),
+        };
+        observe::set_outcome(Outcome::Superseded);
+        Some(reply)
+    }
+
+    pub(in crate::run) fn write<'a>(
+        &'a self,
+        ending: &'a Ending,
+    ) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
+        let (mut claim, mut steps) = (self.claim(), None);
+        if let Ending::Abandon = ending {
+            steps = self.final_steps();
+            let journal = self.journal();
+            if self.attempt == 1 && !journal.has_calls() && !journal.state().is_shared {
+                claim.lease = self.engine.policy.lease_without_steps();
+            }
+        }
+        self.engine.write(&self.id, &claim, ending, steps)
+    }
+
+    pub(super) async fn prepare_abandoning(&self) {
+        // A renewal that is under way could revive the lease.
+        drop(self.hold_writes().await);
+        self.save_shared_steps().await;
+    }
+
+    /// Ends a run that has lost its record, if it can get the record back. If the record is gone, the next run still has
+    /// to learn of this one.
+    pub(super) async fn write_again(&self, ending: &Ending) -> Result<Fenced, StoreError> {
+        let has_response = matches!(ending, Ending::Complete(_));
+        if !has_response && self.could_erase_steps() {
+            return Ok(Fenced::Lost);
+        }
+        match self.reclaim(None).await? {
+            Reclaimed::Ours => {
+                if !has_response {
+                    self.save_shared_steps().await;
+                }
+                self.write(ending).await
+            }
+            // The response of that run takes precedence. But if that run ends without one, this is the only response.
+            Reclaimed::Taken if has_response => Err(StoreError::unavailable("another run has the record")),
+            Reclaimed::Taken | Reclaimed::Over => Ok(Fenced::Lost),
+        }
+    }
+
+    /// Returns whether a late write of this run could replace the steps of another, if the record had its token again.
+    fn could_erase_steps(&self) -> bool {
+        self.state().journal.as_ref().is_some_and(|journal| journal.has_unconfirmed_write())
+    }
+
+    /// Takes back a lost record, unless another run is running or has a response. The store may have lost the record,
+    /// for example in a failover. Or a retry has taken it over from a run that was only slow, and then did nothing or
+    /// was interrupted.
+    async fn reclaim(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
+        let (engine, mut claim) = (&self.engine, self.claim());
+        claim.replaces = replaces;
+        // The receipts may be gone together with the record.
+        self.state().journal.iter_mut().for_each(|journal| journal.list_receipts());
+        for _ in 0..2 {
+            let record = match engine.with_timeout("claim", engine.store.claim(&self.id, &claim)).await {
+                Ok(Claimed::Acquired { .. }) => return Ok(Reclaimed::Ours),
+                Ok(Claimed::Existing(record)) => record,
+                Err(error) if error.is_unavailable() => return Err(error),
+                Err(_) => return Ok(Reclaimed::Over),
+            };
+            match record.state {
+                _ if record.token == claim.token => return Ok(Reclaimed::Ours),
+                _ if record.fingerprint != claim.fingerprint => return Ok(Reclaimed::Over),
+                State::InFlight { .. } => return Ok(Reclaimed::Taken),
+                // A recovery and a handler may take different paths, so neither continues where the other has been.
+                State::Abandoned { .. }
+                    if engine.policy.role != Role::Handler
+                        || engine.policy.is_left_to_recovery(record.steps.as_ref()) =>
+                {
+                    return Ok(Reclaimed::Over);
+                }
+                State::Abandoned { .. } if !self.would_bury(&record).await? && self.share() => {
+                    claim.replaces = Some(record.token);
+                }
+                State::Abandoned { .. } | State::Completed(_) => return Ok(Reclaimed::Over),
+            }
+        }
+        // Other runs take over the record just as fast.
+        Ok(Reclaimed::Taken)
+    }
+
+    /// Returns whether the response of this run would hide a step that another run has begun on this record.
+    async fn would_bury(&self, record: &Record) -> Result<bool, StoreError> {
+        if !self.policy().mode.tracks_half_done() || !self.state().has_response {
+            return Ok(false);
+        }
+        let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(true) };
+        let mut lists = record.steps.iter().chain(&receipts).map(decode);
+        Ok(lists.any(|list| !list.is_ok_and(|list| !self.journal().is_behind(&list))))
+    }
+
+    /// Records that this run is about to replace the claim of another. Returns `false` if it is being released, if the
+    /// other run may have committed what this one reports as failed or have decided otherwise, or if a late write could
+    /// replace that run's steps.
+    fn share(&self) -> bool {
+        let mut state = self.state();
+        let is_unsafe =
+            |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write() || journal.has_decided();
+        // A retry of resumable work comes to the same response, so nothing is lost.
+        let may_share = state.stage != RunStage::Freeing
+            && self.policy().mode != Mode::Resumable
+            && !state.journal.as_deref().is_some_and(is_unsafe);
+        state.is_shared |= may_share;
+        may_share
+    }
+
+    /// Retries a write until the store accepts it, for at most `longest`. Returns its result, or `None` if the store
+    /// never responded.
+    pub(in crate::run) async fn retry(&self, mut ending: Ending, longest: Duration) -> Option<Fenced> {
+        let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
+        loop {
+            let permit = match ending {
+                Ending::Complete(_) => None,
+                // After an outage, thousands of these may be waiting. They must neither overload a recovering store nor
+                // delay a response.
+                Ending::Release | Ending::Abandon => self.engine.freeing.acquire().await.ok(),
+            };
+            let mut written = self.write(&ending).await;
+            drop(permit);
+            if let (Ok(Fenced::Lost), Ending::Complete(_)) = (&written, &ending) {
+                written = self.write_again(&ending).await;
+            }
+            match written {
+                Ok(fenced) => return Some(fenced),
+                Err(error) if error.is_rejected() => ending.reduce(),
+                Err(_) => {}
+            }
+            if start.elapsed() >= longest {
+                return None;
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+}

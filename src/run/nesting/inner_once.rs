@@ -1,0 +1,160 @@
+//! A `Once` within other work. It is a side effect, so a resumable outer run records its intent before it begins.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use super::copies::Keeper;
+use crate::{
+    observe::Event,
+    run::{
+        journal::Journal,
+        lifecycle::claim::Claimant,
+        rules::clock::{ago, now},
+        state::{
+            attempt::Attempt,
+            context::{JournalGuard, Ownership, RunStage},
+            engine::NESTED_RETENTION,
+        },
+        steps::{RESUMABLE, TRACKED, enclosing_step},
+    },
+};
+
+/// The work in which a run of `Once` is created or polled.
+pub(crate) struct Origin {
+    /// The innermost run that keeps its unfinished work, and the step of it that encloses the nested run.
+    tracked: Arc<Ownership>,
+    within: Option<String>,
+    /// The innermost resumable run. A step or a transaction accounts for its own side effects, so within it there is none.
+    resumable: Option<Arc<Ownership>>,
+    is_rerun: bool,
+}
+
+/// A nested run, as the resumable run around it sees it. Unless it succeeds, no error of that run is final.
+pub(crate) struct Nested {
+    outer: Arc<Ownership>,
+    /// Whether it is running in another task, so the outer run may end first.
+    is_spawned: AtomicBool,
+}
+
+impl Origin {
+    /// Returns the work that is being polled, unless that is in plain mode.
+    pub(crate) fn current() -> Option<Self> {
+        let tracked = TRACKED.try_with(Clone::clone).ok()??;
+        let resumable = RESUMABLE.try_with(Arc::clone).ok();
+        let is_rerun = resumable.iter().chain([&tracked]).any(|run| run.attempt > 1);
+        let resumable = resumable.filter(|run| enclosing_step(run).is_none() && !run.has_open_transaction());
+        resumable.iter().for_each(|run| run.journal().create_nested());
+        // A run that begins after this work has ended has to learn of that end.
+        tracked.state().copies.get_or_insert_default();
+        Some(Self { within: enclosing_step(&tracked), tracked, resumable, is_rerun })
+    }
+
+    /// Begins the nested run of this claimant. `is_spawned` says whether it is polled outside of this work.
+    pub(crate) fn enter(self, claimant: &mut Claimant, is_spawned: bool) -> (Keeper, Option<Nested>) {
+        let retention = claimant.engine().policy.retention;
+        let nested = self.resumable.clone().map(|outer| Nested::enter(outer, retention, is_spawned));
+        (Keeper::new(Arc::clone(&self.tracked), self.within.clone(), self.is_rerun, claimant), nested)
+    }
+}
+
+impl Drop for Origin {
+    fn drop(&mut self) {
+        self.resumable.iter().for_each(|run| run.journal().forget_created());
+    }
+}
+
+impl Nested {
+    fn enter(outer: Arc<Ownership>, retention: Duration, is_spawned: bool) -> Self {
+        let mut journal = outer.journal();
+        let idle = Duration::from_secs(journal.state().takeover.idle_secs.into());
+        let age = outer.engine.policy.record_age.unwrap_or_default().max(idle);
+        // A release that keeps no copies relies on the retention alone.
+        journal.date_nested(ago(if age < retention { age } else { age.max(NESTED_RETENTION) }));
+        journal.enter_nested(is_spawned);
+        drop(journal);
+        Self { outer, is_spawned: is_spawned.into() }
+    }
+
+    /// Returns whether a nested key without a record may have run and expired. The outer work then needs an operator.
+    pub(crate) fn may_have_expired(&self) -> bool {
+        let run = &self.outer;
+        if !run.journal().has_nested_before(ago(NESTED_RETENTION)) {
+            return false;
+        }
+        // With this age, the recovery scan reports the key at once.
+        run.journal().note_expired(ago(run.policy().repeat_steps_for));
+        run.engine.warnings.emit(&Event::NestedExpired(&run.id));
+        true
+    }
+
+    /// Makes the outer work half done, and saves its decisions. Returns whether the nested work may begin.
+    pub(crate) async fn announce(&self) -> bool {
+        if self.is_left_alone() {
+            return true;
+        }
+        let outer = Arc::clone(&self.outer);
+        outer.journal().begin_nested(now());
+        // In its own task, so that it ends before the run does, even if this future is dropped.
+        let saved = tokio::spawn(async move { outer.save_steps(Journal::is_nested_unannounced).await }).await;
+        if self.is_left_alone() {
+            return true;
+        }
+        let mut journal = self.outer.journal();
+        let is_running = journal.state().stage == RunStage::Running;
+        let is_announced = matches!(saved, Ok(Ok(()))) && is_running && !journal.is_nested_unannounced();
+        if !is_announced {
+            journal.retract_nested();
+        }
+        is_announced
+    }
+
+    /// Returns whether the outer work has spawned this run, and has ended without waiting for it.
+    fn is_left_alone(&self) -> bool {
+        let state = self.outer.state();
+        self.is_spawned.load(Relaxed) && (state.stage != RunStage::Running || state.has_response)
+    }
+
+    /// Notes that the nested work has failed, and has done nothing. That is an answer too.
+    pub(crate) fn retract(&self) {
+        self.outer.journal().retract_nested();
+        self.answer();
+    }
+
+    /// Notes that the nested work has returned an error. The outer work may take that for a business error, unless a step
+    /// of the nested run is unresolved, or its recovery may yet finish it.
+    pub(crate) async fn fail(&self, nested: &Attempt) {
+        let Some(run) = &nested.run else { return };
+        if run.load_steps().await.is_err() || run.journal().has_unresolved_step() {
+            return;
+        }
+        let has_steps = run.journal().has_finished_steps();
+        if !has_steps || run.engine.policy.recovered.is_empty() {
+            self.join().note_nested_error(has_steps);
+        }
+    }
+
+    /// Notes that the outer work has got the result, or an error that no retry would change.
+    pub(crate) fn answer(&self) {
+        self.join().leave_nested();
+    }
+
+    /// Returns the journal of the outer run, in which this run no longer counts as one in another task.
+    fn join(&self) -> JournalGuard<'_> {
+        let mut journal = self.outer.journal();
+        if self.is_spawned.swap(false, Relaxed) {
+            journal.join_nested();
+        }
+        journal
+    }
+}
+
+impl Drop for Nested {
+    fn drop(&mut self) {
+        drop(self.join());
+    }
+}

@@ -1,0 +1,155 @@
+//! The recovery scan: a background task that finds partially completed records, reports them and starts their recovery.
+//!
+//! Each [`Walk`] reads a list of the store at its own pace, and adds the abandoned records to the [`Findings`]. The
+//! [`Examiner`] looks at each of those at once, and then once in every round. It adds the recoveries that are due to
+//! the [`Queue`].
+
+use std::{pin::pin, sync::Arc};
+
+use futures_util::{FutureExt, future::select};
+use tokio::{
+    task::yield_now,
+    time::{Instant, timeout_at},
+};
+
+use super::Searched;
+use crate::{run::state::coordinator::Coordinator, task::Background};
+
+mod engines;
+mod examiner;
+mod findings;
+mod queue;
+mod stuck;
+mod walk;
+
+use engines::Engines;
+use examiner::Examiner;
+use findings::Findings;
+use queue::Queue;
+use walk::{List, PAGE, Walk, rest_after};
+
+/// After so many records in a row for which the store was unavailable, the others wait for a pause.
+const FAILURES: u32 = 3;
+
+/// One search for a layer and all that were made from it. It ends when this is dropped.
+#[derive(Debug, Default)]
+pub(in crate::run) struct Search {
+    engines: Arc<Engines>,
+    task: Background,
+}
+
+/// The state of the task.
+struct Searcher {
+    engines: Arc<Engines>,
+    walks: Vec<Walk>,
+    findings: Findings,
+    examiner: Examiner,
+    /// When all findings are examined again.
+    next_round: Instant,
+    /// No record is examined before this time.
+    rests_until: Instant,
+}
+
+impl Search {
+    pub(in crate::run) fn add(&self, engine: &Arc<Searched>) {
+        self.engines.add(engine);
+    }
+
+    pub(in crate::run) fn hurry(&self) {
+        self.engines.has_news.notify_waiters();
+    }
+
+    pub(in crate::run) fn keep_running(&self) {
+        self.task.keep_running(|| {
+            let queue = Arc::new(Queue::default());
+            let searcher = Searcher::new(Arc::clone(&self.engines), Arc::clone(&queue));
+            async move {
+                select(pin!(searcher.go_on()), pin!(queue.keep_starting())).await;
+            }
+        });
+    }
+}
+
+impl Searcher {
+    fn new(engines: Arc<Engines>, queue: Arc<Queue>) -> Self {
+        let (now, examiner) = (Instant::now(), Examiner::new(Arc::clone(&engines), queue));
+        let (walks, findings) = (vec![Walk::new(List::All)], Findings::new());
+        Self { engines, walks, findings, examiner, next_round: now, rests_until: now }
+    }
+
+    async fn go_on(mut self) {
+        let engines = Arc::clone(&self.engines);
+        let mut has_news = pin!(engines.has_news.notified());
+        loop {
+            let (mut due, walk) = self.next_job();
+            if engines.latest().is_none() {
+                due = Instant::now() + engines.pause();
+            }
+            // A timer would take a millisecond even if the job is due.
+            let is_woken = if due <= Instant::now() {
+                has_news.as_mut().now_or_never().is_some()
+            } else {
+                timeout_at(due, has_news.as_mut()).await.is_ok()
+            };
+            if is_woken {
+                has_news.set(engines.has_news.notified());
+                self.next_round = Instant::now();
+                self.walks.iter_mut().for_each(Walk::hurry);
+            } else if let Some(engine) = engines.latest() {
+                match walk {
+                    Some(walk) => self.read(&engine, walk).await,
+                    None => self.examine(&engine).await,
+                }
+                // A store in memory may never have made it wait.
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Returns what is due next: the walk with this position, or else the findings.
+    fn next_job(&self) -> (Instant, Option<usize>) {
+        let findings = if self.findings.has_queue() { self.rests_until } else { self.rests_until.max(self.next_round) };
+        let walks = self.walks.iter().enumerate().map(|(position, walk)| (walk.due, Some(position)));
+        walks.fold((findings, None), Ord::min)
+    }
+
+    /// Reads a page. A failed call of the store is logged.
+    async fn read(&mut self, engine: &Coordinator, position: usize) {
+        let (walk, pause) = (&mut self.walks[position], self.engines.pause());
+        let Some(store) = engine.store.as_inspect() else {
+            walk.due = Instant::now() + pause;
+            return;
+        };
+        let retention = self.engines.longest_retention();
+        let Ok(read) = walk.read((store, &engine.warnings), pause, retention).await else { return };
+        read.records.into_iter().for_each(|summary| self.findings.add(summary, walk));
+        if read.ends_pass {
+            self.findings.end_pass(walk);
+            if !self.findings.has_queue() {
+                self.findings.report();
+            }
+        }
+        if walk.has_marks && self.walks.len() == 1 {
+            self.walks.extend([List::Marked, List::KeptLonger].map(Walk::new));
+        }
+    }
+
+    /// Examines a page of findings, and reports all.
+    async fn examine(&mut self, engine: &Coordinator) {
+        let (start, pause, mut failures) = (Instant::now(), self.engines.pause(), 0);
+        if !self.findings.has_queue() {
+            self.next_round = start + pause;
+            self.findings.queue_all();
+        }
+        self.examiner.backlog = self.findings.len();
+        for _ in 0..PAGE {
+            let Some(finding) = self.findings.next() else { break };
+            failures = if self.examiner.examine(engine, finding).await.is_ok() { 0 } else { failures + 1 };
+            if failures == FAILURES {
+                break;
+            }
+        }
+        self.rests_until = if failures < FAILURES { rest_after(start) } else { Instant::now() + pause };
+        self.findings.report();
+    }
+}

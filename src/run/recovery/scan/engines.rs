@@ -1,0 +1,75 @@
+//! The layers and `Once`s that share a recovery scan.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use tokio::sync::Notify;
+
+use crate::run::{recovery::Searched, rules::policy::LONGEST_SEARCH_PAUSE, state::coordinator::Coordinator};
+
+/// Each engine can have options and a function of its own.
+#[derive(Debug, Default)]
+pub(super) struct Engines {
+    list: Mutex<Vec<Weak<Searched>>>,
+    /// Ends the pause of the search, because a record that it has passed over may be due now.
+    pub(super) has_news: Notify,
+}
+
+impl Engines {
+    pub(super) fn add(&self, engine: &Arc<Searched>) {
+        let is_new = engine.recovery.iter().flat_map(|own| own.names()).any(|name| self.owning(name).is_none());
+        let mut engines = self.lock();
+        engines.retain(|other| other.strong_count() > 0);
+        engines.push(Arc::downgrade(engine));
+        if is_new {
+            self.has_news.notify_waiters();
+        }
+    }
+
+    /// Returns the engine that calls the store. There is none while the layer is being changed or dropped.
+    pub(super) fn latest(&self) -> Option<Arc<Coordinator>> {
+        self.all().pop().map(|engine| Arc::clone(&engine.coordinator))
+    }
+
+    /// Returns the engine whose function gets the records with this name. Among several, the one that keeps responses
+    /// longest is safe for all. Otherwise a changed clone has the final options.
+    pub(super) fn owning(&self, owner: &str) -> Option<Arc<Searched>> {
+        let owns = |engine: &Arc<Searched>| engine.recovery.iter().flat_map(|own| own.names()).any(|own| own == owner);
+        self.all().into_iter().filter(owns).max_by_key(|engine| (engine.coordinator.policy.retention, engine.revision))
+    }
+
+    /// Returns the time from one search to the next.
+    pub(super) fn pause(&self) -> Duration {
+        self.all()
+            .iter()
+            .map(|engine| engine.coordinator.policy.recover_after)
+            .fold(LONGEST_SEARCH_PAUSE, Duration::min)
+    }
+
+    pub(super) fn longest_retention(&self) -> Duration {
+        self.all().iter().map(|engine| engine.coordinator.policy.retention).max().unwrap_or_default()
+    }
+
+    /// Returns whether `Refuse` or `ask` can block a retry in one of the engines.
+    pub(super) fn any_blocks(&self) -> bool {
+        self.all().iter().any(|engine| !engine.coordinator.policy.reruns())
+    }
+
+    /// Returns the longest retention of the engines that rerun an abandoned key, if there are any.
+    pub(super) fn rerun_retention(&self) -> Option<Duration> {
+        let engines = self.all();
+        let policies = engines.iter().map(|engine| &engine.coordinator.policy);
+        policies.filter(|policy| policy.reruns()).map(|policy| policy.retention).max()
+    }
+
+    fn all(&self) -> Vec<Arc<Searched>> {
+        self.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    // No code of the user runs under the lock.
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Searched>>> {
+        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,203 @@
+//! Reads an abandoned record, decides whether it is partially completed, overdue or stuck, and queues its recovery.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    engines::Engines,
+    findings::{Examined, Finding},
+    queue::Queue,
+    stuck::{self, Obstacle},
+};
+use crate::{
+    run::{
+        journal::Journal,
+        recovery::{Due, LATE_RETRIES, Searched},
+        state::coordinator::Coordinator,
+    },
+    store::{
+        Fenced, Lease, Record, RecordId, State, StoreError,
+        search::{Kept, Stuck, UNTIL_FINISHED},
+        steps::{Flag, Owner},
+    },
+};
+
+/// Retries that keep failing never leave the function a turn. So the warning waits at most this much longer for one.
+/// The backlog of another scan gets as long.
+const LONGEST_DELAY: Duration = Duration::from_secs(60 * 60);
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(super) struct Examiner {
+    engines: Arc<Engines>,
+    queue: Arc<Queue>,
+    /// How many records the scan has found.
+    pub(super) backlog: usize,
+}
+
+/// What the runs of a record may have done.
+#[derive(Clone, Copy, PartialEq)]
+enum Work {
+    Nothing,
+    /// They have committed transactions with receipts, and called nothing in a step.
+    Receipts,
+    FinishedCalls,
+    UnfinishedCall,
+}
+
+/// An abandoned record, the time since its lease ended, and what its runs may have done.
+struct Found {
+    id: RecordId,
+    record: Record,
+    since: Duration,
+    work: Work,
+}
+
+impl Examiner {
+    pub(super) fn new(engines: Arc<Engines>, queue: Arc<Queue>) -> Self {
+        Self { engines, queue, backlog: 0 }
+    }
+
+    /// Updates a finding. Fails only if the store is unavailable, and then leaves it as it was.
+    pub(super) async fn examine(&self, engine: &Coordinator, finding: &mut Finding) -> Result<(), StoreError> {
+        finding.state = match self.read(engine, finding).await {
+            Ok(state) => state,
+            Err(error) if error.is_unavailable() => return Err(error),
+            Err(_) => Examined::Unreadable { is_overdue: finding.age() >= engine.policy.recover_after },
+        };
+        if !matches!(finding.state, Examined::HalfDone { .. }) {
+            finding.recovery = None;
+        }
+        Ok(())
+    }
+
+    async fn read(&self, engine: &Coordinator, finding: &mut Finding) -> Result<Examined, StoreError> {
+        let scope = finding.summary.scope.clone();
+        let scope = scope.ok_or_else(|| StoreError::damaged("only a digest of its scope is stored"))?;
+        let id = RecordId::new(scope, finding.summary.key.clone());
+        let (record, since) = match engine.current_record(&id).await? {
+            Some(record @ Record { state: State::Abandoned { since }, .. }) => (record, since),
+            Some(Record { state: State::InFlight { .. }, .. }) => return Ok(Examined::Open),
+            Some(Record { state: State::Completed(_), .. }) | None => return Ok(Examined::Settled),
+        };
+        let Some(receipts) = engine.receipts(&id, record.token).await? else { return Ok(Examined::Open) };
+        let journal = Journal::of_record(&record, &receipts)?;
+        let owner = record.steps.iter().chain(&receipts).find_map(Owner::of);
+        let found = Found { id, record, since, work: Work::of(&journal) };
+        let Found { id, record, work, .. } = &found;
+        let has_waited = finding.age() >= engine.policy.recover_after;
+        // The record does not name its layer, but only `Refuse`, `ask` and operators keep one for ever.
+        let is_kept = Kept::of(&finding.summary) == Kept::ForEver && finding.summary.stuck != Some(Stuck::NoRecovery);
+        let is_blocked = is_kept && self.engines.any_blocks() && !record.is_cleared();
+        if *work == Work::Nothing {
+            if !is_blocked {
+                self.remove_if_kept_in_vain(engine, finding, &found).await;
+                return Ok(Examined::Settled);
+            }
+            stuck::report(engine, finding, (id, record), has_waited.then(|| Stuck::Blocked.into())).await;
+            return Ok(Examined::Blocked { is_stuck: has_waited });
+        }
+        keep_until_finished(engine, finding, &found).await?;
+        let (is_overdue, obstacle) = match owner {
+            None if !is_blocked && stuck::awaits_outer_work(&engine.policy, record, since, &journal) => {
+                (has_waited, None)
+            }
+            None => {
+                (has_waited, has_waited.then(|| if is_blocked { Stuck::Blocked } else { Stuck::NoRecovery }.into()))
+            }
+            Some(owner) => self.recover(engine, finding, &owner, &found, &journal),
+        };
+        let is_stuck = obstacle.is_some();
+        stuck::report(engine, finding, (id, record), obstacle).await;
+        Ok(Examined::HalfDone { is_overdue, is_stuck, has_only_receipts: *work == Work::Receipts })
+    }
+
+    /// Removes a record without work whose claim could not know that the run would crash before its first step.
+    async fn remove_if_kept_in_vain(&self, engine: &Coordinator, finding: &Finding, found: &Found) {
+        // A later attempt has changed the expiry. And a user's store may keep "for ever" as a century.
+        if found.record.attempt == finding.summary.attempt
+            && Kept::of(&finding.summary) == Kept::UntilFinished
+            && self.engines.rerun_retention().is_some_and(|retention| found.since >= retention.max(LATE_RETRIES))
+        {
+            let _ = engine.release(&found.id).await;
+        }
+    }
+
+    /// Queues the recovery of a record if that is due. Returns whether its function has had its turn, and what keeps
+    /// that function from finishing the record.
+    fn recover<'a>(
+        &self,
+        engine: &Coordinator,
+        finding: &mut Finding,
+        owner: &Owner,
+        found: &Found,
+        journal: &'a Journal,
+    ) -> (bool, Option<Obstacle<'a>>) {
+        let (Found { record, since, .. }, searched) = (found, self.engines.owning(&owner.name));
+        let policy = &searched.as_ref().map_or(engine, |searched| &searched.coordinator).policy;
+        let mark = finding.mark(record);
+        let (has_missed_turn, obstacle) = if let Some(searched) = &searched {
+            let obstacle = Obstacle::of(policy, owner, (record, *since), journal, mark);
+            let is_futile = obstacle.as_ref().is_some_and(|obstacle| obstacle.is_confirmed);
+            (is_futile || !self.enqueue(searched, &owner.name, finding, found), obstacle)
+        } else {
+            // The function may belong to a layer with another scan, which needs time to come to the record.
+            let is_orphan = *since >= policy.recovery_pause(record).saturating_add(LONGEST_DELAY);
+            let reason = mark.or(is_orphan.then_some(Stuck::NoRecovery));
+            (*since >= policy.recover_after.saturating_add(2 * self.engines.pause()), reason.map(Obstacle::from))
+        };
+        finding.has_had_turn |= has_missed_turn || record.token.recoveries() > 0;
+        let has_waited = finding.found_at.elapsed() >= policy.recover_after.saturating_add(LONGEST_DELAY);
+        (finding.has_had_turn || has_waited, obstacle)
+    }
+
+    /// Queues a recovery if it is due. Returns `false` if it could not begin in time.
+    fn enqueue(&self, owner: &Arc<Searched>, name: &Arc<str>, finding: &mut Finding, found: &Found) -> bool {
+        let (Record { token, fingerprint, .. }, since, round) = (&found.record, found.since, self.engines.pause());
+        let earlier = finding.recovery.take().filter(|ticket| ticket.token == *token);
+        if let Some(ticket) = earlier.as_ref().filter(|ticket| !ticket.has_ended()) {
+            let is_in_time = !ticket.is_late_by(round);
+            finding.recovery = earlier;
+            return is_in_time;
+        }
+        let wait =
+            owner.coordinator.policy.jittered_pause(&found.id, &found.record, self.backlog).saturating_sub(since);
+        // After a failure, each recovery begins at its own moment. Otherwise each round would send a burst to the gateway.
+        if wait.is_zero() || token.recoveries() > 0 && wait < round {
+            let (owner, age, found_at) = (Arc::downgrade(owner), finding.age().max(since), Instant::now());
+            let (id, token, fingerprint) = (found.id.clone(), *token, *fingerprint);
+            let (name, has_unfinished_step) = (Arc::clone(name), found.work == Work::UnfinishedCall);
+            let due = Due { owner, name, has_unfinished_step, id, token, fingerprint, age, since, found_at };
+            finding.recovery = Some(self.queue.add(due, found_at + wait));
+        }
+        // An earlier one could not take the record over, for example because of `max_runs`.
+        earlier.is_none()
+    }
+}
+
+/// Extends a half-done record before it expires, because version 0.1.3 keeps it only for seven days.
+async fn keep_until_finished(engine: &Coordinator, finding: &mut Finding, found: &Found) -> Result<(), StoreError> {
+    let Found { id, record, since, .. } = found;
+    let left = finding.summary.expires_in.saturating_sub(finding.listed_at.elapsed());
+    if record.attempt == finding.summary.attempt && left < DAY && *since + left > LATE_RETRIES - DAY {
+        // A renewal resets the time since the lease ended, from which the age of an undated step follows.
+        if stuck::keep(engine, id, record.token, UNTIL_FINISHED).await?.is_none() {
+            let lease = Lease { term: Duration::ZERO, unsettled: UNTIL_FINISHED };
+            let _: Fenced = engine.with_timeout("renew", engine.store.renew(id, record.token, lease, None)).await?;
+        }
+        finding.summary.expires_in = UNTIL_FINISHED.saturating_sub(*since);
+    }
+    Ok(())
+}
+
+impl Work {
+    fn of(journal: &Journal) -> Self {
+        match &Vec::from_iter(journal.stored_steps().filter(|step| step.needs_recovery()))[..] {
+            [] => Self::Nothing,
+            steps if steps.iter().any(|step| step.is_in_doubt()) => Self::UnfinishedCall,
+            steps if steps.iter().all(|step| step.is_finished() && step.flags.has(Flag::Receipt)) => Self::Receipts,
+            _ => Self::FinishedCalls,
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Starts the recoveries that are due, with limited concurrency, and at a lower rate while they fail.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::{Instant, sleep, timeout_at},
+};
+
+use crate::{
+    run::recovery::{Due, Tried},
+    store::Token,
+};
+
+/// How many recoveries of one scan run at the same time.
+const RECOVERIES: usize = 16;
+
+/// The time between two starts after a failure. It is short, because some keys fail for reasons of their own, and must
+/// not hold up the others.
+const LONGEST_GAP_MILLIS: u32 = 50;
+
+#[derive(Default)]
+pub(super) struct Queue {
+    waiting: Mutex<Waiting>,
+    has_news: Notify,
+    /// The time between two starts. Each success shortens it.
+    gap_millis: Arc<AtomicU32>,
+}
+
+/// The last number in each key is that of the entry.
+#[derive(Default)]
+struct Waiting {
+    scheduled: BTreeMap<(Instant, u64), Entry>,
+    /// The records with the fewest recoveries go first, so those whose recovery always fails or hangs starve no other.
+    ready: BTreeMap<(u8, Instant, u64), Entry>,
+    entries: u64,
+}
+
+/// A recovery, and the cell of its ticket.
+type Entry = (Due, Weak<OnceLock<()>>);
+
+/// A recovery in the queue. Dropping this cancels it, unless it has begun.
+pub(super) struct Ticket {
+    /// The token that it replaces.
+    pub(super) token: Token,
+    due_at: Instant,
+    begun: Arc<OnceLock<()>>,
+}
+
+impl Queue {
+    pub(super) fn add(&self, due: Due, due_at: Instant) -> Ticket {
+        let (ticket, mut waiting) = (Ticket { token: due.token, due_at, begun: Arc::default() }, self.lock());
+        waiting.entries += 1;
+        let place = (due_at, waiting.entries);
+        waiting.scheduled.insert(place, (due, Arc::downgrade(&ticket.begun)));
+        self.has_news.notify_one();
+        ticket
+    }
+
+    /// Never returns.
+    pub(super) async fn keep_starting(&self) {
+        let permits = Arc::new(Semaphore::new(RECOVERIES));
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+            let (entry, gap) = (self.next().await, Arc::clone(&self.gap_millis));
+            tokio::spawn(async move {
+                let (due, ticket) = entry;
+                // In a task of its own, so that a panic is one more failure.
+                match tokio::spawn(due.recover()).await {
+                    Ok(Tried::Finished) => gap.store(gap.load(Relaxed) * 15 / 16, Relaxed),
+                    Ok(Tried::Failed) | Err(_) => gap.store(LONGEST_GAP_MILLIS, Relaxed),
+                    Ok(Tried::NotBegun) => {}
+                }
+                drop((ticket, permit));
+            });
+            let gap = self.gap_millis.load(Relaxed);
+            if gap > 0 {
+                sleep(Duration::from_millis(gap.into())).await;
+            }
+        }
+    }
+
+    async fn next(&self) -> Entry {
+        loop {
+            let next = self.lock().take();
+            match next {
+                Ok(entry) => return entry,
+                Err(Some(due_at)) => drop(timeout_at(due_at, self.has_news.notified()).await),
+                Err(None) => self.has_news.notified().await,
+            }
+        }
+    }
+
+    // No code of the user runs under the lock.
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Waiting {
+    /// Returns the recovery that begins now, or else the time at which the next one is due.
+    fn take(&mut self) -> Result<Entry, Option<Instant>> {
+        let now = Instant::now();
+        while let Some(first) = self.scheduled.first_entry().filter(|first| first.key().0 <= now) {
+            let ((due_at, number), entry) = first.remove_entry();
+            self.ready.insert((entry.0.token.recoveries(), due_at, number), entry);
+        }
+        while let Some((_, entry)) = self.ready.pop_first() {
+            if entry.1.upgrade().is_some_and(|begun| begun.set(()).is_ok()) {
+                return Ok(entry);
+            }
+        }
+        Err(self.scheduled.keys().next().map(|(due_at, _)| *due_at))
+    }
+}
+
+impl Ticket {
+    pub(super) fn has_ended(&self) -> bool {
+        Arc::weak_count(&self.begun) == 0
+    }
+
+    /// Returns whether it has been due for this long without beginning.
+    pub(super) fn is_late_by(&self, time: Duration) -> bool {
+        self.begun.get().is_none() && self.due_at.elapsed() >= time
+    }
+}

@@ -1,0 +1,157 @@
+//! Pages through one of the store's listings repeatedly, and sleeps between pages.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::{
+    observe::Throttle,
+    random::random_uuid,
+    store::{
+        Cursor, Filter, Inspect, StoreError, Summary,
+        search::{MARKED, Part},
+    },
+    timeout::with_timeout,
+};
+
+/// The number of records that one call of the store reads, and the time limit for that.
+pub(super) const PAGE: usize = 1000;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// After a page, the search rests so many times as long as the page took, up to a limit.
+const REST: u32 = 50;
+const LONGEST_REST: Duration = Duration::from_secs(5);
+
+/// Where the marks find nearly everything, the other lists rest this long after a page.
+const SLOW_REST: Duration = Duration::from_secs(60);
+
+/// Their rest is at most this time divided by the number of pages so far. So a million records take half a day, and ten
+/// million take a day.
+const SLOW_PASS: Duration = Duration::from_secs(6 * 60 * 60);
+
+/// A page is given up when it has failed so often.
+const TRIES: u32 = 3;
+
+/// Which records a walk reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum List {
+    /// Those that a SQL store has marked. These are all half-done ones, unless another release or set-up has written them.
+    Marked,
+    /// Those of a SQL store that are kept longer than responses are, as version 0.1.3 keeps half-done work.
+    KeptLonger,
+    All,
+}
+
+/// The position in a list.
+#[derive(Debug)]
+pub(super) struct Walk {
+    pub(super) list: List,
+    /// When the next page is read.
+    pub(super) due: Instant,
+    /// Counts the passes over the list.
+    pub(super) pass: u64,
+    /// Whether the store has the lists of a SQL store.
+    pub(super) has_marks: bool,
+    next: Next,
+    /// Whether this pass has left out records.
+    has_skipped: bool,
+    begun: Instant,
+    pages: u32,
+    failures: u32,
+}
+
+#[derive(Debug)]
+enum Next {
+    First,
+    Anywhere,
+    After(Cursor),
+}
+
+/// The abandoned records of a page.
+pub(super) struct Read {
+    pub(super) records: Vec<Summary>,
+    /// Whether it ends a pass over the whole list.
+    pub(super) ends_pass: bool,
+}
+
+impl Walk {
+    pub(super) fn new(list: List) -> Self {
+        let (now, has_marks, next) = (Instant::now(), list != List::All, Next::First);
+        Self { list, due: now, pass: 0, has_marks, next, has_skipped: false, begun: now, pages: 0, failures: 0 }
+    }
+
+    /// Ends the pause between two passes.
+    pub(super) fn hurry(&mut self) {
+        if let Next::First = self.next {
+            self.due = Instant::now();
+        }
+    }
+
+    /// Reads the next page. Passes begin `pause` apart, and responses are kept for at most `retention`.
+    pub(super) async fn read(
+        &mut self,
+        (store, warnings): (&dyn Inspect, &Throttle),
+        pause: Duration,
+        retention: Duration,
+    ) -> Result<Read, StoreError> {
+        let start = Instant::now();
+        if let Next::First = self.next {
+            (self.pass, self.begun, self.pages, self.has_skipped) = (self.pass + 1, start, 0, false);
+        }
+        let after = if let Next::After(cursor) = &self.next { Some(cursor) } else { None };
+        let filter = Filter::new().abandoned().part(self.part(retention));
+        let listed = with_timeout(warnings, || PAGE_TIMEOUT, "list", store.list(&filter, after, PAGE)).await;
+        let page = listed.inspect_err(|_| self.fail(pause))?;
+        (self.pages, self.failures) = (self.pages.saturating_add(1), 0);
+        self.has_marks |= page.has_marks;
+        self.due = rest_after(start);
+        let ends_pass = page.next.is_none() && !self.has_skipped;
+        match page.next {
+            // Instances may end before a pass does. If each began at the beginning, none would ever come to the end.
+            Some(_) if self.list == List::All && (self.pass, self.pages) == (1, 1) => self.skip(),
+            Some(cursor) => {
+                self.next = Next::After(cursor);
+                if self.has_marks && self.list != List::Marked {
+                    self.due = self.due.max(start + SLOW_REST.min(SLOW_PASS / self.pages));
+                }
+            }
+            None => {
+                self.next = Next::First;
+                if ends_pass {
+                    self.due = self.due.max(self.begun + pause);
+                }
+            }
+        }
+        Ok(Read { records: page.records, ends_pass })
+    }
+
+    fn part(&self, retention: Duration) -> Part {
+        match (self.list, &self.next) {
+            (List::Marked, _) => Part::PurgedIn(MARKED),
+            (List::KeptLonger, _) => Part::PurgedIn(retention..Duration::MAX),
+            (List::All, Next::Anywhere) => {
+                // The other bits of a UUID are not all random.
+                let (high, low) = random_uuid().as_u64_pair();
+                Part::FromAnywhere { random: high ^ low.rotate_left(32), retention }
+            }
+            (List::All, _) => Part::All,
+        }
+    }
+
+    fn fail(&mut self, pause: Duration) {
+        (self.due, self.failures) = (Instant::now() + pause, self.failures + 1);
+        if self.failures >= TRIES {
+            self.failures = 0;
+            if self.list == List::All { self.skip() } else { self.next = Next::First }
+        }
+    }
+
+    fn skip(&mut self) {
+        (self.next, self.has_skipped) = (Next::Anywhere, true);
+    }
+}
+
+/// Returns when the search goes on after work that began at `start`.
+pub(super) fn rest_after(start: Instant) -> Instant {
+    Instant::now() + (start.elapsed() * REST).min(LONGEST_REST)
+}

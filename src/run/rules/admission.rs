@@ -1,0 +1,105 @@
+//! Interprets the result of a claim: run, replay, reject, wait or take over. Uses no clock and no store.
+
+use std::time::Duration;
+
+use super::policy::{LONGEST_SEARCH_PAUSE, OnAbandoned, Policy};
+use crate::{
+    reject::Rejection,
+    response::StoredResponse,
+    store::{Claim, Claimed, Record, State, StoreError, Token},
+};
+
+/// What the result of a claim means.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::run) enum Admission {
+    Run {
+        attempt: u32,
+    },
+    Replay(StoredResponse),
+    Refuse(Rejection),
+    Contend(Contender),
+    /// Only a recovery may continue the work, and the next one begins within this time.
+    AwaitRecovery(Rejection, Duration),
+}
+
+/// The other run that has the record.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::run) enum Contender {
+    /// An owner whose work is running. Claim again after it has ended.
+    Owner(Token),
+    /// An interrupted run. The next claim may take over its record.
+    Abandoned(Token),
+    /// Another run took over our claim before we knew that it had succeeded. The next claim shows which run it is.
+    Successor,
+}
+
+/// What a caller gets in place of the result of its own work.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    Stored(StoredResponse),
+    /// A rejection, and the failure of the store that caused it.
+    Refused(Rejection, Option<StoreError>),
+}
+
+impl From<Rejection> for Reply {
+    fn from(rejection: Rejection) -> Self {
+        Self::Refused(rejection, None)
+    }
+}
+
+/// The fingerprint is compared before the state, so a mismatch is a mismatch in every state.
+pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> Admission {
+    let record = match claimed {
+        Claimed::Acquired { attempt } => return Admission::Run { attempt },
+        Claimed::Existing(record) => record,
+    };
+    let Record { token, fingerprint, attempt, ref steps, .. } = record;
+    let is_own = token == own.token;
+    let is_refused = matches!(policy.abandoned, OnAbandoned::Refuse);
+    let next_search = policy.recover_after.min(LONGEST_SEARCH_PAUSE);
+    let until_recovery = |since| policy.recovery_pause(&record).saturating_sub(since) + next_search;
+    match record.state {
+        _ if fingerprint != own.fingerprint => Admission::Refuse(Rejection::Mismatch),
+        // The claim succeeded, but its reply was lost.
+        State::InFlight { .. } if is_own => Admission::Run { attempt },
+        State::InFlight { .. } => Admission::Contend(Contender::Owner(token)),
+        // The handler could book what the recovery has begun to refund.
+        State::Abandoned { since } if policy.is_left_to_recovery(steps.as_ref()) => {
+            Admission::AwaitRecovery(Rejection::InFlight, until_recovery(since))
+        }
+        State::Abandoned { since } if !is_own && is_refused && !record.is_cleared() => {
+            match policy.is_recovered_anyway(steps.as_ref()) {
+                true => Admission::AwaitRecovery(Rejection::OutcomeUnknown, until_recovery(since)),
+                false => Admission::Refuse(Rejection::OutcomeUnknown),
+            }
+        }
+        State::Abandoned { .. } => Admission::Contend(Contender::Abandoned(token)),
+        // The wrapper that decrypts it is missing.
+        State::Completed(response) if response.is_sealed() => Admission::Refuse(Rejection::RecordDamaged),
+        State::Completed(response) if response.is_replayable() => Admission::Replay(response),
+        State::Completed(response) => Admission::Refuse(Rejection::NotReplayable { status: response.status() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fingerprint::Fingerprint;
+
+    /// The records of other runs are tested over HTTP.
+    #[test]
+    fn a_claim_whose_response_got_lost_is_recognized_by_its_token() {
+        for abandoned in [OnAbandoned::Rerun, OnAbandoned::Refuse] {
+            let policy = Policy { abandoned, ..Policy::default() };
+            let own = Claim::new(Token::random(), Fingerprint::from_bytes([1; 32]), policy.lease());
+            let admitted = |state| {
+                let record = Record::new(own.token, own.fingerprint, 3, state);
+                admit(Claimed::Existing(record), &own, &policy)
+            };
+            let in_flight = State::InFlight { lease_left: Duration::from_secs(9) };
+            assert_eq!(admitted(in_flight), Admission::Run { attempt: 3 });
+            let abandoned = State::Abandoned { since: Duration::ZERO };
+            assert_eq!(admitted(abandoned), Admission::Contend(Contender::Abandoned(own.token)));
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! What the runs of a process share, and what the parts of one run share.
+
+pub(super) mod active_runs;
+pub(super) mod attempt;
+pub(super) mod context;
+pub(super) mod coordinator;
+pub(super) mod engine;
+pub(super) mod facts;
+pub(super) mod persistence;
+pub(super) mod scan_marks;
+pub(super) mod transaction_watch;
+pub(super) mod waiters;

@@ -1,0 +1,240 @@
+//! The active runs of this process: a table that finds them by their record, and the count that a drain waits for.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use hashbrown::HashTable;
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, oneshot},
+    time::{Instant, timeout},
+};
+
+use super::context::{Ownership, RunStage, Schedule};
+use crate::{
+    observe,
+    store::{RecordId, Token},
+};
+
+/// The executions of one layer and its clones.
+#[derive(Default)]
+pub(crate) struct Executions {
+    held: Mutex<Held>,
+    live: AtomicUsize,
+    idle: Notify,
+}
+
+#[derive(Default)]
+struct Held {
+    /// Indexed by record. At most one per record is running, because a process never runs a key twice at the same time.
+    /// Others may be ending.
+    runs: HashTable<Arc<Ownership>>,
+    /// The tasks that renew leases. Each keeps the receiver, and ends when the sender is dropped.
+    renewers: Vec<(Schedule, oneshot::Sender<()>)>,
+}
+
+/// Represents one execution from just before its claim until the end of its last write.
+pub(in crate::run) struct Execution {
+    executions: Arc<Executions>,
+    /// The run, once it is in the table.
+    run: Option<Arc<Ownership>>,
+    /// The turn of this run, if the number of runs is limited.
+    pub(in crate::run) permit: Option<OwnedSemaphorePermit>,
+    active: observe::Level,
+}
+
+/// The outcome of [`Execution::register`].
+#[must_use]
+pub(in crate::run) enum Registered {
+    Added,
+    /// The run was added, and no task renews its lease yet. The new task has to keep this.
+    NeedsRenewer(oneshot::Receiver<()>),
+    /// Nothing was added, because this run of the process still has the key.
+    AlreadyRunning(Arc<Ownership>),
+}
+
+impl Executions {
+    /// Adds an execution, which a drain waits for. It ends when the returned guard is dropped.
+    pub(in crate::run) fn enter(self: &Arc<Self>) -> Execution {
+        self.live.fetch_add(1, Ordering::SeqCst);
+        Execution { executions: Arc::clone(self), run: None, permit: None, active: observe::Level::active() }
+    }
+
+    /// Waits until no execution is left, for at most `deadline`. Returns how many are left.
+    pub(crate) async fn drain(&self, deadline: Duration) -> usize {
+        let drained = async {
+            loop {
+                // Created before the check, so that no end is missed in between.
+                let idle = self.idle.notified();
+                if self.live() == 0 {
+                    break;
+                }
+                idle.await;
+            }
+        };
+        let _ = timeout(deadline, drained).await;
+        self.live()
+    }
+
+    fn live(&self) -> usize {
+        self.live.load(Ordering::SeqCst)
+    }
+
+    /// Returns the run with this token, if it belongs to this process.
+    pub(in crate::run) fn find(&self, id: &RecordId, token: Token) -> Option<Arc<Ownership>> {
+        self.lock().runs.find(id.table_hash, |run| run.token() == token).cloned()
+    }
+
+    /// Returns the claim of this process that keeps others from the record, although the lease of `token` has ended. It
+    /// belongs to a run that continues, or to one that is being freed.
+    pub(in crate::run) fn local_owner(&self, id: &RecordId, token: Token) -> Option<Token> {
+        let is_owner = |run: &Arc<Ownership>| {
+            let state = run.state();
+            match state.stage {
+                RunStage::Running => run.id == *id,
+                RunStage::Freeing => state.claim.token == token,
+                RunStage::Ended => false,
+            }
+        };
+        self.lock().runs.find(id.table_hash, is_owner).map(|run| run.token())
+    }
+
+    /// Returns the runs of a runtime whose leases have to be renewed now, and the time when the next one is due. A
+    /// returned run is not due again until its renewal says so.
+    pub(in crate::run) fn take_due(&self, schedule: Schedule, now: Instant) -> (Vec<Arc<Ownership>>, Option<Instant>) {
+        let (mut due, mut next) = (Vec::new(), None::<Instant>);
+        for run in self.lock().runs.iter().filter(|run| run.schedule == schedule) {
+            let mut state = run.state();
+            if state.renew_at.take_if(|at| *at <= now).is_some() {
+                due.push(Arc::clone(run));
+            }
+            next = next.into_iter().chain(state.renew_at).min();
+        }
+        (due, next)
+    }
+
+    /// Records that the task on this runtime ends, unless there are still leases to renew. Returns whether it may end.
+    /// Another task is started for later claims.
+    pub(in crate::run) fn stop_renewing(&self, schedule: Schedule) -> bool {
+        let mut held = self.lock();
+        let is_idle = held.runs.iter().all(|run| run.schedule != schedule);
+        held.renewers.retain(|(other, _)| *other != schedule || !is_idle);
+        is_idle
+    }
+
+    // It is locked before the state of a run. A panic cannot leave it in an inconsistent state.
+    fn lock(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Omits the runs, because each refers to its engine, and so to this.
+impl std::fmt::Debug for Executions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Executions").field("live", &self.live).finish_non_exhaustive()
+    }
+}
+
+impl Execution {
+    /// Returns an execution for a task that outlasts this one, so a drain waits for that task too.
+    pub(in crate::run) fn another(&self) -> Self {
+        self.executions.enter()
+    }
+
+    /// Gives up the turn while the caller waits for another run. A drain still waits for it, because it may yet run.
+    pub(in crate::run) fn pause(&mut self) {
+        self.permit = None;
+        self.active.leave();
+    }
+
+    pub(in crate::run) fn resume(&mut self) {
+        self.active = observe::Level::active();
+    }
+
+    /// Adds a run to the table.
+    pub(in crate::run) fn register(&mut self, run: &Arc<Ownership>) -> Registered {
+        let (hash, is_running) = (run.id.table_hash, run.is_running());
+        let mut held = self.executions.lock();
+        if is_running && let Some(live) = held.runs.find(hash, |other| other.id == run.id && other.is_running()) {
+            return Registered::AlreadyRunning(Arc::clone(live));
+        }
+        held.runs.insert_unique(hash, Arc::clone(run), |run| run.id.table_hash);
+        self.run = Some(Arc::clone(run));
+        held.renewers.retain(|(_, task)| !task.is_closed());
+        if !is_running || held.renewers.iter().any(|(schedule, _)| *schedule == run.schedule) {
+            return Registered::Added;
+        }
+        let (sender, task) = oneshot::channel();
+        held.renewers.push((run.schedule, sender));
+        Registered::NeedsRenewer(task)
+    }
+}
+
+impl Drop for Execution {
+    fn drop(&mut self) {
+        if let Some(run) = self.run.take() {
+            if let Ok(entry) = self.executions.lock().runs.find_entry(run.id.table_hash, |held| Arc::ptr_eq(held, &run))
+            {
+                entry.remove();
+            }
+            let mut state = run.state();
+            state.stop();
+            state.wake_waiters();
+        }
+        // Done before a drain is woken up, so that metrics exported after the drain are correct.
+        self.active.leave();
+        if self.executions.live.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.executions.idle.notify_waiters();
+        }
+    }
+}
+
+#[cfg(all(test, feature = "memory"))]
+mod tests {
+    use super::*;
+    use crate::{
+        fingerprint::Fingerprint,
+        key::{IdempotencyKey, Scope},
+        run::{
+            rules::final_write::Report,
+            state::{context::Tenure, engine::Engine, facts::Noticed},
+        },
+        store::Claim,
+    };
+
+    fn run() -> Arc<Ownership> {
+        let engine = Arc::new(Engine::new(Arc::new(crate::MemoryStore::new()), None));
+        let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
+        let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), engine.policy.lease());
+        Arc::new(Ownership::new(&engine, id, claim, 1, Some(Instant::now())))
+    }
+
+    #[tokio::test]
+    async fn a_key_is_held_once_until_its_run_ends_or_is_being_freed() {
+        let (executions, first, second) = (Arc::new(Executions::default()), run(), run());
+        let (mut running, mut next) = (executions.enter(), executions.enter());
+        assert!(matches!(running.register(&first), Registered::NeedsRenewer(_)));
+        assert!(matches!(next.register(&second), Registered::AlreadyRunning(live) if live.token() == first.token()));
+        first.conclude(Report::nothing_done(), Noticed::default());
+        assert!(matches!(next.register(&second), Registered::NeedsRenewer(_)));
+        drop(running);
+        assert!(executions.find(&second.id, second.token()).is_some(), "the end of the first leaves it alone");
+    }
+
+    #[tokio::test]
+    async fn nobody_waits_for_a_run_that_has_lost_its_record() {
+        let (executions, run) = (Arc::new(Executions::default()), run());
+        let mut running = executions.enter();
+        assert!(matches!(running.register(&run), Registered::NeedsRenewer(_)));
+
+        let early = run.watch().unwrap();
+        run.state().set_tenure(Tenure::Taken);
+        early.await;
+        assert!(run.watch().is_none());
+        assert_eq!(executions.live(), 1, "a drain waits for it");
+    }
+}

@@ -1,0 +1,172 @@
+//! `Attempt`, through which the work sees its run.
+
+use std::{
+    any::Any,
+    fmt,
+    sync::{Arc, Weak},
+};
+
+use http::Extensions;
+
+use super::{context::Ownership, engine::Engine};
+use crate::{
+    fingerprint::Fingerprint,
+    key::{IdempotencyKey, Scope},
+    store::{RecordId, Token, TransactionMonitor},
+};
+
+/// The current run of a request or job. A handler reads, calls and writes through it, so that a retry can continue it.
+///
+/// # Two modes
+///
+/// In **plain mode**, a retry after a crash runs the whole handler again. Such a handler needs no `Attempt`, but can take
+/// one to learn its [`key`](Self::key) and whether it [is a rerun](Self::is_rerun).
+///
+/// A handler that charges, books or moves money is [**resumable**](crate::IdempotencyLayer::resumable). It reads in
+/// [`decide`](Self::decide), calls other services in [`step`](Self::step), and writes in `commit`, or in
+/// [`commit_once`](Self::commit_once) if its driver is not sqlx 0.9. In a later attempt, each of these calls that has
+/// finished returns its first result. The [guide](crate::guide::handlers) adds declines, refunds and errors.
+///
+/// ```
+/// # #[cfg(feature = "postgres")] mod example {
+/// use sqlx::{PgConnection, PgPool};
+/// use tower_idempotency::Attempt;
+/// # async fn price(_: &PgPool, _: i64) -> sqlx::Result<u32> { Ok(1999) }
+/// # async fn charge_card(_: String, _: u32) -> std::io::Result<String> { Ok("ch_1".into()) }
+/// # async fn book(_: &mut PgConnection, _: &str) -> sqlx::Result<i64> { Ok(1) }
+///
+/// type Error = Box<dyn std::error::Error>;
+///
+/// /// Runs behind a resumable layer.
+/// async fn buy(attempt: Attempt, pool: PgPool, show: i64) -> Result<i64, Error> {
+///     let cents = attempt.decide("price", || price(&pool, show)).await?;
+///     let charge = attempt.step("charge", |key| charge_card(key, cents)).await?;
+///     Ok(attempt.commit("book", &pool, async |tx| book(tx, &charge).await).await?)
+/// }
+/// # }
+/// ```
+///
+/// The layer adds the `Attempt` to the extensions of each guarded request. In axum and actix-web it is also an extractor;
+/// take `Option<Attempt>` where the key is optional. [`Once`](crate::Once) passes it to its work.
+#[derive(Clone)]
+pub struct Attempt {
+    pub(crate) id: RecordId,
+    pub(crate) number: u32,
+    /// What the store has added for the handler's transaction.
+    pub(crate) transaction: Extensions,
+    /// Distinguishes the request from others with the same key.
+    pub(crate) fingerprint: Fingerprint,
+    /// `None` if this run has no record.
+    pub(crate) run: Option<Arc<Ownership>>,
+    /// Whether its steps fail, because it has no record and so could not commit what they do.
+    pub(crate) refuses_steps: bool,
+    /// The front end that owns the record, with whose options a layer within it compares its own.
+    pub(crate) layer: Option<Weak<dyn Any + Send + Sync>>,
+}
+
+/// What the work can learn about its run.
+impl Attempt {
+    /// Describes a run without a record.
+    pub(in crate::run) fn unprotected(engine: &Engine, id: &RecordId, fingerprint: Fingerprint) -> Self {
+        let refuses_steps = engine.policy.enforces_shape && engine.sample_receipt(id, Token::random()).is_some();
+        let (id, transaction) = (id.clone(), Extensions::new());
+        Self { id, number: 1, transaction, fingerprint, run: None, refuses_steps, layer: None }
+    }
+
+    /// Returns whether a retry can find the record of this run.
+    pub(crate) fn has_own_key(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| !run.engine.policy.is_keyless)
+    }
+
+    /// Returns the key that the client sent, or the random one of
+    /// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
+    #[must_use]
+    pub fn key(&self) -> &IdempotencyKey {
+        self.id.key()
+    }
+
+    /// Returns the scope of the key, which is empty if the layer sets no scope.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        self.id.scope()
+    }
+
+    /// Returns the number of this attempt: 1 for the first run of a key, and one more after each interrupted run.
+    #[must_use]
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// Returns whether this run has a record in the store, which is nearly always the case.
+    ///
+    /// It has none if the store was down and the layer is set to [`Proceed`](crate::OnOutage::Proceed). Then the same
+    /// key may run more than once, and the attempt number means nothing.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// Returns whether an earlier run of this key was interrupted. That run may have taken effect.
+    ///
+    /// This relies on what the store remembers. `MemoryStore` forgets all keys when the process restarts, so a retry
+    /// after a restart runs as attempt 1.
+    #[must_use]
+    pub fn is_rerun(&self) -> bool {
+        self.number > 1
+    }
+
+    /// Returns the transaction of this run, such as a `PostgresTransaction`. Each type of store has its own type. With
+    /// the feature `axum` it is also an extractor.
+    ///
+    /// ```
+    /// # #[cfg(feature = "sqlite")] {
+    /// use tower_idempotency::{Attempt, SqliteTransaction};
+    ///
+    /// async fn comment(attempt: Attempt) -> Result<(), Box<dyn std::error::Error>> {
+    ///     let mut tx = attempt.transaction::<SqliteTransaction>()?.begin().await?;
+    ///     sqlx::query("insert into comments default values").execute(&mut *tx).await?;
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if the layer is not [`transactional`](crate::IdempotencyLayer::transactional), if its store has another
+    /// type of transaction, or if this run has [no record](Self::is_protected).
+    pub fn transaction<T: Clone + Send + Sync + 'static>(&self) -> Result<T, NoTransaction> {
+        self.transaction.get().inspect(|monitor| TransactionMonitor::record_access(monitor));
+        self.transaction.get().cloned().ok_or(NoTransaction)
+    }
+}
+
+// The engine is built to survive a panic of the work or of the store.
+impl std::panic::UnwindSafe for Attempt {}
+impl std::panic::RefUnwindSafe for Attempt {}
+
+/// Omits the token.
+impl fmt::Debug for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Attempt")
+            .field("id", &self.id)
+            .field("number", &self.number)
+            .field("protected", &self.is_protected())
+            .finish()
+    }
+}
+
+/// The error for a run that has no transaction. [`Attempt::transaction`] returns it, and so does a transaction that is
+/// used as an extractor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NoTransaction;
+
+impl fmt::Display for NoTransaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "this run has no transaction; create the layer with `IdempotencyLayer::transactional`, and ask for the type of \
+             transaction of its store",
+        )
+    }
+}
+
+impl std::error::Error for NoTransaction {}

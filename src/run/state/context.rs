@@ -1,0 +1,392 @@
+//! The state of one run, which its work, its lease renewals and its final write share.
+
+use std::{
+    iter::successors,
+    ops::{Deref, DerefMut},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Mutex as AsyncMutex, MutexGuard as AsyncGuard, Semaphore},
+    time::{Instant, timeout},
+};
+
+use super::engine::{Engine, RENEWALS_PER_LEASE};
+use crate::{
+    observe::Event,
+    run::{
+        journal::{Journal, last_calls::LastCalls},
+        rules::{
+            final_write::{Debt, Effects, Ending, Meaning, Report},
+            mode::Mode,
+            policy::Policy,
+        },
+    },
+    store::{Claim, RecordId, StoreError, Token, TransactionMonitor, monitor::Hold},
+    task::RuntimeId,
+};
+
+/// A run is unusually long after so many leases, but not before this time.
+const SLOW_LEASES: u32 = 4;
+const SHORTEST_SLOW: Duration = Duration::from_secs(60);
+
+/// The leases that one task renews: those of one runtime with one term.
+pub(in crate::run) type Schedule = (RuntimeId, Duration);
+
+/// What a run owns, from its claim to its last write.
+pub(crate) struct Ownership {
+    pub(in crate::run) engine: Arc<Engine>,
+    pub(in crate::run) id: RecordId,
+    /// 1 for the first run of a key, and one more after each interrupted run.
+    pub(in crate::run) attempt: u32,
+    pub(in crate::run) schedule: Schedule,
+    /// When the work has taken longer than the policy allows.
+    pub(in crate::run) deadline: Option<Instant>,
+    /// What the store reports about the transaction, in transactional mode.
+    pub(in crate::run) monitor: Option<TransactionMonitor>,
+    /// Held during a renewal, and during a read or write of the steps. If both are needed, they are locked in this order.
+    pub(in crate::run) renewing: AsyncMutex<()>,
+    pub(in crate::run) saving: AsyncMutex<()>,
+    tightened: OnceLock<Box<Tightened>>,
+    state: Mutex<RunState>,
+}
+
+/// The policy of a run after an inner layer has added to it. Each further change follows, so reading takes no lock.
+struct Tightened(Policy, OnceLock<Box<Self>>);
+
+pub(in crate::run) struct RunState {
+    /// Contains the token, which every write carries. Only the resolution of a commit in doubt changes it.
+    pub(in crate::run) claim: Claim,
+    pub(in crate::run) stage: RunStage,
+    pub(in crate::run) tenure: Tenure,
+    pub(in crate::run) renew_at: Option<Instant>,
+    /// Whether another run had the record in the meantime. That run may have taken effect.
+    pub(in crate::run) is_shared: bool,
+    /// Whether the work has ended with a response that is being stored.
+    pub(in crate::run) has_response: bool,
+    /// When the run is logged as unusually long.
+    pub(in crate::run) slow_at: Option<Instant>,
+    /// What the run has done, if it uses steps.
+    pub(in crate::run) journal: Option<Box<Journal>>,
+    pub(in crate::run) takeover: Takeover,
+    /// What the attempts before a takeover have called.
+    pub(in crate::run) last_calls: Option<Box<LastCalls>>,
+    pub(in crate::run) inner_response: InnerResponse,
+    pub(in crate::run) copies: Option<Box<NestedCopies>>,
+    /// Has no permits, and is closed to wake up the retries that wait.
+    waiters: Option<Arc<Semaphore>>,
+}
+
+/// The [copies](crate::run::nesting::copies) of the results of nested runs that this attempt has made or read.
+#[derive(Default)]
+pub(in crate::run) struct NestedCopies {
+    pub(in crate::run) kept: Vec<NestedCopy>,
+    /// Whether the key has a response or is free, so it needs no further ones.
+    pub(in crate::run) is_over: bool,
+}
+
+#[derive(Clone)]
+pub(in crate::run) struct NestedCopy {
+    pub(in crate::run) engine: Arc<Engine>,
+    pub(in crate::run) id: RecordId,
+    /// Identifies the step around the nested run, if there is one.
+    pub(in crate::run) within: Option<String>,
+}
+
+/// What a claim has seen of the abandoned record that it has replaced.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::run) struct Takeover {
+    /// The whole seconds for which the record had been abandoned.
+    pub(in crate::run) idle_secs: u32,
+    /// Whether an operator had let its work go on, so no callback is asked.
+    pub(in crate::run) is_cleared: bool,
+    /// Whether an inner resumable layer has begun one of its steps.
+    pub(in crate::run) is_stacked: bool,
+}
+
+/// What a resumable layer within the owner of the record has made of the handler's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum InnerResponse {
+    /// The request has not reached such a layer.
+    None,
+    /// It has no response, or one that it would not store.
+    Open,
+    Final(Meaning),
+}
+
+/// The progress of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum RunStage {
+    /// The handler is running, or its response is being stored.
+    Running,
+    /// Nothing was executed under this claim, and the key is being freed.
+    Freeing,
+    /// The claim is being abandoned, or the last write is done.
+    Ended,
+}
+
+/// What a run last heard about its record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum Tenure {
+    /// The store has accepted a claim or renewal that was sent at this time.
+    Since(Instant),
+    /// The record may not have our token.
+    Unknown,
+    /// Another run has the record, so it is useless to wait for this one.
+    Taken,
+}
+
+/// What a key has begun: steps, receipts or its transaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub(crate) in_this_run: bool,
+    /// Also `true` if the record cannot be read.
+    pub(crate) in_any_run: bool,
+    pub(crate) has_finished_steps: bool,
+    /// Whether the work is resumable, and no attempt can have taken effect.
+    pub(crate) is_untouched: bool,
+    /// Whether that is true too if the error of a nested run was a business error.
+    pub(crate) has_only_nested_error: bool,
+}
+
+/// Access to the journal of a run. It locks the whole state.
+pub(in crate::run) struct JournalGuard<'a>(MutexGuard<'a, RunState>);
+
+impl Ownership {
+    /// `since` is when the lease began. Without it, the claim has failed but may exist in the store, and is being freed.
+    pub(in crate::run) fn new(
+        engine: &Arc<Engine>,
+        id: RecordId,
+        claim: Claim,
+        attempt: u32,
+        since: Option<Instant>,
+    ) -> Self {
+        Self {
+            engine: Arc::clone(engine),
+            id,
+            attempt,
+            schedule: (RuntimeId::current(), claim.lease.term),
+            deadline: engine.policy.run_timeout.and_then(|longest| Instant::now().checked_add(longest)),
+            monitor: engine.transactions.is_some().then(|| TransactionMonitor::warning_to(&engine.warnings)),
+            renewing: AsyncMutex::default(),
+            saving: AsyncMutex::default(),
+            tightened: OnceLock::new(),
+            state: Mutex::new(RunState {
+                stage: if since.is_some() { RunStage::Running } else { RunStage::Freeing },
+                tenure: since.map_or(Tenure::Unknown, Tenure::Since),
+                renew_at: since.map(|since| since + claim.lease.term / RENEWALS_PER_LEASE),
+                slow_at: since.map(|since| since + (claim.lease.term * SLOW_LEASES).max(SHORTEST_SLOW)),
+                claim,
+                is_shared: false,
+                has_response: false,
+                journal: None,
+                takeover: Takeover::default(),
+                last_calls: None,
+                inner_response: InnerResponse::None,
+                copies: None,
+                waiters: None,
+            }),
+        }
+    }
+
+    // A panic cannot leave it in an inconsistent state, because no code of the user runs under the lock.
+    pub(in crate::run) fn state(&self) -> MutexGuard<'_, RunState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the journal, which the first call creates.
+    pub(in crate::run) fn journal(&self) -> JournalGuard<'_> {
+        let mut state = self.state();
+        state.journal.get_or_insert_with(|| {
+            let policy = &self.engine.policy;
+            let mut journal = Journal::new(policy.mode, policy.role, self.attempt > 1);
+            policy.kind(None).inspect(|kind| journal.give_to(&kind.name));
+            Box::new(journal)
+        });
+        JournalGuard(state)
+    }
+
+    /// Returns the rules for the steps of this run: those of its engine, and of any resumable layer within that.
+    pub(in crate::run) fn policy(&self) -> &Policy {
+        self.tightenings().last().map_or(&self.engine.policy, |tightened| &tightened.0)
+    }
+
+    pub(super) fn is_tightened(&self) -> bool {
+        self.tightened.get().is_some()
+    }
+
+    /// Gives the steps of this run the rules of resumable work from now on, with this change.
+    pub(in crate::run) fn tighten(&self, change: impl FnOnce(&mut Policy)) {
+        // The lock of the journal also keeps two changes apart.
+        let mut journal = self.journal();
+        let (before, mut policy) = (self.policy(), Policy { mode: Mode::Resumable, ..self.policy().clone() });
+        change(&mut policy);
+        journal.tighten();
+        let has_decision =
+            journal.owner_name().is_some_and(|name| before.kind(None).is_none_or(|own| *own.name != *name));
+        policy.kind(None).filter(|_| !has_decision).inspect(|kind| journal.give_to(&kind.name));
+        let lease = &mut journal.0.claim.lease;
+        lease.unsettled = lease.unsettled.max(policy.lease().unsettled);
+        let last = self.tightenings().last().map_or(&self.tightened, |tightened| &tightened.1);
+        last.get_or_init(|| Box::new(Tightened(policy, OnceLock::new())));
+    }
+
+    fn tightenings(&self) -> impl Iterator<Item = &Tightened> {
+        successors(self.tightened.get(), |tightened| tightened.1.get()).map(Box::as_ref)
+    }
+
+    pub(in crate::run) fn claim(&self) -> Claim {
+        self.state().claim.clone()
+    }
+
+    pub(crate) fn token(&self) -> Token {
+        self.state().claim.token
+    }
+
+    pub(in crate::run) fn is_running(&self) -> bool {
+        self.state().stage == RunStage::Running
+    }
+
+    /// Returns whether a transaction with a receipt may have committed without the work knowing it.
+    pub(in crate::run) fn has_commit_in_doubt(&self) -> bool {
+        self.state().journal.as_ref().is_some_and(|journal| journal.has_commit_in_doubt())
+    }
+
+    /// Returns whether the transaction of this run was used where a rollback could not undo what depends on it.
+    pub(in crate::run) fn has_misused_transaction(&self) -> bool {
+        self.monitor.as_ref().is_some_and(TransactionMonitor::is_misused)
+    }
+
+    /// Returns the mistake of the work, if its use of a transaction has kept the run from completing.
+    pub(in crate::run) fn misuse(&self) -> Option<StoreError> {
+        let is_foreign = self.state().journal.as_ref().is_some_and(|journal| journal.effects() == Effects::Misused);
+        (is_foreign || self.has_misused_transaction()).then(|| StoreError::rejected(TransactionMonitor::MISUSE))
+    }
+
+    /// Returns whether a step of an earlier attempt would keep the writes of this one from committing.
+    pub(in crate::run) fn bars_commits(&self) -> bool {
+        self.state()
+            .journal
+            .as_ref()
+            .and_then(|journal| journal.debt(false))
+            .is_some_and(|(debt, _)| debt == Debt::Commits)
+    }
+
+    /// Returns whether another run may have begun steps that this one has to know before it ends in this way.
+    pub(in crate::run) fn may_be_behind(&self, report: &Report) -> bool {
+        let is_final = report.meaning.looks_final() || matches!(report.ending, Ending::Complete(_));
+        let is_late = |state: &RunState| state.is_shared || report.meaning != Meaning::Success && !state.has_lease();
+        self.policy().mode.tracks_half_done() && is_final && is_late(&self.state())
+    }
+
+    pub(in crate::run) async fn progress(&self) -> Progress {
+        let is_unknown = self.attempt > 1 && self.load_steps().await.is_err();
+        let state = self.state();
+        let journal = state.journal.as_deref();
+        let in_this_run = journal.is_some_and(Journal::has_calls) || self.has_begun_transaction();
+        Progress {
+            in_this_run,
+            in_any_run: in_this_run || is_unknown || journal.is_some_and(Journal::is_in_record),
+            has_finished_steps: journal.is_some_and(Journal::has_finished_steps),
+            is_untouched: self.is_untouched(journal),
+            has_only_nested_error: self.engine.policy.mode == Mode::Resumable
+                && journal.is_some_and(Journal::has_only_nested_error),
+        }
+    }
+
+    /// Returns whether the work is resumable, and no attempt can have taken effect.
+    pub(in crate::run) fn is_untouched(&self, journal: Option<&Journal>) -> bool {
+        self.engine.policy.mode == Mode::Resumable && !self.is_half_done(journal)
+    }
+
+    /// For resumable work, this is also `true` while the steps of earlier attempts are unknown.
+    pub(in crate::run) fn is_half_done(&self, journal: Option<&Journal>) -> bool {
+        let is_unread = journal.map_or(self.attempt > 1, Journal::is_unread);
+        journal.is_some_and(Journal::is_half_done) || is_unread && self.policy().mode == Mode::Resumable
+    }
+
+    pub(in crate::run) fn hold(&self) -> Hold {
+        self.monitor.as_ref().map_or(Hold::Nothing, |monitor| monitor.activity().hold)
+    }
+
+    /// Warns that this step, or this run itself, is saved although a transaction around it can undo its writes.
+    pub(in crate::run) fn warn_of_transaction_around(&self, step: Option<&str>) {
+        self.engine.warnings.emit(&Event::SavedInTransaction(&self.id, step));
+    }
+
+    pub(in crate::run) fn has_open_transaction(&self) -> bool {
+        self.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_open)
+    }
+
+    pub(in crate::run) fn has_begun_transaction(&self) -> bool {
+        self.monitor.as_ref().is_some_and(TransactionMonitor::has_begun)
+    }
+
+    /// Waits for the renewal and the write of steps that are under way, and keeps further ones back. Waits for each at most
+    /// for the time limit of one call, because it may be on a runtime that is blocked.
+    pub(in crate::run) async fn hold_writes(&self) -> [Option<AsyncGuard<'_, ()>>; 2] {
+        let longest = self.engine.policy.store_timeout;
+        [timeout(longest, self.renewing.lock()).await.ok(), timeout(longest, self.saving.lock()).await.ok()]
+    }
+
+    /// Resolves when this run ends or loses its record. Returns `None` if that has already happened.
+    pub(in crate::run) fn watch(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let mut state = self.state();
+        let is_awaited = state.stage != RunStage::Ended && state.tenure != Tenure::Taken;
+        let waiters =
+            is_awaited.then(|| Arc::clone(state.waiters.get_or_insert_with(|| Arc::new(Semaphore::new(0)))))?;
+        Some(async move { drop(waiters.acquire().await) })
+    }
+}
+
+impl RunState {
+    /// Returns whether the lease is running, as far as this process knows.
+    pub(in crate::run) fn has_lease(&self) -> bool {
+        matches!(self.tenure, Tenure::Since(since) if since.elapsed() < self.claim.lease.term)
+    }
+
+    /// Records what the store has said. If another run has the record, this wakes up everything that waits for this one.
+    pub(in crate::run) fn set_tenure(&mut self, tenure: Tenure) {
+        self.tenure = match (self.tenure, tenure) {
+            (Tenure::Since(known), Tenure::Since(sent)) => Tenure::Since(known.max(sent)),
+            _ => tenure,
+        };
+        if tenure == Tenure::Taken {
+            self.wake_waiters();
+        }
+    }
+
+    /// Ends the renewals, and lets no step begin.
+    pub(in crate::run) fn stop(&mut self) {
+        (self.stage, self.renew_at) = (RunStage::Ended, None);
+    }
+
+    pub(super) fn wake_waiters(&mut self) {
+        if let Some(waiters) = self.waiters.take() {
+            waiters.close();
+        }
+    }
+}
+
+impl JournalGuard<'_> {
+    pub(in crate::run) fn state(&self) -> &RunState {
+        &self.0
+    }
+}
+
+const CREATED: &str = "the journal was created together with its guard";
+
+impl Deref for JournalGuard<'_> {
+    type Target = Journal;
+
+    fn deref(&self) -> &Journal {
+        self.0.journal.as_deref().expect(CREATED)
+    }
+}
+
+impl DerefMut for JournalGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Journal {
+        self.0.journal.as_deref_mut().expect(CREATED)
+    }
+}

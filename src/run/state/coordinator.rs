@@ -1,0 +1,93 @@
+//! An engine together with the runs and the waiting retries of this process.
+
+use std::{ops::Deref, sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{active_runs::Executions, context::RunStage, engine::Engine, scan_marks::ClaimTerms, waiters::Waiters};
+use crate::{
+    run::rules::policy::{OnAbandoned, Policy},
+    store::{Record, RecordId, State, StoreError, Token},
+};
+
+/// What claims and operators' commands work on.
+#[derive(Debug, Clone)]
+pub(crate) struct Coordinator {
+    pub(in crate::run) engine: Arc<Engine>,
+    pub(crate) executions: Arc<Executions>,
+    pub(in crate::run) waiters: Arc<Waiters>,
+    pub(in crate::run) terms: ClaimTerms,
+}
+
+impl Coordinator {
+    pub(in crate::run) fn new(engine: Engine) -> Self {
+        let terms = ClaimTerms::of(&engine.policy);
+        Self { engine: Arc::new(engine), executions: Arc::default(), waiters: Arc::default(), terms }
+    }
+
+    /// Returns a coordinator of the same runs, with a changed engine.
+    pub(crate) fn with_engine(&self, change: impl FnOnce(&mut Engine)) -> Arc<Self> {
+        let mut coordinator = self.clone();
+        change(Arc::make_mut(&mut coordinator.engine));
+        coordinator.terms = ClaimTerms::of(&coordinator.policy);
+        Arc::new(coordinator)
+    }
+
+    /// Returns one for work that is no retry, so no rule for retries applies. Half-done records are kept as long.
+    pub(crate) fn without_retries(&self, change: impl FnOnce(&mut Policy)) -> Arc<Self> {
+        self.with_engine(|Engine { policy, .. }| {
+            (policy.unsettled, policy.abandoned) = (Some(policy.lease().unsettled), OnAbandoned::Rerun);
+            change(policy);
+        })
+    }
+
+    /// Waits until the record may no longer be in flight under `owner`, or until `deadline`. An owner in this process
+    /// wakes this run up. For other processes, this asks the store with growing pauses.
+    pub(in crate::run) async fn wait_for(&self, id: &RecordId, owner: Token, deadline: Instant) {
+        const FIRST_PAUSE: Duration = Duration::from_millis(10);
+        const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+        let (mut pause, local) = (FIRST_PAUSE, || self.executions.find(id, owner));
+        loop {
+            // Checked each time, because an owner in this process may learn of its claim later than others.
+            if let Some(ended) = local().and_then(|run| run.watch()) {
+                let _ = timeout_at(deadline, ended).await;
+                return;
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            sleep(pause.min(left)).await;
+            let is_in_flight = local().is_some_and(|run| run.state().stage != RunStage::Ended)
+                || match self.look_up(id).await {
+                    Ok(Some(record)) => record.token == owner && matches!(record.state, State::InFlight { .. }),
+                    Ok(None) => false,
+                    // The store may recover before the deadline.
+                    Err(error) => error.is_unavailable(),
+                };
+            if !is_in_flight {
+                return;
+            }
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Reads a record. It counts as in flight while its run continues in this process, because then only a renewal failed.
+    pub(in crate::run) async fn current_record(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        let mut record = self.look_up(id).await?;
+        if let Some(Record { token, state: state @ State::Abandoned { .. }, .. }) = &mut record
+            && self.executions.local_owner(id, *token).is_some()
+        {
+            *state = State::InFlight { lease_left: self.policy.lease };
+        }
+        Ok(record)
+    }
+}
+
+impl Deref for Coordinator {
+    type Target = Engine;
+
+    fn deref(&self) -> &Engine {
+        &self.engine
+    }
+}

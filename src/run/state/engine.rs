@@ -1,0 +1,174 @@
+//! The store and the policy of one layer. Each store call goes through the engine, which gives it a timeout.
+
+use std::{
+    sync::{Arc, atomic::AtomicU32},
+    time::Duration,
+};
+
+use http::StatusCode;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+
+use crate::{
+    observe::Throttle,
+    response::StoredResponse,
+    run::rules::{final_write::Ending, policy::Policy},
+    store::{self, Claim, Fenced, Lease, ReceiptStatement, Record, RecordId, StoreError, Token, TransactionalStore},
+    timeout::with_timeout,
+};
+
+/// How many complete responses may wait for a failed store after their work was done, and how many keys are freed in
+/// the background at the same time.
+pub(in crate::run) const BACKLOG: usize = 1024;
+
+/// How many failed claims may wait to be freed. Each takes a task, but does not keep its request.
+const FAILED_CLAIMS: usize = 64 * BACKLOG;
+
+/// A lease is renewed after this fraction of it: one third.
+pub(in crate::run) const RENEWALS_PER_LEASE: u32 = 3;
+
+/// The pause before a failed call is repeated for the first time.
+pub(in crate::run) const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long the result of a nested run is kept at most for the unfinished work around it.
+pub(in crate::run) const NESTED_RETENTION: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// What each run needs. Clones share everything except the policy.
+#[derive(Debug, Clone)]
+pub(crate) struct Engine {
+    // If the trait were imported, each call would go through its implementation for `Arc`, and allocate once more.
+    pub(crate) store: Arc<dyn store::Store>,
+    /// The same store, if the writes of the work commit together with the completion.
+    pub(crate) transactions: Option<Arc<dyn TransactionalStore>>,
+    pub(crate) policy: Policy,
+    pub(in crate::run) backlog: Arc<Semaphore>,
+    pub(in crate::run) failed_claims: Arc<Semaphore>,
+    pub(in crate::run) freeing: Arc<Semaphore>,
+    pub(crate) warnings: Throttle,
+    /// By how many the recent runs that needed a [mark](super::scan_marks) outnumber the others.
+    pub(super) lead_of_marks: Arc<AtomicU32>,
+}
+
+impl Engine {
+    pub(crate) fn new(store: Arc<dyn store::Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
+        let [backlog, failed_claims, freeing] =
+            [BACKLOG, FAILED_CLAIMS, BACKLOG].map(|places| Arc::new(Semaphore::new(places)));
+        Self {
+            store,
+            transactions,
+            policy: Policy::default(),
+            backlog,
+            failed_claims,
+            freeing,
+            warnings: Throttle::default(),
+            lead_of_marks: Arc::default(),
+        }
+    }
+
+    /// Writes the ending of a claim. An abandoned record keeps its steps, unless there are new `steps`.
+    pub(in crate::run) fn write<'a>(
+        &'a self,
+        id: &'a RecordId,
+        claim: &Claim,
+        ending: &'a Ending,
+        steps: Option<StoredResponse>,
+    ) -> impl Future<Output = Result<Fenced, StoreError>> + use<'a> {
+        let (token, ended) = (claim.token, Lease { term: Duration::ZERO, ..claim.lease });
+        let (written, operation, call) = match ending {
+            Ending::Complete(response) => {
+                (Some(response), "complete", self.store.complete(id, token, response, self.retention(claim)))
+            }
+            Ending::Release => (None, "release", self.store.release(id, token)),
+            Ending::Abandon => {
+                (None, "renew", Box::pin(async move { self.store.renew(id, token, ended, steps.as_ref()).await }) as _)
+            }
+        };
+        self.with_write_timeout(written, operation, call)
+    }
+
+    /// Returns how long the response of a claim is kept. The work around a nested key has no copy of a result that a
+    /// recovery or an operator stores.
+    pub(in crate::run) fn retention(&self, claim: &Claim) -> Duration {
+        let is_relied_on = claim.token.is_nested() && !claim.has_copy;
+        self.policy.retention.max(if is_relied_on { NESTED_RETENTION } else { Duration::ZERO })
+    }
+
+    pub(in crate::run) async fn look_up(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        self.with_timeout("lookup", self.store.lookup(id)).await
+    }
+
+    /// Renews a lease that may have ended, before any work is done under it. Returns the latest possible start of the
+    /// new lease, or `None` if the record is lost. If the store takes too long for such a lease, it is asked again, for
+    /// at most the time limit of one call.
+    pub(in crate::run) async fn confirm(&self, id: &RecordId, token: Token) -> Result<Option<Instant>, StoreError> {
+        let lease = self.policy.lease();
+        let begun = Instant::now();
+        loop {
+            let sent = Instant::now();
+            if self.with_timeout("renew", self.store.renew(id, token, lease, None)).await? == Fenced::Lost {
+                return Ok(None);
+            }
+            if sent.elapsed() < lease.term / RENEWALS_PER_LEASE {
+                return Ok(Some(sent));
+            }
+            if begun.elapsed() >= self.policy.store_timeout {
+                return Err(StoreError::unavailable("its responses take longer than the lease allows"));
+            }
+        }
+    }
+
+    /// Returns the receipts of a record, or `None` if it no longer has this token.
+    pub(in crate::run) async fn receipts(
+        &self,
+        id: &RecordId,
+        token: Token,
+    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+        if !self.keeps_receipts().await? {
+            return Ok(Some(Vec::new()));
+        }
+        self.with_timeout("lookup", self.store.receipts(id, token)).await
+    }
+
+    /// Returns a statement that is never executed, if this kind of store can keep receipts. That needs no connection.
+    pub(in crate::run) fn sample_receipt(&self, id: &RecordId, token: Token) -> Option<ReceiptStatement> {
+        let nothing = StoredResponse::not_replayable(StatusCode::OK);
+        self.store.receipt_statement(id, token, &"0".repeat(32), &nothing).ok()
+    }
+
+    /// This is not observed as a store call, because a store nearly always knows it.
+    pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
+    }
+
+    /// Awaits a store call like [`with_timeout`], with the time limit of the policy.
+    pub(crate) fn with_timeout<C, T>(
+        &self,
+        operation: &'static str,
+        call: C,
+    ) -> impl Future<Output = Result<T, StoreError>>
+    where
+        C: Future<Output = Result<T, StoreError>> + Unpin,
+    {
+        with_timeout(&self.warnings, || self.policy.store_timeout, operation, call)
+    }
+
+    /// The same for a call that writes a response. It has a second more for each MiB, as statements have in PostgreSQL
+    /// and MySQL. Otherwise a slow store would never get a large response.
+    pub(crate) fn with_write_timeout<'a, C, T>(
+        &'a self,
+        response: Option<&'a StoredResponse>,
+        operation: &'static str,
+        call: C,
+    ) -> impl Future<Output = Result<T, StoreError>> + use<'a, C, T>
+    where
+        C: Future<Output = Result<T, StoreError>> + Unpin,
+    {
+        let longest = move || {
+            let bytes = response.map_or(0, |response| response.as_encoded().len() as u64);
+            self.policy.store_timeout.saturating_add(Duration::from_secs(bytes >> 20))
+        };
+        with_timeout(&self.warnings, longest, operation, call)
+    }
+}

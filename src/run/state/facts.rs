@@ -1,0 +1,120 @@
+//! Collects the facts about a run that is ending, passes them to [`judge`], and logs an unresolved step.
+
+use super::context::{InnerResponse, Ownership, RunStage, RunState};
+use crate::{
+    observe::{self, Event},
+    run::{
+        journal::Journal,
+        rules::{
+            clock::now,
+            final_write::{ClientGets, Debt, Effects, Ending, Known, Meaning, Report, judge},
+            mode::Mode,
+            policy::OnAbandoned,
+        },
+    },
+};
+
+/// What a run has found out just before it ends.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::run) struct Noticed {
+    /// Its transaction may have writes.
+    pub(in crate::run) has_writes: bool,
+    /// Another run may have begun steps, and the store cannot tell.
+    pub(in crate::run) is_behind: bool,
+}
+
+impl Ownership {
+    /// Returns how the run ends. Unless it completes, no step can begin afterwards.
+    pub(in crate::run) fn conclude(&self, mut report: Report, noticed: Noticed) -> (Ending, ClientGets) {
+        let of_transaction = match &self.monitor {
+            Some(monitor) if monitor.is_misused() => Effects::Misused,
+            Some(monitor) if monitor.has_failed() => Effects::Failed,
+            _ => Effects::None,
+        };
+        let mut state = self.state();
+        if let (Meaning::Refusal | Meaning::Verdict, Some(journal)) = (report.meaning, &mut state.journal) {
+            journal.accept_nested_errors();
+        }
+        if let Some(journal) = state.journal.as_mut().filter(|journal| journal.has_spawned_runs()) {
+            journal.expect_spawned_runs(!report.meaning.looks_final(), now());
+        }
+        if matches!(report.ending, Ending::Complete(_)) && self.is_left_open_by_inner_layer(&state, report.meaning) {
+            report.ending = Ending::Abandon;
+        }
+        let journal = state.journal.as_deref();
+        let is_error = matches!(&report.ending, Ending::Complete(response) if response.status().as_u16() >= 400);
+        // Middleware between two layers may have had side effects, so only the outer one can call such a run untouched.
+        let mode = if self.is_half_done(journal) { self.policy().mode } else { self.engine.policy.mode };
+        let owed = journal.filter(|_| mode == self.policy().mode).and_then(|journal| journal.debt(is_error));
+        let is_resumable = mode == Mode::Resumable;
+        // The rest of a stream may still come back to the step.
+        let most = if is_resumable && report.is_partial { Debt::Commits } else { Debt::Everything };
+        let debt = owed.map_or(Debt::None, |(debt, _)| debt.min(most));
+        let known = self.known(&state, mode, of_transaction, debt, noticed);
+        let (is_partial, is_barred) = (report.is_partial, report.is_barred_by(debt, noticed.has_writes));
+        let (ending, gets) = judge(report, known);
+        let is_stored = matches!(ending, Ending::Complete(_));
+        let is_logged =
+            if is_stored { !is_partial } else { is_barred && (is_error || gets == ClientGets::NotCommitted) };
+        // Without an effect, a failed decision or commit is an ordinary refusal.
+        let is_logged = is_logged && (!is_resumable || known.is_half_done || known.has_writes);
+        let has_failed = owed.is_some_and(|(_, step)| journal.is_some_and(|journal| journal.has_failed(step.name())));
+        let logged = owed.filter(|_| is_logged).map(|(_, step)| (step.name().to_owned(), step.is_finished()));
+        // A harmless step that was left out must not hide a charge that may have arrived.
+        let hidden =
+            journal.filter(|_| is_stored && matches!(logged, Some((_, true)))).and_then(Journal::unfinished_debt);
+        let hidden = hidden.map(|step| step.name().to_owned());
+        if let (Ending::Abandon, Some(step)) = (&ending, journal.and_then(Journal::unresolved_step)) {
+            observe::left_unresolved(step.name());
+        }
+        match ending {
+            // A stream may last for as long as its client listens.
+            Ending::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
+            // Another run of the key may begin as soon as the store allows it.
+            Ending::Release => state.stage = RunStage::Freeing,
+            Ending::Abandon => state.stop(),
+        }
+        drop(state);
+        match &logged {
+            Some((name, _)) if !is_stored && has_failed => {
+                self.engine.warnings.emit(&Event::FailurePassedOn(&self.id, name))
+            }
+            Some((name, _)) if !is_stored => self.engine.warnings.emit(&Event::StepOwed(&self.id, name)),
+            Some((name, true)) => self.engine.warnings.emit(&Event::StepLeftOut(&self.id, name)),
+            Some((name, false)) => self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name)),
+            None => {}
+        }
+        if let Some(name) = &hidden {
+            self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name));
+        }
+        (ending, gets)
+    }
+
+    /// Returns whether a resumable layer within this one would let a retry resume the steps or commits of this run.
+    fn is_left_open_by_inner_layer(&self, state: &RunState, meaning: Meaning) -> bool {
+        let is_open = match state.inner_response {
+            InnerResponse::Open => true,
+            InnerResponse::Final(Meaning::Failure) => false,
+            InnerResponse::Final(_) | InnerResponse::None => meaning == Meaning::Failure,
+        };
+        let has_begun = state.journal.as_ref().is_some_and(|journal| journal.has_calls() || journal.is_half_done());
+        self.policy().mode != self.engine.policy.mode && is_open && has_begun
+    }
+
+    fn known(&self, state: &RunState, mode: Mode, of_transaction: Effects, debt: Debt, noticed: Noticed) -> Known {
+        let (journal, policy) = (state.journal.as_deref(), &self.engine.policy);
+        let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
+        Known {
+            mode,
+            attempt: self.attempt,
+            effects: journal.map_or(Effects::None, Journal::effects).max(of_others).max(of_transaction),
+            debt,
+            has_writes: noticed.has_writes,
+            is_half_done: self.is_half_done(journal),
+            looks_half_done: journal.is_some_and(Journal::looks_half_done),
+            has_unsaved: journal.is_some_and(Journal::has_unsaved_choice),
+            is_behind: noticed.is_behind,
+            guards_reruns: !matches!(policy.abandoned, OnAbandoned::Rerun),
+        }
+    }
+}

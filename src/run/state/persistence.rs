@@ -1,0 +1,188 @@
+//! Loads the journal from the record, and saves it there.
+//!
+//! A write replaces the whole list. So a run writes one list at a time, and if another run has had the record, it first
+//! adds the steps of that run.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+
+use super::{
+    context::{Ownership, Tenure},
+    engine::FIRST_PAUSE,
+};
+use crate::{
+    response::StoredResponse,
+    run::{
+        journal::Journal,
+        rules::{final_write::Ending, step_error::Failure},
+    },
+    store::{
+        Claim, Fenced, StoreError, Token,
+        monitor::Hold,
+        steps::{Owner, decode},
+    },
+};
+
+pub(in crate::run) fn unconfirmed() -> Failure {
+    Failure::Store(StoreError::unavailable("an earlier write of the steps has timed out"))
+}
+
+impl Ownership {
+    /// Adds the steps of earlier attempts to the journal, once.
+    pub(in crate::run) async fn load_steps(&self) -> Result<(), Failure> {
+        if self.journal().is_unread() { self.read_steps_if(Journal::is_unread).await } else { Ok(()) }
+    }
+
+    /// Reads the steps, if that is still needed when no write of them is under way.
+    pub(in crate::run) async fn read_steps_if(&self, is_needed: fn(&Journal) -> bool) -> Result<(), Failure> {
+        let _saving = self.saving.lock().await;
+        if is_needed(&self.journal()) { Failure::unless_applied(self.read_steps().await) } else { Ok(()) }
+    }
+
+    /// Adds the steps and receipts of the record to the journal, if the record is ours.
+    async fn read_steps(&self) -> Result<Fenced, StoreError> {
+        let record = self.engine.look_up(&self.id).await?;
+        let Some(record) = record.filter(|record| record.token == self.token()) else { return Ok(Fenced::Lost) };
+        let list = record.steps.as_ref().map(decode).transpose()?;
+        let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(Fenced::Lost) };
+        let names = Vec::from_iter(record.steps.iter().chain(&receipts).filter_map(Owner::of).map(|owner| owner.name));
+        let receipts = receipts.iter().map(decode).collect::<Result<_, _>>()?;
+        self.state().last_calls.iter_mut().for_each(|calls| calls.read(record.steps.as_ref()));
+        let mut journal = self.journal();
+        journal.merge_record(list, receipts);
+        // The name has to survive an attempt that does not come to its decision.
+        let is_kept = |name: &&Arc<str>| {
+            // A tightened run may end before it has learned of the functions of the inner layer.
+            self.is_tightened()
+                || self.policy().recovered.iter().any(|kind| kind.decision.is_some() && kind.name == **name)
+        };
+        names.iter().find(is_kept).inspect(|name| journal.give_to(name));
+        if self.policy().is_left_to_recovery(record.steps.as_ref()) {
+            journal.keep_from_retries();
+        }
+        Ok(Fenced::Applied)
+    }
+
+    /// Adds at least the receipt with this name to the journal, if the record is ours.
+    pub(in crate::run) async fn read_receipt(&self, name_hash: &str) -> Result<Fenced, StoreError> {
+        let read = self.engine.store.find_receipt(&self.id, self.token(), name_hash);
+        self.merge_receipts(self.engine.with_timeout("lookup", read).await?)
+    }
+
+    pub(in crate::run) fn merge_receipts(&self, receipts: Option<Vec<StoredResponse>>) -> Result<Fenced, StoreError> {
+        let Some(receipts) = receipts else { return Ok(Fenced::Lost) };
+        let receipts = receipts.iter().map(decode).collect::<Result<_, _>>()?;
+        self.journal().merge_receipts(receipts);
+        Ok(Fenced::Applied)
+    }
+
+    /// Finds out whether the commits in doubt have happened. Those that have, or about which it learns nothing, stay in doubt.
+    pub(in crate::run) async fn resolve_commits(&self) {
+        let _held = self.hold_writes().await;
+        let commits = self.journal().commits_in_doubt();
+        // Where only one connection can write, the transaction of the run keeps all others out until it completes the record.
+        if self.hold() != Hold::WriteLock && !self.replace_token().await {
+            return;
+        }
+        let receipts = self.engine.receipts(&self.id, self.token()).await;
+        if let Ok(Fenced::Applied) = receipts.and_then(|receipts| self.merge_receipts(receipts)) {
+            self.journal().rule_out(&commits);
+        }
+    }
+
+    /// Gives the record a new token, which waits for a commit that is under way and prevents later ones.
+    async fn replace_token(&self) -> bool {
+        let (engine, old) = (&self.engine, self.claim());
+        let token = Token::after(old.token.recoveries()).succeeding(old.token);
+        let new = Claim::new(token, old.fingerprint, old.lease).replacing(old.token);
+        let (begun, mut sent) = (Instant::now(), Instant::now());
+        loop {
+            match engine.with_timeout("renew", engine.store.replace_token(&self.id, &new)).await {
+                Ok(Fenced::Applied) => break,
+                Err(error) if error.is_unavailable() && begun.elapsed() < engine.policy.store_timeout => {
+                    sleep(FIRST_PAUSE).await;
+                    sent = Instant::now();
+                }
+                // If the record has the new token all the same, its lease runs out by itself.
+                Ok(Fenced::Lost) | Err(_) => return false,
+            }
+        }
+        let mut state = self.state();
+        state.claim.token = new.token;
+        state.set_tenure(Tenure::Since(sent));
+        self.monitor.iter().for_each(|monitor| monitor.activity().new_token = Some(new.token));
+        true
+    }
+
+    pub(in crate::run) async fn write_steps(&self) -> Result<Fenced, StoreError> {
+        let (engine, claim, is_shared) = (&self.engine, self.claim(), self.state().is_shared);
+        self.count_for_marks();
+        let written = if is_shared && self.read_steps().await? == Fenced::Lost {
+            Ok(Fenced::Lost)
+        } else {
+            let (stored, snapshot) = {
+                let mut journal = self.journal();
+                let has_calls = journal.has_calls();
+                (journal.encode(has_calls), journal.snapshot())
+            };
+            let (write, sent) =
+                (engine.store.renew(&self.id, claim.token, claim.lease, stored.as_ref()), Instant::now());
+            let written = engine.with_timeout("renew", write).await;
+            match written {
+                Ok(Fenced::Applied) => {
+                    self.state().set_tenure(Tenure::Since(sent));
+                    stored.inspect(|_| self.journal().note_saved(&snapshot));
+                }
+                Err(ref error) if stored.is_some() && !error.is_rejected() => {
+                    self.journal().note_failed_write(&snapshot, sent.elapsed() >= engine.policy.store_timeout);
+                }
+                Ok(Fenced::Lost) | Err(_) => {}
+            }
+            written
+        };
+        if let (Ok(Fenced::Lost), mut state) = (&written, self.state())
+            && state.tenure != Tenure::Taken
+        {
+            state.set_tenure(Tenure::Unknown);
+        }
+        written
+    }
+
+    /// Returns the steps that the last write of an interrupted run carries. If another run has had the record, they
+    /// could erase its steps, and [`save_shared_steps`](Self::save_shared_steps) writes them instead.
+    pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
+        let (has_transaction, mut journal) = (self.has_begun_transaction(), self.journal());
+        if has_transaction {
+            journal.go_on();
+        }
+        journal.list_receipts();
+        journal.flag_unsent();
+        // The next attempt, or the search, has to know whether this one has begun anything.
+        let keeps_all = self.policy().mode.tracks_half_done() && (journal.has_calls() || has_transaction);
+        let steps = journal.encode(keeps_all).filter(|_| !journal.state().is_shared)?;
+        let state = journal.state();
+        let Some(earlier) = &state.last_calls else { return Some(steps) };
+        Some(journal.last_calls(earlier, self.attempt).write(steps, state.claim.token, self.attempt))
+    }
+
+    /// Follows the end of a takeover that has not begun its work, so that an operator's lookup stays valid.
+    pub(in crate::run) async fn note_no_calls(&self) {
+        let (claim, Some(mut calls)) = (self.claim(), self.state().last_calls.take()) else { return };
+        let Ok(Some(record)) = self.engine.look_up(&self.id).await else { return };
+        let Some(steps) = record.steps.filter(|steps| record.token == claim.token && !steps.is_sealed()) else {
+            return;
+        };
+        calls.read(Some(&steps));
+        let steps = calls.write(steps, claim.token, self.attempt);
+        let _ = self.engine.write(&self.id, &claim, &Ending::Abandon, Some(steps)).await;
+    }
+
+    /// Tries once to save what an interrupted run has finished while another run had its record.
+    pub(in crate::run) async fn save_shared_steps(&self) {
+        let is_shared = self.state().is_shared;
+        if is_shared && self.journal().has_unsaved() {
+            let _ = self.write_steps().await;
+        }
+    }
+}

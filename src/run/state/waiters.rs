@@ -1,0 +1,106 @@
+//! Retries that wait for a key. They queue up in each process, and only the first in a queue polls the store.
+
+use std::{
+    collections::HashMap,
+    ops::ControlFlow,
+    sync::{
+        Arc, Mutex, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use tokio::{
+    sync::{Mutex as AsyncMutex, OwnedMutexGuard},
+    time::{Instant, timeout_at},
+};
+
+use crate::{fingerprint::Fingerprint, response::StoredResponse, store::RecordId};
+
+/// A fair lock around the response, once a waiter has it.
+type Queue = AsyncMutex<Option<StoredResponse>>;
+
+type Queues = HashMap<(RecordId, Fingerprint), Weak<Queue>>;
+
+/// The queues of a layer and its clones.
+#[derive(Default)]
+pub(in crate::run) struct Waiters {
+    queues: Mutex<Queues>,
+    count: Arc<AtomicUsize>,
+}
+
+/// The place of one retry among the waiters.
+#[derive(Default)]
+pub(in crate::run) struct Place {
+    /// The number of waiters, once it includes this one.
+    count: Option<Arc<AtomicUsize>>,
+    /// The head of its queue, once it has reached it.
+    head: Option<OwnedMutexGuard<Option<StoredResponse>>>,
+}
+
+/// Omits the keys and the responses.
+impl std::fmt::Debug for Waiters {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Waiters").field("count", &self.count).finish_non_exhaustive()
+    }
+}
+
+impl Waiters {
+    fn queue(&self, request: (RecordId, Fingerprint)) -> Arc<Queue> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(queue) = queues.get(&request).and_then(Weak::upgrade) {
+            return queue;
+        }
+        // Empty queues make room before the map grows.
+        if queues.len() == queues.capacity() {
+            queues.retain(|_, queue| queue.strong_count() > 0);
+        }
+        let queue = Arc::default();
+        queues.insert(request, Arc::downgrade(&queue));
+        queue
+    }
+}
+
+impl Place {
+    /// Counts this retry as waiting. Returns `false` if there is no room for it.
+    pub(in crate::run) fn enter(&mut self, waiters: &Waiters, most: Option<usize>) -> bool {
+        let (count, most) = (&waiters.count, most.unwrap_or(usize::MAX));
+        if self.count.is_none() && count.fetch_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok() {
+            self.count = Some(Arc::clone(count));
+        }
+        self.count.is_some()
+    }
+
+    /// Leaves the queue, and passes a stored response on to the other waiters.
+    pub(in crate::run) fn leave(&mut self, replayed: Option<&StoredResponse>) {
+        if let (Some(mut head), Some(response)) = (self.head.take(), replayed) {
+            *head = Some(response.clone());
+        }
+    }
+
+    /// Returns `Continue` if this retry is the first in its queue. Otherwise it waits for its turn, and returns the response
+    /// that the one before it has found, if any. The key may have another owner by then.
+    pub(in crate::run) async fn queue_up(
+        &mut self,
+        waiters: &Waiters,
+        request: (RecordId, Fingerprint),
+        deadline: Instant,
+    ) -> ControlFlow<Option<StoredResponse>> {
+        if self.head.is_none() {
+            let queue = waiters.queue(request);
+            self.head = Arc::clone(&queue).try_lock_owned().ok();
+            if self.head.is_none() {
+                self.head = timeout_at(deadline, queue.lock_owned()).await.ok();
+                return ControlFlow::Break(self.head.as_deref().cloned().flatten());
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if let Some(count) = &self.count {
+            count.fetch_sub(1, Relaxed);
+        }
+    }
+}
