@@ -65,7 +65,7 @@ impl<T, E> OnceFuture<T, E> {
     /// # fn main() {}
     /// ```
     pub fn nothing_done_if(self, test: impl Fn(&E) -> bool + Send + Sync + 'static) -> Self {
-        self.running.nothing_done_if(Box::new(move |error| test(error.downcast_ref().expect(SAME_TYPE))));
+        self.running.nothing_done_if(Box::new(move |error| error.downcast_ref().is_some_and(&test)));
         self
     }
 
