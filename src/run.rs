@@ -1,4 +1,4 @@
-//! The protocol. [`Claimant::start`] claims a record, [`Run::work`] does the work, and [`Run::end`] stores its outcome.
+//! The protocol. [`PendingClaim::start`] claims a record, [`Run::work`] does the work, and [`Run::end`] stores its outcome.
 //!
 //! ```text
 //! claim ──► ours ───────► the work ──► complete   retries get the stored response
@@ -35,8 +35,8 @@ pub(crate) use self::{
     handle::EngineHandle,
     journal::last_calls::LookedUp,
     lifecycle::{
-        claim::{Claimant, Recognize},
-        end::Ended,
+        claim::{PendingClaim, Recognize},
+        end::FinalState,
         run::{Run, Start},
     },
     nesting::{
@@ -48,7 +48,7 @@ pub(crate) use self::{
     rules::{
         admission::Reply,
         clock,
-        final_write::{Ending, Meaning, Report},
+        final_write::{FinalWrite, ResponseKind, WorkReport},
         mode::Mode,
         policy::{Function, Policy},
         result::Encoded,

@@ -36,7 +36,7 @@ use crate::{
     },
     observe::{self, Route},
     reject::Rejection,
-    run::{Claimant, Ended, Reply, Start},
+    run::{FinalState, PendingClaim, Reply, Start},
     task::MustFinish,
 };
 
@@ -61,21 +61,21 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     if let Err(rejection) = authenticate(&shared.rules, &mut head, exchange.as_mut(), info).await {
         return Ok(rejection.map(Content::from));
     }
-    let (request, claimant) = match read(&shared, head, ClearOnDrop(exchange.as_mut()), must_finish).await {
+    let (request, pending_claim) = match read(&shared, head, ClearOnDrop(exchange.as_mut()), must_finish).await {
         Ok(read) => read,
         Err(rejection) => return Ok(reject(&shared, &rejection, info).map(Content::Own)),
     };
-    let Some(mut claimant) = claimant else {
+    let Some(mut pending_claim) = pending_claim else {
         observe::set_outcome(observe::Outcome::Keyless);
         shared.warnings.of_keyless(&shared.rules, request.head.method.as_str(), &Route::current);
         return pass(&shared, exchange.as_mut(), request.into_request(None), info, false).await;
     };
 
     // Claim the record.
-    let mut run = match claim(&shared, &mut claimant, &request, info).await {
+    let mut run = match claim(&shared, &mut pending_claim, &request, info).await {
         Ok(Start::Run(run)) => run,
         Ok(Start::Reply(reply)) => {
-            return Ok(reply_with(&shared, &claimant, reply, info, Some(&request.head.headers)).map(Content::Own));
+            return Ok(reply_with(&shared, &pending_claim, reply, info, Some(&request.head.headers)).map(Content::Own));
         }
         Ok(Start::Asked(response)) => {
             let (mut head, data) = response.into_parts();
@@ -84,7 +84,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
         }
         Ok(Start::Nested) => return pass(&shared, exchange.as_mut(), request.into_request(None), info, true).await,
         Ok(Start::Unprotected) => {
-            let mut head = call(exchange.as_mut(), request.into_request(Some(claimant.unprotected()))).await?;
+            let mut head = call(exchange.as_mut(), request.into_request(Some(pending_claim.unprotected()))).await?;
             remove_replay_marker(&mut head.headers);
             return Ok(Response::from_parts(head, Content::Unmarked(exchange.as_mut().take_body())));
         }
@@ -97,7 +97,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
         Ok(worked) => worked,
         Err(stopped) => {
             let reply = run.stop(stopped).await;
-            return Ok(reply_with(&shared, &claimant, reply, info, None).map(Content::Own));
+            return Ok(reply_with(&shared, &pending_claim, reply, info, None).map(Content::Own));
         }
     };
 
@@ -105,7 +105,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     let drop_stream = || handled.iter_mut().for_each(|handled| handled.drop_stream(exchange.as_mut()));
     let ended = match run.end_with(report, drop_stream).await {
         Ok(ended) => ended,
-        Err(reply) => return Ok(reply_with(&shared, &claimant, reply, info, None).map(Content::Own)),
+        Err(reply) => return Ok(reply_with(&shared, &pending_claim, reply, info, None).map(Content::Own)),
     };
 
     // Respond.
@@ -114,10 +114,10 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
         remove_stamp(&mut head.headers, None);
     }
     match ended {
-        Ended::Completed => shared.warnings.of_stored(&shared.rules, &claimant.id, &head, progress),
+        FinalState::Completed => shared.warnings.of_stored(&shared.rules, &pending_claim.id, &head, progress),
         // Another idempotency layer around this one must not store what this one has not.
-        Ended::Released => drop(head.extensions.insert(Outcome::NothingDone)),
-        Ended::Abandoned => drop(head.extensions.insert(Outcome::Interrupted)),
+        FinalState::Released => drop(head.extensions.insert(Outcome::NothingDone)),
+        FinalState::Abandoned => drop(head.extensions.insert(Outcome::Interrupted)),
     }
     let body = match body {
         HandlerBody::Read(body) => Content::Own(body),
@@ -136,17 +136,17 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
 /// Claims the record of a request. Fails with the response for a form whose values the visitor has changed on purpose.
 async fn claim(
     shared: &Shared,
-    claimant: &mut Claimant,
+    pending_claim: &mut PendingClaim,
     request: &BufferedRequest,
     info: RequestInfo,
 ) -> Result<Start, Response<OwnBody>> {
     let encode = |response: &mut Response<Bytes>| encode_verdict(&shared.rules, response);
-    let start = claimant.start(request.outer_claim(), &request.recognize(shared), &encode).await;
+    let start = pending_claim.start(request.outer_claim(), &request.recognize(shared), &encode).await;
     let is_mismatch = matches!(start, Start::Reply(Reply::Refused(Rejection::Mismatch, _)));
     if !(is_mismatch && shared.rules.protocol.serves_browsers) {
         return Ok(start);
     }
-    with_other_values(shared, claimant, request, &encode).await.map_err(|first| {
+    with_other_values(shared, pending_claim, request, &encode).await.map_err(|first| {
         reject_for(shared, &Rejection::Mismatch, info, OtherRun { response: Some(&first), ..OtherRun::default() })
     })
 }

@@ -2,7 +2,7 @@
 
 use http::{Extensions, StatusCode, response};
 
-use crate::{deprecated::names::deprecated_outcome, run::Ending};
+use crate::{deprecated::names::deprecated_outcome, run::FinalWrite};
 
 /// Says whether a response is final, and so decides what a retry gets.
 ///
@@ -77,11 +77,11 @@ impl Outcome {
     }
 
     /// Returns how a run ends if its response is not stored.
-    pub(super) fn unstored(self) -> Option<Ending> {
+    pub(super) fn unstored(self) -> Option<FinalWrite> {
         match self {
             Self::Done => None,
-            Self::NothingDone => Some(Ending::Release),
-            Self::Interrupted => Some(Ending::Abandon),
+            Self::NothingDone => Some(FinalWrite::Release),
+            Self::Interrupted => Some(FinalWrite::Abandon),
         }
     }
 

@@ -14,11 +14,11 @@ use crate::{
     layer::{
         config::{options::RecoverBy, rules::Rules},
         outcome::Outcome,
-        response::{capture::encode_whole, classify::meaning},
+        response::{capture::encode_whole, classify::response_kind},
     },
     options::checked,
     response::StoredResponse,
-    run::{Attempt, Function, Meaning, Recovery},
+    run::{Attempt, Function, Recovery, ResponseKind},
 };
 
 /// Creates the recovery of `recover`.
@@ -45,7 +45,7 @@ fn stored(
     Box::pin(async move {
         let (head, body) = response.await?.into_parts();
         let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
-        if !is_done || meaning(&head, None) == Meaning::Failure {
+        if !is_done || response_kind(&head, None) == ResponseKind::RetryableError {
             return Err(not_final(head.status));
         }
         Ok(encode_whole(&rules, &Response::from_parts(head, body)))

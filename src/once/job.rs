@@ -25,8 +25,8 @@ use crate::{
     reject::Rejection,
     response::StoredResponse,
     run::{
-        Attempt, Claimant, Encoded, Ended, Ending, Engine, EngineHandle, Keeper, Meaning, Mode, Nested, Origin, Reply,
-        Report, Run, Start,
+        Attempt, Encoded, Engine, EngineHandle, FinalState, FinalWrite, Keeper, Mode, Nested, Origin, PendingClaim,
+        Reply, ResponseKind, Run, Start, WorkReport,
     },
     store::{RecordId, StoreError},
     task::{MustFinish, RunToEndFuture},
@@ -66,25 +66,25 @@ impl Running {
         let ran = async move {
             let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
             observe::identified(&id);
-            let mut claimant = Claimant::new(engine.started(), id, fingerprint, finishing);
+            let mut pending_claim = PendingClaim::new(engine.started(), id, fingerprint, finishing);
             // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
-            claimant.waits_for_lease = true;
+            pending_claim.waits_for_lease = true;
             let polled_in = Origin::current();
             let is_spawned = polled_in.is_none();
             let (keeper, nested) =
-                polled_in.or(created_in).map(|origin| origin.enter(&mut claimant, is_spawned)).unzip();
+                polled_in.or(created_in).map(|origin| origin.enter(&mut pending_claim, is_spawned)).unzip();
             let nested = nested.flatten();
-            let (ran, cause) = match perform(&mut claimant, &engine, job, &test, keeper.as_ref(), nested.as_ref()).await
-            {
-                Ok(ran) => (ran, None),
-                Err(Reply::Stored(stored)) => {
-                    observe::set_outcome(observe::Outcome::Replayed);
-                    (read(stored.body(), decode), None)
-                }
-                Err(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
-            };
+            let (ran, cause) =
+                match perform(&mut pending_claim, &engine, job, &test, keeper.as_ref(), nested.as_ref()).await {
+                    Ok(ran) => (ran, None),
+                    Err(Reply::Stored(stored)) => {
+                        observe::set_outcome(observe::Outcome::Replayed);
+                        (read(stored.body(), decode), None)
+                    }
+                    Err(Reply::Refused(rejection, cause)) => (Err(refuse(rejection)), cause),
+                };
             nested.filter(|_| ran.as_ref().err().is_none_or(is_for_good)).inspect(Nested::answer);
-            ran.map_err(|error| explain(error, Some(&claimant), cause))
+            ran.map_err(|error| explain(error, Some(&pending_claim), cause))
         };
         Self {
             future: RunToEndFuture::new(observe::Route::current().around(observe::request(ran)), must_finish),
@@ -108,7 +108,7 @@ impl Future for Running {
 
 /// Claims the record and does the work. Returns `Err` for a reply in place of its result.
 async fn perform(
-    claimant: &mut Claimant,
+    pending_claim: &mut PendingClaim,
     engine: &Engine,
     job: Job,
     is_nothing: &OnceLock<Test>,
@@ -119,11 +119,11 @@ async fn perform(
         Some(nested) => Box::pin(nested.announce()).await,
         None => true,
     };
-    let mut run = match claimant.start(None, &|_, _| None, &keep_type).await {
+    let mut run = match pending_claim.start(None, &|_, _| None, &keep_type).await {
         Start::Run(run) => run,
         Start::Unprotected | Start::Nested if !may_begin().await => return Err(Rejection::StoreUnavailable.into()),
         Start::Unprotected | Start::Nested => {
-            return Ok((job.work)(claimant.unprotected()).await.map(Ran::Now).map_err(OnceError::Failed));
+            return Ok((job.work)(pending_claim.unprotected()).await.map(Ran::Now).map_err(OnceError::Failed));
         }
         Start::Asked(response) => return Ok(read(response.into_body(), job.decode)),
         Start::Reply(reply) => {
@@ -137,7 +137,7 @@ async fn perform(
         Box::pin(restore(&mut run, keeper, nested)).await?;
     }
     if !may_begin().await {
-        let _ = Box::pin(run.end(Report::nothing_done())).await;
+        let _ = Box::pin(run.end(WorkReport::nothing_done())).await;
         return Err(Rejection::StoreUnavailable.into());
     }
     let work = async {
@@ -147,12 +147,12 @@ async fn perform(
                 (success(&run, json), result)
             }
             Err(error) if is_nothing.get().is_some_and(|test| test(&error)) => {
-                (Report::new(Ending::Release, Meaning::Verdict), Err(OnceError::Failed(error)))
+                (WorkReport::new(FinalWrite::Release, ResponseKind::StatedError), Err(OnceError::Failed(error)))
             }
             Err(error) if engine.policy.mode == Mode::Resumable => {
-                (Report::nothing_done(), Err(OnceError::Failed(error)))
+                (WorkReport::nothing_done(), Err(OnceError::Failed(error)))
             }
-            Err(error) => (Report::interrupted(), Err(OnceError::Failed(error))),
+            Err(error) => (WorkReport::interrupted(), Err(OnceError::Failed(error))),
         }
     };
     let (report, result) = match Keeper::enclose(keeper, run.work(work)).await {
@@ -164,7 +164,7 @@ async fn perform(
         None => run.end(report).await?,
     };
     match nested {
-        Some(nested) if ended == Ended::Released && result.is_err() => nested.retract(),
+        Some(nested) if ended == FinalState::Released && result.is_err() => nested.retract(),
         Some(nested) if matches!(result, Err(OnceError::Failed(_))) => Box::pin(nested.fail(&run.attempt())).await,
         _ => {}
     }
@@ -173,14 +173,14 @@ async fn perform(
 
 /// Returns the report for a result, whether the work or a recovery has returned it. Without its JSON, or if that is too
 /// large, only the fact is stored that there was one.
-pub(super) fn success(run: &Run, json: Option<String>) -> Report {
+pub(super) fn success(run: &Run, json: Option<String>) -> WorkReport {
     let engine = run.engine();
     let stored =
         json.filter(|json| json.len() <= engine.policy.response_limit).map(stored_result).unwrap_or_else(|| {
             engine.warnings.emit(&Event::ResultNotStored(run.id()));
             StoredResponse::not_replayable(StatusCode::OK)
         });
-    Report::new(Ending::Complete(stored), Meaning::Success)
+    WorkReport::new(FinalWrite::Complete(stored), ResponseKind::Success)
 }
 
 /// Returns the record for the response of an `ask` callback.
@@ -219,18 +219,18 @@ fn is_for_good(error: &OnceError<AnyValue>) -> bool {
 
 fn explain(
     error: OnceError<AnyValue>,
-    claimant: Option<&Claimant>,
+    pending_claim: Option<&PendingClaim>,
     cause: Option<StoreError>,
 ) -> DetailedError<AnyValue> {
     let retry_after = match &error {
-        OnceError::Refused(Rejection::InFlight) => claimant.map(Claimant::owner_lease),
-        OnceError::Refused(_) if claimant.is_some_and(|claimant| claimant.awaits_recovery) => {
-            claimant.map(Claimant::owner_lease)
+        OnceError::Refused(Rejection::InFlight) => pending_claim.map(PendingClaim::owner_lease),
+        OnceError::Refused(_) if pending_claim.is_some_and(|pending_claim| pending_claim.awaits_recovery) => {
+            pending_claim.map(PendingClaim::owner_lease)
         }
         OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),
         OnceError::Failed(_) | OnceError::Unreadable { .. } => None,
     };
-    let attempt = claimant.map(|claimant| claimant.attempt).filter(|attempt| *attempt > 0);
+    let attempt = pending_claim.map(|pending_claim| pending_claim.attempt).filter(|attempt| *attempt > 0);
     DetailedError { error, retry_after, attempt, cause }
 }
 

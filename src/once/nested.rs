@@ -3,7 +3,7 @@
 use crate::{
     reject::Rejection,
     response::StoredResponse,
-    run::{Ended, Ending, Keeper, Meaning, Nested, Reply, Report, Run},
+    run::{FinalState, FinalWrite, Keeper, Nested, Reply, ResponseKind, Run, WorkReport},
 };
 
 /// Returns the result that a reply stands for, if the key has one.
@@ -25,7 +25,7 @@ pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nest
     };
     let reply = match found {
         Ok(Some(result)) => {
-            let report = Report::new(Ending::Complete(result.clone()), Meaning::Success);
+            let report = WorkReport::new(FinalWrite::Complete(result.clone()), ResponseKind::Success);
             end_nested(run, report, keeper).await?;
             let status = result.status();
             return Err(if result.is_replayable() {
@@ -38,17 +38,17 @@ pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nest
         Ok(None) => return Ok(()),
         Err(error) => Reply::Refused(Rejection::StoreUnavailable, Some(error)),
     };
-    let _ = run.end(Report::nothing_done()).await;
+    let _ = run.end(WorkReport::nothing_done()).await;
     Err(reply)
 }
 
 /// Ends the run, and keeps a copy of its result.
-pub(super) async fn end_nested(run: &mut Run, report: Report, keeper: &Keeper) -> Result<Ended, Reply> {
+pub(super) async fn end_nested(run: &mut Run, report: WorkReport, keeper: &Keeper) -> Result<FinalState, Reply> {
     let uncopied = keeper.keep_early(run, &report).await;
     let ended = run.end(report).await;
     let result = match &ended {
-        Ok(Ended::Completed) => uncopied,
-        Ok(Ended::Released | Ended::Abandoned) => None,
+        Ok(FinalState::Completed) => uncopied,
+        Ok(FinalState::Released | FinalState::Abandoned) => None,
         Err(reply) => result_in(reply),
     };
     if let Some(result) = result {

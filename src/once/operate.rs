@@ -91,8 +91,8 @@ impl Once {
     /// left. See [`IdempotencyLayer::drain`](crate::IdempotencyLayer::drain).
     #[must_use = "what is left is lost when the runtime ends"]
     pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
-        let executions = Arc::clone(&self.engine.executions);
-        async move { executions.drain(deadline).await }
+        let active_runs = Arc::clone(&self.engine.active_runs);
+        async move { active_runs.drain(deadline).await }
     }
 
     /// Deletes the result of finished work, and keeps its key. Later calls do not run, and get

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     options::{SetUp, checked},
-    run::{Attempt, OnAbandoned, OnOutage, Recovery, Report},
+    run::{Attempt, OnAbandoned, OnOutage, Recovery, WorkReport},
 };
 
 /// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
@@ -73,7 +73,7 @@ impl Once {
             Box::pin(async move {
                 match result.await {
                     Ok(result) => (success(run, serde_json::to_string(&result).ok()), None),
-                    Err(error) => (Report::interrupted(), Some(format!("{error:#}").into())),
+                    Err(error) => (WorkReport::interrupted(), Some(format!("{error:#}").into())),
                 }
             })
         }))

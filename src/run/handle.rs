@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{
     admin::settle::{Settled, StepChange},
     journal::last_calls::LookedUp,
-    recovery::{Recovery, Searched, scan::Search},
+    recovery::{Recovery, ScanTarget, scan::Scan},
     rules::policy::Policy,
     state::{coordinator::Coordinator, engine::Engine},
 };
@@ -30,11 +30,11 @@ const LONGEST_STANDBY: Duration = Duration::from_secs(60);
 pub(crate) struct EngineHandle {
     pub(crate) coordinator: Arc<Coordinator>,
     /// What the search knows of this handle, for as long as the handle exists.
-    searched: Arc<Searched>,
+    scan_target: Arc<ScanTarget>,
     purge: Option<Arc<Background>>,
-    search: Option<Arc<Search>>,
+    scan: Option<Arc<Scan>>,
     /// Set once the search knows this handle.
-    joined_search: OnceLock<()>,
+    joined_scan: OnceLock<()>,
     /// The timer that starts the search if nothing uses this handle.
     standby: Arc<Background>,
 }
@@ -43,13 +43,13 @@ impl EngineHandle {
     pub(crate) fn new(engine: Engine) -> Self {
         observe::describe();
         let coordinator = Arc::new(Coordinator::new(engine));
-        let searched = Arc::new(Searched { coordinator: Arc::clone(&coordinator), recovery: None, revision: 0 });
+        let scan_target = Arc::new(ScanTarget { coordinator: Arc::clone(&coordinator), recovery: None, revision: 0 });
         Self {
             coordinator,
-            searched,
+            scan_target,
             purge: None,
-            search: None,
-            joined_search: OnceLock::new(),
+            scan: None,
+            joined_scan: OnceLock::new(),
             standby: Arc::default(),
         }
     }
@@ -57,8 +57,8 @@ impl EngineHandle {
     /// Returns a handle with these rules. It shares the store and the runs with this one, and each background task that
     /// both have.
     pub(crate) fn with_policy(&self, policy: Policy, recovery: Option<Recovery>) -> Arc<Self> {
-        let can_search = self.store.as_inspect().is_some();
-        if policy.searches && !self.policy.searches && !can_search {
+        let can_scan = self.store.as_inspect().is_some();
+        if policy.searches && !self.policy.searches && !can_scan {
             observe::emit(&observe::Event::UnlistedStore);
         }
         if policy.expects_durable_store && !self.policy.expects_durable_store && self.store.is_in_memory() {
@@ -66,18 +66,18 @@ impl EngineHandle {
         }
         let coordinator = self.coordinator.with_engine(|engine| engine.policy = policy);
         let handle = Arc::new(Self {
-            searched: Arc::new(Searched {
+            scan_target: Arc::new(ScanTarget {
                 coordinator: Arc::clone(&coordinator),
                 recovery,
-                revision: self.searched.revision + 1,
+                revision: self.scan_target.revision + 1,
             }),
             purge: coordinator.policy.purges.then(|| self.purge.clone().unwrap_or_default()),
-            search: (coordinator.policy.searches && can_search).then(|| self.search.clone().unwrap_or_default()),
-            joined_search: OnceLock::new(),
+            scan: (coordinator.policy.searches && can_scan).then(|| self.scan.clone().unwrap_or_default()),
+            joined_scan: OnceLock::new(),
             standby: Arc::default(),
             coordinator,
         });
-        if handle.search.is_some() && handle.policy.searches_unused {
+        if handle.scan.is_some() && handle.policy.searches_unused {
             handle.stand_by();
         }
         handle
@@ -88,7 +88,7 @@ impl EngineHandle {
         if let Some(purge) = &self.purge {
             purge.keep_running(|| Purge::new(Arc::clone(&self.store)).forever());
         }
-        self.keep_searching();
+        self.keep_scanning();
         &self.coordinator
     }
 
@@ -100,8 +100,8 @@ impl EngineHandle {
         as_of: Option<LookedUp>,
     ) -> Result<Settled, StoreError> {
         let settled = self.started().resume(id, change.as_ref(), as_of).await?;
-        if let (Settled::Done, Some(search)) = (settled, &self.search) {
-            search.hurry();
+        if let (Settled::Done, Some(scan)) = (settled, &self.scan) {
+            scan.hurry();
         }
         Ok(settled)
     }
@@ -113,14 +113,14 @@ impl EngineHandle {
         let handle = Arc::downgrade(self);
         self.standby.keep_running(|| async move {
             sleep(pause).await;
-            handle.upgrade().inspect(|handle| handle.keep_searching());
+            handle.upgrade().inspect(|handle| handle.keep_scanning());
         });
     }
 
-    fn keep_searching(&self) {
-        if let Some(search) = &self.search {
-            self.joined_search.get_or_init(|| search.add(&self.searched));
-            search.keep_running();
+    fn keep_scanning(&self) {
+        if let Some(scan) = &self.scan {
+            self.joined_scan.get_or_init(|| scan.add(&self.scan_target));
+            scan.keep_running();
         }
     }
 }

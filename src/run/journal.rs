@@ -271,7 +271,7 @@ impl Journal {
 
     pub(super) fn finish(&mut self, name: &str, result: Option<String>) {
         let index = self.steps.add(name);
-        self.keep_debts_within(index);
+        self.keep_unresolved_within(index);
         self.steps.set_result(index, self.steps.next_order(), result);
         self.steps[index].saved = Saved::NotYet;
     }

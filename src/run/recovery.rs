@@ -21,21 +21,21 @@ use tower::BoxError;
 
 use super::{
     lifecycle::{
-        claim::{Claimant, whole_secs},
-        end::Ended,
+        claim::{PendingClaim, whole_secs},
+        end::FinalState,
         rerun::Encode,
         run::{Run, Start},
     },
     rules::{
         admission::Reply,
-        final_write::{Ending, Meaning, Report},
+        final_write::{FinalWrite, ResponseKind, WorkReport},
         mode::{Mode, Role},
         policy::{Function, Kind, OnAbandoned, OnOutage, Policy},
         step_error::Failure,
     },
     state::{
         attempt::Attempt,
-        context::{Ownership, Tenure},
+        context::{RunContext, Tenure},
         coordinator::Coordinator,
     },
 };
@@ -59,7 +59,7 @@ type Recover = dyn for<'a> Fn(&'a Run) -> Recovered<'a> + Send + Sync;
 type Compensate = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxError>> + Send + Sync;
 
 /// A call of the user's function. It ends with what its response means, and with the reason if it has not finished the work.
-pub(crate) type Recovered<'a> = BoxFuture<'a, (Report, Option<BoxError>)>;
+pub(crate) type Recovered<'a> = BoxFuture<'a, (WorkReport, Option<BoxError>)>;
 
 /// The user's functions for half-done work.
 #[derive(Debug, Clone)]
@@ -75,7 +75,7 @@ struct Recoverer {
 
 /// A layer or a `Once` as the search knows it.
 #[derive(Debug)]
-pub(super) struct Searched {
+pub(super) struct ScanTarget {
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) recovery: Option<Recovery>,
     /// How often its options were changed, so it is higher than that of each one that it was made from.
@@ -84,7 +84,7 @@ pub(super) struct Searched {
 
 /// A half-done record whose turn for a recovery has come.
 pub(super) struct Due {
-    pub(super) owner: Weak<Searched>,
+    pub(super) owner: Weak<ScanTarget>,
     /// Names the function that gets it.
     pub(super) name: Arc<str>,
     pub(super) has_unfinished_step: bool,
@@ -118,10 +118,14 @@ impl Recovery {
         let kind = Kind { name: Digest::of(name.as_bytes()).digits(16).into(), decision: None, reads: |_| true };
         let function: Arc<Recover> = Arc::new(move |run| {
             Box::pin(function(run.attempt()).map(|response| match response {
-                Ok(stored) => {
-                    (Report { commits: true, ..Report::new(Ending::Complete(stored), Meaning::Verdict) }, None)
-                }
-                Err(error) => (Report::interrupted(), Some(error)),
+                Ok(stored) => (
+                    WorkReport {
+                        commits: true,
+                        ..WorkReport::new(FinalWrite::Complete(stored), ResponseKind::StatedError)
+                    },
+                    None,
+                ),
+                Err(error) => (WorkReport::interrupted(), Some(error)),
             }))
         });
         let encode = Function::<Encode<'_>>(Arc::new(|response| StoredResponse::of(response)));
@@ -142,7 +146,7 @@ impl Recovery {
                 let read = run.attempt().step_result(&name).await;
                 match run.continue_from(&name, read) {
                     Ok(decision) => function(run, decision).await,
-                    Err(error) => (Report::interrupted(), Some(error)),
+                    Err(error) => (WorkReport::interrupted(), Some(error)),
                 }
             })
         });
@@ -181,7 +185,7 @@ impl Run {
     /// Returns the decision from which a completer continues.
     fn continue_from<D>(&self, name: &str, read: Result<Option<D>, Failure>) -> Result<D, BoxError> {
         let decision = read?;
-        self.ownership.journal().pass_steps_before(name);
+        self.context.journal().pass_steps_before(name);
         Ok(decision.ok_or_else(|| format!("the record has no decision {name:?}"))?)
     }
 }
@@ -204,12 +208,13 @@ impl Due {
                 None => policy.role = Role::Compensator,
             }
         });
-        let mut claimant = Claimant::new(&coordinator, self.id, self.fingerprint, MustFinish::default());
-        (claimant.claim.replaces, claimant.takeover.idle_secs) = (Some(self.token), whole_secs(self.since + waited));
-        claimant.claim.token = Token::after(self.token.recoveries() + 1);
+        let mut pending_claim = PendingClaim::new(&coordinator, self.id, self.fingerprint, MustFinish::default());
+        (pending_claim.claim.replaces, pending_claim.takeover.idle_secs) =
+            (Some(self.token), whole_secs(self.since + waited));
+        pending_claim.claim.token = Token::after(self.token.recoveries() + 1);
         // If it has no turn, it leaves the record as it is.
-        if claimant.try_acquire_permit() {
-            Route::Unknown.around(observe::request(recoverer.perform(claimant))).await
+        if pending_claim.try_acquire_permit() {
+            Route::Unknown.around(observe::request(recoverer.perform(pending_claim))).await
         } else {
             Tried::NotBegun
         }
@@ -228,9 +233,9 @@ impl Due {
 }
 
 impl Recoverer {
-    async fn perform(&self, mut claimant: Claimant) -> Tried {
-        observe::identified(&claimant.id);
-        let mut run = match claimant.start(None, &|_, _| None, &*self.encode.0).await {
+    async fn perform(&self, mut pending_claim: PendingClaim) -> Tried {
+        observe::identified(&pending_claim.id);
+        let mut run = match pending_claim.start(None, &|_, _| None, &*self.encode.0).await {
             Start::Run(run) => run,
             Start::Asked(_) => return Tried::Finished,
             // The callback of `ask` has probably failed to look the step up.
@@ -241,34 +246,34 @@ impl Recoverer {
             Ok(report) => run.end(report).await,
             Err(stopped) => Err(run.stop(stopped).await),
         };
-        if let Ok(Ended::Completed) = ended {
-            observe::emit(&Event::Recovered(run.id(), run.ownership.attempt));
+        if let Ok(FinalState::Completed) = ended {
+            observe::emit(&Event::Recovered(run.id(), run.context.attempt));
         }
-        if matches!(ended, Ok(Ended::Completed | Ended::Released)) { Tried::Finished } else { Tried::Failed }
+        if matches!(ended, Ok(FinalState::Completed | FinalState::Released)) { Tried::Finished } else { Tried::Failed }
     }
 
-    async fn call(&self, run: &Run) -> Report {
+    async fn call(&self, run: &Run) -> WorkReport {
         // The record was released or has expired since it was found, so the claim has created a new one.
-        if run.ownership.attempt == 1 {
-            return Report::nothing_done();
+        if run.context.attempt == 1 {
+            return WorkReport::nothing_done();
         }
         // A retry has given the record to another function since it was found.
-        if run.ownership.journal().owner_name() != Some(&self.kind.name) {
-            return Report::interrupted();
+        if run.context.journal().owner_name() != Some(&self.kind.name) {
+            return WorkReport::interrupted();
         }
-        match select(pin!(run.ownership.lease_lost()), (self.function.0)(run)).await {
+        match select(pin!(run.context.lease_lost()), (self.function.0)(run)).await {
             // Another instance may soon call the function too.
-            Either::Left(_) => Report::interrupted(),
+            Either::Left(_) => WorkReport::interrupted(),
             Either::Right(((report, error), _)) => {
-                run.ownership.journal().unresolved_step().inspect(|step| observe::left_unresolved(step.name()));
-                error.inspect(|error| run.ownership.engine.warnings.emit(&Event::NotRecovered(run.id(), &**error)));
+                run.context.journal().unresolved_step().inspect(|step| observe::left_unresolved(step.name()));
+                error.inspect(|error| run.context.engine.warnings.emit(&Event::NotRecovered(run.id(), &**error)));
                 report
             }
         }
     }
 }
 
-impl Ownership {
+impl RunContext {
     /// Resolves when the lease has ended without a renewal.
     async fn lease_lost(&self) {
         loop {

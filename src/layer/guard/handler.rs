@@ -19,7 +19,7 @@ use crate::{
     },
     observe,
     response::StoredResponse,
-    run::{Attempt, Progress, Report, Run},
+    run::{Attempt, Progress, Run, WorkReport},
 };
 
 /// The response of the handler, and what its key had begun if that matters.
@@ -57,14 +57,14 @@ pub(super) async fn handle<X: Exchange + ?Sized>(
     request: BufferedRequest,
     is_head: bool,
     run: &Run,
-) -> (Report, Result<HandlerResponse, X::ServiceError>) {
+) -> (WorkReport, Result<HandlerResponse, X::ServiceError>) {
     let rules = &shared.rules;
     let form = rules.protocol.serves_browsers.then(|| FormHeaders::of(&request.head.headers));
     let has_wrong_type = rules.protocol.needs_json && !is_json(&request.head.headers);
     let attempt = Attempt { layer: Some(shared.as_outer()), ..run.attempt() };
     let mut head = match call(exchange.as_mut(), request.into_request(Some(attempt))).await {
         Ok(head) => head,
-        Err(error) => return (Report::interrupted(), Err(error)),
+        Err(error) => return (WorkReport::interrupted(), Err(error)),
     };
     let mut original = ClearOnDrop(exchange);
 
@@ -98,9 +98,9 @@ pub(super) async fn handle<X: Exchange + ?Sized>(
             let unstored = rules.unstored_by_code(&mut head, &partial.start, progress);
             let report = rules.report(&shared.engine, &head, None, StoredResponse::not_replayable(head.status));
             original.keep();
-            (unstored.unwrap_or(Report { is_partial: true, ..report }), HandlerBody::Streaming(partial))
+            (unstored.unwrap_or(WorkReport { is_partial: true, ..report }), HandlerBody::Streaming(partial))
         }
-        Captured::Broken(broken) => (Report::interrupted(), HandlerBody::Read(broken)),
+        Captured::Broken(broken) => (WorkReport::interrupted(), HandlerBody::Read(broken)),
     };
     (report, Ok(HandlerResponse { head, body, progress }))
 }

@@ -28,7 +28,7 @@ use crate::{
     },
     observe::{self, Route},
     reject::Rejection,
-    run::{Attempt, Claimant},
+    run::{Attempt, PendingClaim},
     store::RecordId,
     task::MustFinish,
 };
@@ -70,7 +70,7 @@ pub(super) async fn read<X: Exchange + ?Sized>(
     head: request::Parts,
     mut body: ClearOnDrop<'_, X>,
     must_finish: MustFinish,
-) -> Result<(BufferedRequest, Option<Claimant>), Rejection> {
+) -> Result<(BufferedRequest, Option<PendingClaim>), Rejection> {
     let rules = &shared.rules;
     // If the head is enough, a bad key is rejected before the body is buffered.
     let mut id = None;
@@ -107,12 +107,13 @@ pub(super) async fn read<X: Exchange + ?Sized>(
     warn_of_key(shared, &head, id.as_ref());
 
     let fingerprint = || hashing.finish(&rules.fingerprint, &head, &data);
-    let claimant = match id {
-        Some(id) => Some(Claimant::new(shared.engine.started(), id, fingerprint(), must_finish)),
-        None => keyless::identify(rules, &head)?
-            .map(|id| Claimant::new(&keyless::coordinator(shared.engine.started()), id, fingerprint(), must_finish)),
+    let pending_claim = match id {
+        Some(id) => Some(PendingClaim::new(shared.engine.started(), id, fingerprint(), must_finish)),
+        None => keyless::identify(rules, &head)?.map(|id| {
+            PendingClaim::new(&keyless::coordinator(shared.engine.started()), id, fingerprint(), must_finish)
+        }),
     };
-    Ok((BufferedRequest { head, data, trailers }, claimant))
+    Ok((BufferedRequest { head, data, trailers }, pending_claim))
 }
 
 async fn verify(shared: &Shared, verify: &Verifier, head: &request::Parts, body: &Bytes) -> Result<(), Rejection> {

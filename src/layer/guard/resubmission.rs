@@ -11,7 +11,7 @@ use crate::{
     },
     reject::Rejection,
     response::StoredResponse,
-    run::{Claimant, Reply, Start},
+    run::{PendingClaim, Reply, Start},
     store::State,
 };
 
@@ -21,16 +21,16 @@ use crate::{
 /// Fails with the headers of the first response if the visitor has meant the change.
 pub(super) async fn with_other_values(
     shared: &Shared,
-    claimant: &mut Claimant,
+    pending_claim: &mut PendingClaim,
     request: &BufferedRequest,
     encode: &(dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync),
 ) -> Result<Start, Box<HeaderMap>> {
-    let other = match claimant.wait_for_other_work().await {
+    let other = match pending_claim.wait_for_other_work().await {
         Ok(other) => other,
         Err(error) => return Ok(Start::Reply(Reply::Refused(Rejection::StoreUnavailable, Some(error)))),
     };
     let rejection = match other.state {
-        None => return Ok(claimant.start(request.outer_claim(), &request.recognize(shared), encode).await),
+        None => return Ok(pending_claim.start(request.outer_claim(), &request.recognize(shared), encode).await),
         Some(State::InFlight { .. }) => Rejection::InFlight,
         Some(State::Completed(first)) if first.is_replayable() => {
             let mut headers = first.decode().0.into_parts().0.headers;

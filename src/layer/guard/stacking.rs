@@ -15,13 +15,13 @@ use crate::{
         framing::{frame, has},
         outcome::Outcome,
         response::{
-            classify::meaning,
+            classify::response_kind,
             rejection::{OtherRun, RequestInfo},
         },
     },
     observe::{self, Event},
     options::SetUp,
-    run::{Attempt, Meaning, OuterRun},
+    run::{Attempt, OuterRun, ResponseKind},
 };
 
 impl Shared {
@@ -60,7 +60,7 @@ impl Shared {
             }
         };
         head.extensions.insert(Outcome::Done);
-        outer.accept(Meaning::Verdict);
+        outer.accept(ResponseKind::StatedError);
         let data = frame(&mut head, data, info.is_head);
         Some(Response::from_parts(head, data))
     }
@@ -68,7 +68,7 @@ impl Shared {
     /// Tells the run itself, because middleware between the layers may replace the response.
     pub(crate) async fn report_to(&self, outer: &OuterRun, head: &mut response::Parts) {
         if self.rules.unstored_by_head(head, outer.progress().await).is_none() {
-            outer.accept(meaning(head, None));
+            outer.accept(response_kind(head, None));
         }
     }
 

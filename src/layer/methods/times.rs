@@ -59,7 +59,7 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Dropping the future changes nothing.
     #[must_use = "what is left is lost when the runtime ends"]
     pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
-        let executions = Arc::clone(&self.shared.engine.executions);
-        async move { executions.drain(deadline).await }
+        let active_runs = Arc::clone(&self.shared.engine.active_runs);
+        async move { active_runs.drain(deadline).await }
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     observe,
     options::checked,
     response::{Encoder, StoredResponse},
-    run::{Attempt, Ending, Function, Recovery, Report, Run},
+    run::{Attempt, FinalWrite, Function, Recovery, Run, WorkReport},
 };
 
 /// A call of the user's function. It returns the whole response and its trailers.
@@ -48,22 +48,28 @@ fn resumable(rules: Rules) -> Arc<Rules> {
 }
 
 /// Awaits the response. Also returns why the work is not finished, if it is not.
-fn classify(rules: Arc<Rules>, run: &Run, response: BufferedFuture) -> BoxFuture<'_, (Report, Option<BoxError>)> {
+fn classify(rules: Arc<Rules>, run: &Run, response: BufferedFuture) -> BoxFuture<'_, (WorkReport, Option<BoxError>)> {
     Box::pin(async move {
         let ((head, data), trailers) = match response.await {
             Ok((response, trailers)) => (response.into_parts(), trailers),
-            Err(error) => return (Report::interrupted(), Some(error)),
+            Err(error) => return (WorkReport::interrupted(), Some(error)),
         };
         let status = grpc::status(&head, trailers.as_ref());
         observe::responded(status);
         let report = report(&rules, run, head, &data, trailers).await;
-        let error = (!matches!(report.ending, Ending::Complete(_))).then(|| not_final(status));
+        let error = (!matches!(report.final_write, FinalWrite::Complete(_))).then(|| not_final(status));
         (report, error)
     })
 }
 
 /// Applies the rules that `guard` applies to a handler's response while it reads that response.
-async fn report(rules: &Rules, run: &Run, mut head: response::Parts, data: &[u8], sent: Option<HeaderMap>) -> Report {
+async fn report(
+    rules: &Rules,
+    run: &Run,
+    mut head: response::Parts,
+    data: &[u8],
+    sent: Option<HeaderMap>,
+) -> WorkReport {
     remove_replay_marker(&mut head.headers);
     let progress = run.progress().await;
     let unstored = rules.unstored_by_head(&mut head, progress);
@@ -71,7 +77,7 @@ async fn report(rules: &Rules, run: &Run, mut head: response::Parts, data: &[u8]
         return report;
     }
     if stated_length(&head).is_some_and(|length| length > data.len() as u64) {
-        return Report::interrupted();
+        return WorkReport::interrupted();
     }
     let trailers = Trailers::of_whole(&head.headers, data, sent.map(Box::new));
     if let Some(report) = rules.unstored_by_trailers(&head, trailers.as_deref(), run).await {

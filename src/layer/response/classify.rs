@@ -10,13 +10,13 @@ use crate::{
         protocols::grpc,
     },
     response::StoredResponse,
-    run::{Ending, Engine, Meaning, Progress, Report, Run},
+    run::{Engine, FinalWrite, Progress, ResponseKind, Run, WorkReport},
 };
 
 impl Rules {
     /// Returns the report for a response that is not stored, whatever its body is.
     #[inline]
-    pub(crate) fn unstored_by_head(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
+    pub(crate) fn unstored_by_head(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
         if self.awaits_code(head) { None } else { self.unstored(head, progress) }
     }
 
@@ -27,7 +27,7 @@ impl Rules {
         head: &mut response::Parts,
         body: &[u8],
         progress: Progress,
-    ) -> Option<Report> {
+    ) -> Option<WorkReport> {
         self.awaits_code(head).then(|| grpc::note_code(head, body))?;
         self.unstored(head, progress)
     }
@@ -47,9 +47,9 @@ impl Rules {
         self.protocol.reads_grpc_status && grpc::hides_code(head)
     }
 
-    fn unstored(&self, head: &mut response::Parts, progress: Progress) -> Option<Report> {
-        let ending = self.outcome_of(head, progress).unstored()?;
-        Some(Report::new(ending, meaning(head, None)))
+    fn unstored(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
+        let final_write = self.outcome_of(head, progress).unstored()?;
+        Some(WorkReport::new(final_write, response_kind(head, None)))
     }
 
     /// Returns the HTTP status that says what a response says.
@@ -76,7 +76,7 @@ impl Rules {
         head: &response::Parts,
         trailers: Option<&HeaderMap>,
         run: &Run,
-    ) -> Option<Report> {
+    ) -> Option<WorkReport> {
         let (fields, mut whole) = (trailers.filter(|_| self.depends_on_trailers(trailers))?, head.clone());
         whole.headers.extend(fields.clone());
         let progress = run.progress().await;
@@ -88,8 +88,8 @@ impl Rules {
             Outcome::NothingDone => Outcome::Interrupted,
             outcome => outcome,
         };
-        let ending = self.outcome_with(&mut whole, default).unstored()?;
-        Some(Report::new(ending, meaning(head, trailers)))
+        let final_write = self.outcome_with(&mut whole, default).unstored()?;
+        Some(WorkReport::new(final_write, response_kind(head, trailers)))
     }
 
     /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
@@ -142,29 +142,29 @@ impl Rules {
         head: &response::Parts,
         trailers: Option<&HeaderMap>,
         stored: StoredResponse,
-    ) -> Report {
-        let meaning = meaning(head, trailers);
+    ) -> WorkReport {
+        let response_kind = response_kind(head, trailers);
         let stored =
             if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
         let commits = match &self.deprecated.commit_when {
             Some(commits) => engine.transactions.is_some() && (commits.0)(head),
-            None => matches!(meaning, Meaning::Success | Meaning::Verdict),
+            None => matches!(response_kind, ResponseKind::Success | ResponseKind::StatedError),
         };
-        Report { commits, ..Report::new(Ending::Complete(stored), meaning) }
+        WorkReport { commits, ..WorkReport::new(FinalWrite::Complete(stored), response_kind) }
     }
 }
 
 /// Returns what a client concludes from a response.
-pub(crate) fn meaning(head: &response::Parts, trailers: Option<&HeaderMap>) -> Meaning {
+pub(crate) fn response_kind(head: &response::Parts, trailers: Option<&HeaderMap>) -> ResponseKind {
     let status = grpc::status(head, trailers);
     if status.is_success() || status.is_redirection() {
-        Meaning::Success
+        ResponseKind::Success
     } else if head.extensions.get() == Some(&Outcome::Done) {
-        Meaning::Verdict
+        ResponseKind::StatedError
     } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done || is_resent(status, head) {
-        Meaning::Failure
+        ResponseKind::RetryableError
     } else {
-        Meaning::Refusal
+        ResponseKind::FinalError
     }
 }
 

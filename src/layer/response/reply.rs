@@ -16,13 +16,13 @@ use crate::{
     observe,
     reject::Rejection,
     response::REPLAYED,
-    run::{Claimant, Reply},
+    run::{PendingClaim, Reply},
 };
 
 /// Creates the response for a reply of the engine. `request` has the request's headers, unless a handler has taken them.
 pub(crate) fn reply_with(
     shared: &Shared,
-    claimant: &Claimant,
+    pending_claim: &PendingClaim,
     reply: Reply,
     info: RequestInfo,
     request: Option<&HeaderMap>,
@@ -40,12 +40,12 @@ pub(crate) fn reply_with(
             Response::from_parts(head, OwnBody::buffered(data, trailers.map(Box::new)))
         }
         Reply::Refused(rejection, cause) => {
-            let is_duplicate = rejection == Rejection::InFlight && claimant.attempt == 0;
-            if is_duplicate && !claimant.awaits_recovery {
-                shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &claimant.id);
+            let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == 0;
+            if is_duplicate && !pending_claim.awaits_recovery {
+                shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &pending_claim.id);
             }
-            let lease_secs = is_duplicate.then_some(claimant.owner_lease_secs.into());
-            let recovery_secs = claimant.awaits_recovery.then(|| claimant.owner_lease().as_secs());
+            let lease_secs = is_duplicate.then_some(pending_claim.owner_lease_secs.into());
+            let recovery_secs = pending_claim.awaits_recovery.then(|| pending_claim.owner_lease().as_secs());
             let other = OtherRun { lease_secs, recovery_secs, response: None };
             let mut response = reject_for(shared, &rejection, info, other);
             if let Some(cause) = cause {

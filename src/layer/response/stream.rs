@@ -30,12 +30,12 @@ use crate::{
         protocols::grpc::{LastFrame, Trailers},
         response::{
             capture::{PartialBody, SHORT},
-            classify::meaning,
+            classify::response_kind,
         },
     },
     observe,
     response::StoredResponse,
-    run::{Ending, Meaning, OnAbandoned, Report, Run},
+    run::{FinalWrite, OnAbandoned, ResponseKind, Run, WorkReport},
 };
 
 /// Produces a response in a separate task, and returns the body for the client. The run ends when the response is
@@ -110,7 +110,7 @@ pub(crate) fn start(
                     shared.warnings.of_only_status(&shared.rules, run.id(), &head);
                 }
                 let stored = whole.unwrap_or_else(|| StoredResponse::not_replayable(status));
-                let report = Report::new(Ending::Complete(stored), meaning(&head, trailers.as_deref()));
+                let report = WorkReport::new(FinalWrite::Complete(stored), response_kind(&head, trailers.as_deref()));
                 if run.end(unstored.unwrap_or(report)).await.is_err() {
                     // A key has only one response, and a retry gets it.
                     end = Err("this response is not the one of its key".into());
@@ -120,8 +120,8 @@ pub(crate) fn start(
             // policies rerun nothing unasked.
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
                 shared.warnings.of_only_status(&shared.rules, run.id(), &head);
-                let cut_off = Ending::Complete(StoredResponse::not_replayable(status));
-                let _ = run.end(Report::new(cut_off, Meaning::Success)).await;
+                let cut_off = FinalWrite::Complete(StoredResponse::not_replayable(status));
+                let _ = run.end(WorkReport::new(cut_off, ResponseKind::Success)).await;
             }
             Err(_) => run.abandon().await,
         }

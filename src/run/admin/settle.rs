@@ -13,7 +13,7 @@ use crate::{
             Journal,
             last_calls::{LastCalls, LookedUp},
         },
-        rules::final_write::Ending,
+        rules::final_write::FinalWrite,
         state::coordinator::Coordinator,
     },
     store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token, Unfit},
@@ -58,7 +58,7 @@ pub(crate) struct StepChange<'a> {
 
 /// What an operator does with a record after taking it over.
 enum Command<'a> {
-    End(Ending),
+    End(FinalWrite),
     Resume(Option<&'a StepChange<'a>>),
 }
 
@@ -82,7 +82,7 @@ impl Coordinator {
         as_of: Option<LookedUp>,
     ) -> Result<Settled, StoreError> {
         match self.abandoned(id, as_of, None).await? {
-            Ok(abandoned) => self.take_over_for(id, &abandoned, Command::End(Ending::Complete(stored))).await,
+            Ok(abandoned) => self.take_over_for(id, &abandoned, Command::End(FinalWrite::Complete(stored))).await,
             Err(otherwise) => Ok(otherwise),
         }
     }
@@ -141,26 +141,26 @@ impl Coordinator {
             Ok(Claimed::Existing(record)) if record.token != claim.token => Ok(Settled::InFlight),
             // This includes a claim that the store repeated.
             Ok(_) => match command {
-                Command::End(ending) => self.end_taken(id, &claim, &ending).await,
+                Command::End(final_write) => self.end_taken(id, &claim, &final_write).await,
                 Command::Resume(change) => self.resume_taken(id, &claim, change, LastCalls::of(abandoned)).await,
             },
         };
         if matches!(settled, Err(_) | Ok(Settled::HasReceipt)) {
             // Abandoned again, so that you can retry before the lease ends.
-            let _ = self.write(id, &claim, &Ending::Abandon, None).await;
+            let _ = self.write(id, &claim, &FinalWrite::Abandon, None).await;
         }
         settled
     }
 
-    async fn end_taken(&self, id: &RecordId, claim: &Claim, ending: &Ending) -> Result<Settled, StoreError> {
-        if let Ending::Release = ending {
+    async fn end_taken(&self, id: &RecordId, claim: &Claim, final_write: &FinalWrite) -> Result<Settled, StoreError> {
+        if let FinalWrite::Release = final_write {
             match self.with_timeout("lookup", self.store.receipts(id, claim.token)).await? {
                 None => return Ok(Settled::InFlight),
                 Some(receipts) if !receipts.is_empty() => return Ok(Settled::HasReceipt),
                 Some(_) => {}
             }
         }
-        self.write(id, claim, ending, None).await.map(Settled::from)
+        self.write(id, claim, final_write, None).await.map(Settled::from)
     }
 
     async fn resume_taken(
@@ -176,7 +176,7 @@ impl Coordinator {
         };
         let Some(steps) = self.changed_steps(id, &record, change).await? else { return Ok(Settled::InFlight) };
         let steps = calls.write(steps, claim.token, record.attempt);
-        self.write(id, claim, &Ending::Abandon, Some(steps)).await.map(Settled::from)
+        self.write(id, claim, &FinalWrite::Abandon, Some(steps)).await.map(Settled::from)
     }
 
     /// Removes an abandoned record, unless it has a receipt.
@@ -191,7 +191,7 @@ impl Coordinator {
         };
         let settled = if self.keeps_receipts().await? {
             // The takeover waits for a commit that is under way, and prevents later ones.
-            self.take_over_for(id, &abandoned, Command::End(Ending::Release)).await?
+            self.take_over_for(id, &abandoned, Command::End(FinalWrite::Release)).await?
         } else {
             self.with_timeout("release", self.store.release(id, abandoned.token)).await?.into()
         };

@@ -8,7 +8,7 @@ use super::{
     state::{Origin, Step, Visit, Work},
 };
 use crate::{
-    run::rules::{final_write::Debt, mode::Role},
+    run::rules::{final_write::Restriction, mode::Role},
     store::steps::Flag,
 };
 
@@ -44,8 +44,8 @@ impl Reactions {
 }
 
 impl Journal {
-    pub(super) fn lenient_debt(&self, index: usize) -> Debt {
-        debt(&self.steps[index], self.role, self.excuses(index))
+    pub(super) fn lenient_restriction(&self, index: usize) -> Restriction {
+        restriction(&self.steps[index], self.role, self.excuses(index))
     }
 
     /// Returns whether a recovery has looked at a step that began after this one had finished.
@@ -54,8 +54,8 @@ impl Journal {
     }
 
     /// Returns whether a recovery says that nothing was charged, because it knows a step by another name.
-    pub(super) fn denies(&self, debt: Debt, is_error: bool) -> bool {
-        self.role == Role::Compensator && debt >= Debt::Errors && (is_error || self.calls.absent_result)
+    pub(super) fn denies(&self, restriction: Restriction, is_error: bool) -> bool {
+        self.role == Role::Compensator && restriction >= Restriction::Errors && (is_error || self.calls.absent_result)
     }
 
     /// Notes that a step is about to begin, so the work goes on after its latest failures.
@@ -101,24 +101,24 @@ impl Journal {
 }
 
 /// Returns what a step keeps the attempt from doing, if each step is in the record before it begins.
-fn debt(step: &Step, role: Role, excuses: Excuses) -> Debt {
+fn restriction(step: &Step, role: Role, excuses: Excuses) -> Restriction {
     let stored = &step.stored;
     match step.visit {
-        Visit::Skipped | Visit::Delivered => Debt::None,
-        _ if !step.may_have_taken_effect() => Debt::None,
-        Visit::Read | Visit::Called if stored.is_finished() => Debt::None,
+        Visit::Skipped | Visit::Delivered => Restriction::None,
+        _ if !step.may_have_taken_effect() => Restriction::None,
+        Visit::Read | Visit::Called if stored.is_finished() => Restriction::None,
         // The work has seen the error of its own step, and knows best what that means.
-        _ if step.origin == Origin::ThisRun && !step.work.is_in_doubt() => Debt::None,
-        _ if step.work != Work::NotBegun => Debt::Doubtful,
-        Visit::Read if role == Role::Compensator => Debt::Doubtful,
-        _ if stored.is_finished() && stored.is_item && excuses.has_met_item => Debt::None,
-        _ if is_superseded(step, role, excuses) && excuses.has_own_step => Debt::Doubtful,
-        _ if is_superseded(step, role, excuses) => Debt::Errors,
+        _ if step.origin == Origin::ThisRun && !step.work.is_in_doubt() => Restriction::None,
+        _ if step.work != Work::NotBegun => Restriction::Doubtful,
+        Visit::Read if role == Role::Compensator => Restriction::Doubtful,
+        _ if stored.is_finished() && stored.is_item && excuses.has_met_item => Restriction::None,
+        _ if is_superseded(step, role, excuses) && excuses.has_own_step => Restriction::Doubtful,
+        _ if is_superseded(step, role, excuses) => Restriction::Errors,
         // Correct handlers leave these out too, so nothing tells their success from one that buries a charge.
-        Visit::Covered => Debt::Errors,
-        _ if stored.is_finished() && excuses.ignores_steps => Debt::Errors,
-        _ if stored.is_item || !stored.is_finished() && stored.flags.has(Flag::Tolerated) => Debt::Errors,
-        Visit::Unseen | Visit::Read | Visit::Called => Debt::Commits,
+        Visit::Covered => Restriction::Errors,
+        _ if stored.is_finished() && excuses.ignores_steps => Restriction::Errors,
+        _ if stored.is_item || !stored.is_finished() && stored.flags.has(Flag::Tolerated) => Restriction::Errors,
+        Visit::Unseen | Visit::Read | Visit::Called => Restriction::Commits,
     }
 }
 
@@ -145,8 +145,12 @@ mod tests {
     fn no_error_is_final_over_a_step_that_the_attempt_has_not_seen() {
         for step in all().filter(|step| step.visit <= Visit::Covered) {
             for role in [Role::Handler, Role::Compensator] {
-                let debt = debt(&step, role, Excuses::default());
-                assert_eq!(debt >= Debt::Errors, step.stored.may_have_taken_effect(), "{role:?}, {step:?}");
+                let restriction = restriction(&step, role, Excuses::default());
+                assert_eq!(
+                    restriction >= Restriction::Errors,
+                    step.stored.may_have_taken_effect(),
+                    "{role:?}, {step:?}"
+                );
             }
         }
     }
@@ -157,7 +161,7 @@ mod tests {
         for step in all().filter(|step| !step.stored.is_finished() && step.stored.may_have_taken_effect()) {
             for role in [Role::Handler, Role::Compensator] {
                 assert_eq!(
-                    debt(&step, role, excuses) == Debt::None,
+                    restriction(&step, role, excuses) == Restriction::None,
                     step.visit >= Visit::Skipped,
                     "{role:?}, {step:?}"
                 );
@@ -169,14 +173,15 @@ mod tests {
     fn what_keeps_a_handler_from_beginning_a_step_keeps_it_from_committing() {
         for step in all().filter(|step| step.visit == Visit::Unseen) {
             let journal = journal(Mode::Tracked, step);
-            let bars_commits = journal.lenient_debt(0) == Debt::Commits;
+            let bars_commits = journal.lenient_restriction(0) == Restriction::Commits;
             assert_eq!(journal.first_awaited(usize::MAX).is_some(), bars_commits, "{journal:?}");
         }
     }
 
     #[test]
     fn a_plain_run_is_only_warned() {
-        let debts = all().filter_map(|step| journal(Mode::Plain, step).debt(true).map(|(debt, _)| debt));
-        assert_eq!(debts.max(), Some(Debt::Doubtful));
+        let restrictions =
+            all().filter_map(|step| journal(Mode::Plain, step).restriction(true).map(|(restriction, _)| restriction));
+        assert_eq!(restrictions.max(), Some(Restriction::Doubtful));
     }
 }

@@ -6,27 +6,27 @@ use super::{
 };
 use crate::{
     run::rules::{
-        final_write::{Debt, Effects},
+        final_write::{Effects, Restriction},
         mode::Mode,
     },
     store::steps::Flag,
 };
 
 /// Returns what a step keeps the attempt from doing. `has_met_item` says whether the attempt has entered a loop.
-pub(super) fn debt(step: &Step, has_met_item: bool) -> Debt {
+pub(super) fn restriction(step: &Step, has_met_item: bool) -> Restriction {
     let stored = &step.stored;
     match step.visit {
-        _ if step.is_open() => Debt::Everything,
-        Visit::Skipped | Visit::Delivered => Debt::None,
-        _ if !step.may_have_taken_effect() => Debt::None,
-        _ if !stored.is_finished() => Debt::Everything,
-        Visit::Read | Visit::Called => Debt::None,
+        _ if step.is_open() => Restriction::Everything,
+        Visit::Skipped | Visit::Delivered => Restriction::None,
+        _ if !step.may_have_taken_effect() => Restriction::None,
+        _ if !stored.is_finished() => Restriction::Everything,
+        Visit::Read | Visit::Called => Restriction::None,
         // A loop may take only the items that are still open. That looks the same as one that stops at its first success.
-        _ if stored.is_item && has_met_item && stored.flags.has(Flag::AfterFailure) => Debt::Doubtful,
-        _ if stored.is_item && has_met_item => Debt::None,
-        _ if stored.is_item => Debt::Errors,
-        Visit::Covered => Debt::Errors,
-        Visit::Unseen => Debt::Everything,
+        _ if stored.is_item && has_met_item && stored.flags.has(Flag::AfterFailure) => Restriction::Doubtful,
+        _ if stored.is_item && has_met_item => Restriction::None,
+        _ if stored.is_item => Restriction::Errors,
+        Visit::Covered => Restriction::Errors,
+        Visit::Unseen => Restriction::Everything,
     }
 }
 
@@ -133,10 +133,11 @@ mod tests {
     #[test]
     fn no_response_is_final_over_an_unfinished_step() {
         for mut step in all().filter(|step| !step.stored.is_finished() && step.visit < Visit::Skipped) {
-            let expected = if step.stored.may_have_taken_effect() { Debt::Everything } else { Debt::None };
-            assert_eq!(debt(&step, true), expected, "{step:?}");
+            let expected =
+                if step.stored.may_have_taken_effect() { Restriction::Everything } else { Restriction::None };
+            assert_eq!(restriction(&step, true), expected, "{step:?}");
             step.work = Work::Returned;
-            assert_eq!(debt(&step, true), Debt::Everything, "{step:?}");
+            assert_eq!(restriction(&step, true), Restriction::Everything, "{step:?}");
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     run::rules::{
-        final_write::Debt,
+        final_write::Restriction,
         mode::{Mode, Role},
     },
     store::{
@@ -18,27 +18,40 @@ use crate::{
 };
 
 impl Journal {
-    /// Returns the largest debt, and its step. `is_error` says whether the attempt ends with an error.
-    pub(in crate::run) fn debt(&self, is_error: bool) -> Option<(Debt, &StoredStep)> {
-        let debts = (0..self.steps.len()).map(|index| (self.debt_of(index), index));
+    /// Returns the strongest restriction, and the step that causes it. `is_error` says whether the attempt ends with an error.
+    pub(in crate::run) fn restriction(&self, is_error: bool) -> Option<(Restriction, &StoredStep)> {
+        let restrictions = (0..self.steps.len()).map(|index| (self.restriction_of(index), index));
         // An error before such a step would drop the work. Only the function of `recover` may decide that.
         let keeps_requests = is_error && self.mode == Mode::Resumable && self.role != Role::Compensator;
         let is_requested = |step: &Step| keeps_requests && step.is_requested() && step.visit != Visit::Skipped;
         let requested = (0..self.steps.len()).filter(|at| is_requested(&self.steps[*at]));
-        let debts = debts.chain(requested.filter(|at| !self.is_passed(*at)).map(|index| (Debt::Errors, index)));
-        let (debt, index) = debts.filter(|(debt, _)| *debt > Debt::None).rev().max_by_key(|(debt, _)| *debt)?;
-        Some((if self.denies(debt, is_error) { Debt::Everything } else { debt }, &self.steps[index].stored))
+        let restrictions =
+            restrictions.chain(requested.filter(|at| !self.is_passed(*at)).map(|index| (Restriction::Errors, index)));
+        let (restriction, index) = restrictions
+            .filter(|(restriction, _)| *restriction > Restriction::None)
+            .rev()
+            .max_by_key(|(restriction, _)| *restriction)?;
+        Some((
+            if self.denies(restriction, is_error) { Restriction::Everything } else { restriction },
+            &self.steps[index].stored,
+        ))
     }
 
-    /// Returns the first step that is owed and has not finished.
-    pub(in crate::run) fn unfinished_debt(&self) -> Option<&StoredStep> {
-        let is_owed = |index: &usize| !self.steps[*index].stored.is_finished() && self.debt_of(*index) != Debt::None;
+    /// Returns the first step that is unresolved and has not finished.
+    pub(in crate::run) fn first_unfinished_unresolved(&self) -> Option<&StoredStep> {
+        let is_owed = |index: &usize| {
+            !self.steps[*index].stored.is_finished() && self.restriction_of(*index) != Restriction::None
+        };
         (0..self.steps.len()).find(is_owed).map(|index| &self.steps[index].stored)
     }
 
     /// Returns the first step whose work has failed or is still running, or else one that an earlier attempt has left so.
     pub(in crate::run) fn unresolved_step(&self) -> Option<&StoredStep> {
-        self.steps.iter().find(|step| step.is_open()).map(|step| &step.stored).or_else(|| self.unfinished_debt())
+        self.steps
+            .iter()
+            .find(|step| step.is_open())
+            .map(|step| &step.stored)
+            .or_else(|| self.first_unfinished_unresolved())
     }
 
     /// Returns whether a step or a commit of any attempt may have taken effect, or an operator has told the work to go on.
@@ -108,21 +121,23 @@ impl Journal {
         let own = self.steps.position(name)?;
         let stored = &self.steps[own].stored;
         let mut later = (own + 1..self.steps.len()).filter(|index| self.steps[*index].visit == Visit::Unseen);
-        let is_debt = |index: &usize| {
+        let is_unresolved = |index: &usize| {
             let later = &self.steps[*index].stored;
             let is_of_other_branch = later.is_item && later.flags.has(Flag::Concurrent);
-            !is_of_other_branch && self.debt_of(*index) >= Debt::Errors && !self.enclosing(*index).any(|at| at == own)
+            !is_of_other_branch
+                && self.restriction_of(*index) >= Restriction::Errors
+                && !self.enclosing(*index).any(|at| at == own)
         };
         if !stored.flags.has(Flag::Tolerated) || stored.is_finished() {
             return None;
         }
-        let reaction = if stored.is_item { self.reaction_in_item(own, later) } else { later.find(is_debt) };
+        let reaction = if stored.is_item { self.reaction_in_item(own, later) } else { later.find(is_unresolved) };
         reaction.map(|index| self.steps[index].stored.name())
     }
 
     /// Returns the step of an earlier attempt that this call has to wait for. `known` is the position of its own step.
     pub(super) fn awaited_by(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
-        // No transaction commits over a debt, even if it is an item or has failed before.
+        // No transaction commits over an unresolved step, even if that is an item or has failed before.
         let commits = call.effect == Effect::WithCommit && self.mode.tracks_half_done();
         let name = |index: usize| self.steps[index].stored.name();
         match known {
@@ -139,15 +154,16 @@ impl Journal {
         }
     }
 
-    /// Returns a debt that this step begins without, although it may be another way to do the same. Returns only one in
-    /// each run.
+    /// Returns an unresolved step that this step begins without, although it may be another way to do the same. Returns
+    /// only one in each run.
     pub(in crate::run) fn overtaken_by(&mut self, name: &str) -> Option<String> {
         let own = self.steps.position(name).filter(|_| self.mode.tracks_half_done() && !self.calls.has_overtaken)?;
-        let is_debt = |at: &usize| self.steps[*at].visit == Visit::Unseen && self.debt_of(*at) >= Debt::Errors;
+        let is_unresolved =
+            |at: &usize| self.steps[*at].visit == Visit::Unseen && self.restriction_of(*at) >= Restriction::Errors;
         // The other items of a loop may come in any order.
         let step = match self.steps[own].stored.is_item {
             true => self.first_awaited(own)?,
-            false => self.steps[(0..own).find(is_debt)?].stored.name(),
+            false => self.steps[(0..own).find(is_unresolved)?].stored.name(),
         };
         let step = step.to_owned();
         self.calls.has_overtaken = true;
@@ -198,12 +214,13 @@ impl Journal {
         }
     }
 
-    /// Keeps the debts within a step that is about to finish, because no later attempt will enter it.
-    pub(super) fn keep_debts_within(&mut self, outer: usize) {
+    /// Keeps the unresolved steps within a step that is about to finish, because no later attempt will enter it.
+    pub(super) fn keep_unresolved_within(&mut self, outer: usize) {
         let is_left = |index: &usize| {
             // The step around it has seen this call fail, whether in its work or before that.
             let is_called = self.mode == Mode::Resumable && self.steps[*index].visit == Visit::Called;
-            let is_owed = !is_called && !self.steps[*index].is_open() && self.debt_of(*index) >= Debt::Errors;
+            let is_owed =
+                !is_called && !self.steps[*index].is_open() && self.restriction_of(*index) >= Restriction::Errors;
             is_owed && self.enclosing(*index).any(|at| at == outer)
         };
         let has_earlier = self.steps[outer].origin == Origin::AnotherRun;
@@ -222,27 +239,29 @@ impl Journal {
         successors(Some(index), outer).skip(1)
     }
 
-    fn debt_of(&self, index: usize) -> Debt {
+    fn restriction_of(&self, index: usize) -> Restriction {
         let step = &self.steps[index];
-        let debt = match self.mode {
+        let restriction = match self.mode {
             // The function of `recover` need not come back to each finished step.
             Mode::Resumable if self.role == Role::Compensator && step.stored.is_finished() => {
-                Some(self.lenient_debt(index)).filter(|debt| *debt < Debt::Commits).unwrap_or(Debt::Everything)
+                Some(self.lenient_restriction(index))
+                    .filter(|restriction| *restriction < Restriction::Commits)
+                    .unwrap_or(Restriction::Everything)
             }
             // The handler may have made this call between its decision and the function of `recover_from`. That cannot be
             // told from another path, so no new step begins, but a success needs none.
             Mode::Resumable
                 if self.role == Role::Completer && step.stored.is_finished() && index < self.calls.latest =>
             {
-                resumable::debt(step, self.calls.item).min(Debt::Errors)
+                resumable::restriction(step, self.calls.item).min(Restriction::Errors)
             }
-            Mode::Resumable => resumable::debt(step, self.calls.item),
-            Mode::Tracked => self.lenient_debt(index),
+            Mode::Resumable => resumable::restriction(step, self.calls.item),
+            Mode::Tracked => self.lenient_restriction(index),
             // The record lacks steps that have only begun, so nothing is sure enough to keep a response from being stored.
-            Mode::Plain if step.may_have_taken_effect() && self.is_awaited(index) => Debt::Doubtful,
-            Mode::Plain => Debt::None,
+            Mode::Plain if step.may_have_taken_effect() && self.is_awaited(index) => Restriction::Doubtful,
+            Mode::Plain => Restriction::None,
         };
-        if debt > Debt::None && self.is_passed(index) { Debt::None } else { debt }
+        if restriction > Restriction::None && self.is_passed(index) { Restriction::None } else { restriction }
     }
 
     /// Returns whether this attempt has passed a finished step that encloses this one, or has skipped such a step. Their

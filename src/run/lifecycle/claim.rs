@@ -19,15 +19,15 @@ use crate::{
     run::{
         journal::last_calls::LastCalls,
         rules::{
-            admission::{Admission, Contender, Reply, admit},
-            final_write::{Ending, Report},
+            admission::{Admission, Conflict, Reply, admit},
+            final_write::{FinalWrite, WorkReport},
             mode::Role,
             policy::OnOutage,
         },
         state::{
-            active_runs::{Execution, Registered},
+            active_runs::{Registered, RunGuard},
             attempt::Attempt,
-            context::{Ownership, Takeover},
+            context::{RunContext, Takeover},
             coordinator::Coordinator,
             engine::{Engine, RENEWALS_PER_LEASE},
             waiters::Place,
@@ -45,8 +45,8 @@ const TAKEOVERS: u32 = 64;
 /// The longest wait for a lease that the user has not asked for.
 const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
 
-/// A caller that wants to run a key.
-pub(crate) struct Claimant {
+/// The claim of a caller that wants to run a key, and what the store has said to it so far.
+pub(crate) struct PendingClaim {
     coordinator: Arc<Coordinator>,
     pub(crate) id: RecordId,
     pub(in crate::run) claim: Claim,
@@ -59,7 +59,7 @@ pub(crate) struct Claimant {
     /// What a claim has last seen of an abandoned record.
     pub(in crate::run) takeover: Takeover,
     /// Exists from just before a claim is sent. A drain waits for it.
-    execution: Option<Execution>,
+    run_guard: Option<RunGuard>,
     /// Whether it has to continue after its client has disconnected. See [`RunToEndFuture`](crate::RunToEndFuture).
     must_finish: MustFinish,
     /// Whether to wait for the lease of another process, which may have died, if the policy sets no wait.
@@ -72,7 +72,7 @@ pub(crate) trait Recognize: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> 
 
 impl<F: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
 
-impl Claimant {
+impl PendingClaim {
     /// The fingerprint distinguishes its work from other work with the same key.
     pub(crate) fn new(
         coordinator: &Arc<Coordinator>,
@@ -89,7 +89,7 @@ impl Claimant {
             owner_lease_secs: 0,
             awaits_recovery: false,
             takeover: Takeover::default(),
-            execution: None,
+            run_guard: None,
             must_finish,
             waits_for_lease: false,
         }
@@ -102,7 +102,7 @@ impl Claimant {
 
     /// Claims the record, and waits for its owner if the configuration says so. `outer` is the claim of a layer around
     /// this one for the same request, if there is one.
-    // Each request allocates this future, so rare parts are boxed, here and in what it calls. See `guard`.
+    // Each request allocates this future, so rare parts are boxed, here and in what it calls.
     pub(crate) async fn start(
         &mut self,
         outer: Option<Token>,
@@ -123,7 +123,7 @@ impl Claimant {
         if run.prepare_transaction().is_ok() {
             return Start::Run(run);
         }
-        let _ = Box::pin(run.end(Report::nothing_done())).await;
+        let _ = Box::pin(run.end(WorkReport::nothing_done())).await;
         refusal(Rejection::StoreUnavailable)
     }
 
@@ -139,7 +139,7 @@ impl Claimant {
     async fn contend(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
         let (mut deadline, mut takeovers, mut place) = (None, 0, Place::default());
         let start = loop {
-            let contender = match self.claim(outer, recognize).await {
+            let conflict = match self.claim(outer, recognize).await {
                 // The store has reported another run, so do not run unprotected beside it.
                 Ok(Start::Unprotected) if deadline.is_some() => break refusal(Rejection::StoreUnavailable),
                 Ok(Start::Unprotected) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
@@ -148,18 +148,18 @@ impl Claimant {
                 Ok(start) => break start,
                 // Another run was faster, and the next search shows what it has left.
                 Err(_) if self.coordinator.policy.role != Role::Handler => break refusal(Rejection::InFlight),
-                Err(contender) => contender,
+                Err(conflict) => conflict,
             };
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&contender));
-            takeovers += u32::from(!matches!(contender, Contender::Owner(_)));
-            match contender {
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&conflict));
+            takeovers += u32::from(!matches!(conflict, Conflict::Owner(_)));
+            match conflict {
                 _ if takeovers >= TAKEOVERS => break refusal(Rejection::StoreUnavailable),
                 // If this run is refused, it leaves the record to the earlier run, which may only be slow.
-                Contender::Abandoned(_) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
-                Contender::Abandoned(token) => self.claim.replaces = Some(token),
-                Contender::Successor => {}
-                Contender::Owner(token) => {
-                    self.execution().pause();
+                Conflict::Abandoned(_) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                Conflict::Abandoned(token) => self.claim.replaces = Some(token),
+                Conflict::Successor => {}
+                Conflict::Owner(token) => {
+                    self.run_guard().pause();
                     self.must_finish.set(false);
                     if deadline <= Instant::now()
                         || !place.enter(&self.coordinator.waiters, self.coordinator.policy.max_waiters)
@@ -169,12 +169,12 @@ impl Claimant {
                     if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
                         break Start::Reply(Reply::Stored(response));
                     }
-                    self.execution().resume();
+                    self.run_guard().resume();
                 }
             }
         };
         place.leave(if let Start::Reply(Reply::Stored(response)) = &start { Some(response) } else { None });
-        self.execution = None;
+        self.run_guard = None;
         start
     }
 
@@ -188,11 +188,11 @@ impl Claimant {
         None
     }
 
-    fn longest_wait(&self, contender: &Contender) -> Duration {
-        let is_local = |owner| self.coordinator.executions.find(&self.id, owner).is_some_and(|run| run.is_running());
-        match (self.coordinator.policy.wait, contender) {
+    fn longest_wait(&self, conflict: &Conflict) -> Duration {
+        let is_local = |owner| self.coordinator.active_runs.find(&self.id, owner).is_some_and(|run| run.is_running());
+        match (self.coordinator.policy.wait, conflict) {
             (Some(wait), _) => wait,
-            (None, Contender::Owner(owner)) if self.waits_for_lease && !is_local(*owner) => {
+            (None, Conflict::Owner(owner)) if self.waits_for_lease && !is_local(*owner) => {
                 self.owner_lease().min(LONGEST_LEASE_WAIT)
             }
             (None, _) => Duration::ZERO,
@@ -200,8 +200,8 @@ impl Claimant {
     }
 
     /// Sends one claim, the atomic step that makes one run the owner. Nothing is read before it.
-    async fn claim(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Result<Start, Contender> {
-        self.execution();
+    async fn claim(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Result<Start, Conflict> {
+        self.run_guard();
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
         self.must_finish.set(true);
         if let Some(previous) = self.claim.replaces {
@@ -223,7 +223,7 @@ impl Claimant {
             Admission::Run { attempt } => attempt,
             Admission::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
             Admission::Refuse(rejection) => return Ok(refusal(rejection)),
-            Admission::Contend(contender) => return Err(contender),
+            Admission::Conflict(conflict) => return Err(conflict),
             Admission::AwaitRecovery(rejection, wait) => {
                 (self.owner_lease_secs, self.awaits_recovery) = (whole_secs(wait), true);
                 return Ok(refusal(rejection));
@@ -242,7 +242,7 @@ impl Claimant {
         // If this process is still running the key, only a renewal failed, or a retry that ran nothing took over the record.
         if matches!(record.state, State::Abandoned { .. })
             && record.token != self.claim.token
-            && let Some(token) = self.coordinator.executions.local_owner(&self.id, record.token)
+            && let Some(token) = self.coordinator.active_runs.local_owner(&self.id, record.token)
         {
             (record.token, record.state) = (token, State::InFlight { lease_left: self.coordinator.policy.lease });
         }
@@ -262,61 +262,61 @@ impl Claimant {
     }
 
     /// Starts to renew the lease after a successful claim, and takes one of the turns for runs.
-    async fn hold(&mut self, mut since: Instant) -> Result<Start, Contender> {
+    async fn hold(&mut self, mut since: Instant) -> Result<Start, Conflict> {
         if since.elapsed() >= self.claim.lease.term / RENEWALS_PER_LEASE {
             // The lease may have ended in the meantime.
             since = match Box::pin(self.coordinator.confirm(&self.id, self.claim.token)).await {
-                Ok(confirmed) => confirmed.ok_or(Contender::Successor)?,
+                Ok(confirmed) => confirmed.ok_or(Conflict::Successor)?,
                 Err(error) => return Ok(self.failed(error)),
             };
         }
         // The record that this claim took over is its own now. If it loses the record, it has to find the new owner
         // again.
-        let ownership = {
+        let context = {
             let replaced = self.claim.replaces.take().filter(|_| self.attempt > 1);
-            let ownership = self.ownership(Some(since));
+            let context = self.context(Some(since));
             if let Some(token) = replaced {
-                ownership.state().last_calls = Some(Box::new(LastCalls::assumed(token, self.attempt - 1)));
+                context.state().last_calls = Some(Box::new(LastCalls::assumed(token, self.attempt - 1)));
             }
-            ownership
+            context
         };
-        match self.execution().register(&ownership) {
+        match self.run_guard().register(&context) {
             Registered::Added => {}
             Registered::NeedsRenewer(task) => Box::pin(leases::start(&self.coordinator, task)).await,
             Registered::AlreadyRunning(live) => return Err(Box::pin(self.give_back(live)).await),
         }
         observe::claimed(&self.coordinator.warnings, &self.id, self.attempt);
         let has_turn = self.try_acquire_permit();
-        let mut run = Run { ownership, execution: self.execution.take(), transaction: None };
+        let mut run = Run { context, run_guard: self.run_guard.take(), transaction: None };
         if has_turn {
             return Ok(Start::Run(run));
         }
-        let _ = Box::pin(async move { run.end(Report::nothing_done()).await }).await;
+        let _ = Box::pin(async move { run.end(WorkReport::nothing_done()).await }).await;
         Ok(refusal(Rejection::TooManyRuns))
     }
 
     /// Returns the record to a run of this process. The store lost it, or it expired while this process was paused.
-    async fn give_back(&self, live: Arc<Ownership>) -> Contender {
+    async fn give_back(&self, live: Arc<RunContext>) -> Conflict {
         // If something fails here, the next renewal of the run repeats it.
-        if let Ok(Fenced::Applied) = self.coordinator.write(&self.id, &self.claim, &Ending::Abandon, None).await {
+        if let Ok(Fenced::Applied) = self.coordinator.write(&self.id, &self.claim, &FinalWrite::Abandon, None).await {
             // Nothing ran under this claim, whether it was for the same request or for another one. With a later
             // attempt, others ran before.
             let _ = live.recover((self.attempt == 1).then_some(self.claim.token)).await;
         }
-        Contender::Owner(live.token())
+        Conflict::Owner(live.token())
     }
 
     /// Handles a failed claim. If the claim was written all the same, its record is freed in the background.
     fn failed(&mut self, error: StoreError) -> Start {
-        if let Some(execution) = self.execution.take_if(|_| error.is_unavailable()) {
-            self.ownership(None).undo_failed_claim(execution);
+        if let Some(run_guard) = self.run_guard.take_if(|_| error.is_unavailable()) {
+            self.context(None).undo_failed_claim(run_guard);
         }
         let rejection = match self.coordinator.policy.outage {
             _ if error.is_damaged() => Rejection::RecordDamaged,
             // This is no outage, and every retry would run unprotected too.
             _ if error.is_rejected() => Rejection::StoreRejected,
             OnOutage::Proceed => {
-                self.execution();
+                self.run_guard();
                 observe::ran(&self.coordinator.warnings, &self.id, 0, Outcome::Unprotected);
                 return Start::Unprotected;
             }
@@ -326,18 +326,18 @@ impl Claimant {
         Start::Reply(Reply::Refused(rejection, Some(error)))
     }
 
-    fn ownership(&self, since: Option<Instant>) -> Arc<Ownership> {
-        Arc::new(Ownership::new(&self.coordinator.engine, self.id.clone(), self.claim.clone(), self.attempt, since))
+    fn context(&self, since: Option<Instant>) -> Arc<RunContext> {
+        Arc::new(RunContext::new(&self.coordinator.engine, self.id.clone(), self.claim.clone(), self.attempt, since))
     }
 
-    fn execution(&mut self) -> &mut Execution {
-        self.execution.get_or_insert_with(|| self.coordinator.executions.enter())
+    fn run_guard(&mut self) -> &mut RunGuard {
+        self.run_guard.get_or_insert_with(|| self.coordinator.active_runs.enter())
     }
 
     /// Takes one of the turns for runs. Returns `false` if there is none left.
     pub(in crate::run) fn try_acquire_permit(&mut self) -> bool {
         let Some(permits) = self.coordinator.policy.max_runs.clone() else { return true };
-        let permit = &mut self.execution().permit;
+        let permit = &mut self.run_guard().permit;
         if permit.is_none() {
             *permit = permits.try_acquire_owned().ok();
         }

@@ -11,7 +11,7 @@ use crate::{
     run::{
         rules::{
             admission::Reply,
-            final_write::{ClientGets, Ending, Meaning, Report},
+            final_write::{ClientGets, FinalWrite, ResponseKind, WorkReport},
             mode::Role,
         },
         state::{engine::FIRST_PAUSE, facts::Noticed},
@@ -21,7 +21,7 @@ use crate::{
 
 /// What has become of the record of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum FinalState {
     Completed,
     Released,
     Abandoned,
@@ -44,81 +44,81 @@ impl Run {
     ///
     /// Returns the reply that the caller gets in place of the result of the work.
     // A closure in a generic caller would compile `end_with` once more for each handler.
-    pub(crate) fn end(&mut self, report: Report) -> impl Future<Output = Result<Ended, Reply>> {
+    pub(crate) fn end(&mut self, report: WorkReport) -> impl Future<Output = Result<FinalState, Reply>> {
         self.end_with(report, || ())
     }
 
     /// Does the same as [`end`](Self::end). `let_go` drops whatever may still use the transaction.
-    pub(crate) async fn end_with(&mut self, report: Report, let_go: impl FnOnce()) -> Result<Ended, Reply> {
+    pub(crate) async fn end_with(&mut self, report: WorkReport, let_go: impl FnOnce()) -> Result<FinalState, Reply> {
         // A rollback may show only now that the transaction has failed. And a commit in doubt may be waiting for its locks.
-        if !report.commits || self.ownership.has_misused_transaction() {
+        if !report.commits || self.context.has_misused_transaction() {
             self.roll_back().await;
         }
-        if report.needs_certainty() && self.ownership.has_commit_in_doubt() {
-            Box::pin(self.ownership.resolve_commits()).await;
+        if report.needs_certainty() && self.context.has_commit_in_doubt() {
+            Box::pin(self.context.resolve_commits()).await;
         }
-        let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.ending, Ending::Release));
-        let is_verdict = report.meaning == Meaning::Verdict;
+        let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.final_write, FinalWrite::Release));
+        let is_verdict = report.response_kind == ResponseKind::StatedError;
         let mut noticed = Noticed { has_writes: self.has_open_transaction(), is_behind: false };
-        if noticed.has_writes && self.ownership.bars_commits() {
+        if noticed.has_writes && self.context.bars_commits() {
             noticed.has_writes = Box::pin(self.has_written()).await;
         }
-        if self.ownership.may_be_behind(&report) {
-            noticed.is_behind = Box::pin(self.ownership.read_steps_if(|_| true)).await.is_err();
+        if self.context.may_be_behind(&report) {
+            noticed.is_behind = Box::pin(self.context.read_steps_if(|_| true)).await.is_err();
         }
-        let (mut ending, client_gets) = self.ownership.conclude(report, noticed);
-        if let Ending::Complete(response) = &mut ending {
+        let (mut final_write, client_gets) = self.context.conclude(report, noticed);
+        if let FinalWrite::Complete(response) = &mut final_write {
             if self.transaction.is_some() {
                 // The function of `recover` states the outcome of its successes too.
                 let is_verdict = is_verdict
-                    && (self.ownership.engine.policy.role != Role::Compensator || response.status().as_u16() >= 400);
+                    && (self.context.engine.policy.role != Role::Compensator || response.status().as_u16() >= 400);
                 match Box::pin(self.commit(response)).await {
-                    Ok(Committed::Applied) => return Ok(Ended::Completed),
+                    Ok(Committed::Applied) => return Ok(FinalState::Completed),
                     Ok(Committed::Untouched) => {}
                     // The handler has seen its statement fail, and every retry would end in the same way.
                     Err(_)
                         if is_verdict
-                            && self.ownership.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_aborted) =>
+                            && self.context.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_aborted) =>
                     {
-                        self.ownership.engine.warnings.emit(&Event::WritesAborted(self.id()));
+                        self.context.engine.warnings.emit(&Event::WritesAborted(self.id()));
                     }
                     failed => {
                         let_go();
-                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| Ended::Completed);
+                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| FinalState::Completed);
                     }
                 }
             }
             if is_partial {
-                return Ok(Ended::Completed);
+                return Ok(FinalState::Completed);
             }
         } else if client_gets == ClientGets::NotCommitted {
             let_go();
         }
         self.roll_back().await;
-        let ended = match ending {
-            Ending::Complete(_) => Ended::Completed,
-            Ending::Release => Ended::Released,
-            Ending::Abandon => Ended::Abandoned,
+        let ended = match final_write {
+            FinalWrite::Complete(_) => FinalState::Completed,
+            FinalWrite::Release => FinalState::Released,
+            FinalWrite::Abandon => FinalState::Abandoned,
         };
-        let written = self.write_last(ending, is_interrupted).await;
+        let written = self.write_last(final_write, is_interrupted).await;
         if written == Written::Lost && is_interrupted {
-            self.ownership.report_loss();
+            self.context.report_loss();
             // A key has only one response.
-            if ended == Ended::Completed
-                && let Some(reply) = Box::pin(self.ownership.superseding()).await
+            if ended == FinalState::Completed
+                && let Some(reply) = Box::pin(self.context.superseding()).await
             {
                 return Err(reply);
             }
         }
         match (client_gets, written) {
             (ClientGets::Own, _) | (ClientGets::OwnIfSaved, Written::Confirmed) => Ok(ended),
-            _ => Err(Reply::Refused(Rejection::NotCommitted, self.ownership.misuse())),
+            _ => Err(Reply::Refused(Rejection::NotCommitted, self.context.misuse())),
         }
     }
 
     /// Ends an interrupted run. Its lease ends at once, and the next run has a higher attempt number.
     pub(crate) async fn abandon(&mut self) {
-        let _ = self.end(Report::interrupted()).await;
+        let _ = self.end(WorkReport::interrupted()).await;
     }
 
     /// Ends a run whose work has not returned. A panic of the work continues after that.
@@ -134,18 +134,18 @@ impl Run {
     async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
         // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
         // may have taken effect elsewhere.
-        self.ownership.state().stop();
-        let superseding = match self.write_last(Ending::Abandon, false).await {
+        self.context.state().stop();
+        let superseding = match self.write_last(FinalWrite::Abandon, false).await {
             Written::Confirmed | Written::Unconfirmed => None,
-            Written::Lost => match self.ownership.engine.look_up(&self.ownership.id).await.ok().flatten() {
-                Some(Record { token, state: State::Completed(_), .. }) if token == self.ownership.token() => {
+            Written::Lost => match self.context.engine.look_up(&self.context.id).await.ok().flatten() {
+                Some(Record { token, state: State::Completed(_), .. }) if token == self.context.token() => {
                     observe::set_outcome(Outcome::Completed);
                     return Ok(());
                 }
                 record => {
-                    self.ownership.report_loss();
-                    let other = record.filter(|record| record.token != self.ownership.token());
-                    other.and_then(|record| self.ownership.reply_of(record))
+                    self.context.report_loss();
+                    let other = record.filter(|record| record.token != self.context.token());
+                    other.and_then(|record| self.context.reply_of(record))
                 }
             },
         };
@@ -153,46 +153,47 @@ impl Run {
         Err(superseding.unwrap_or(Reply::Refused(Rejection::NotCommitted, cause)))
     }
 
-    /// Writes the ending. If the store fails, the write is retried in the
-    /// background, and the execution continues there. Only the lease of work that was interrupted is left to run out.
+    /// Sends the final write. If the store fails, the write is retried in the
+    /// background, and the run stays active meanwhile. Only the lease of work that was interrupted is left to run out.
     ///
     /// At most [`BACKLOG`](crate::run::state::engine::BACKLOG) complete responses wait for the store. For further ones,
     /// and for a response that the store rejects, only the fact is stored that there was a response.
-    async fn write_last(&mut self, mut ending: Ending, is_interrupted: bool) -> Written {
-        let run = &*self.ownership;
-        if let Ending::Abandon = ending {
+    async fn write_last(&mut self, mut final_write: FinalWrite, is_interrupted: bool) -> Written {
+        let run = &*self.context;
+        if let FinalWrite::Abandon = final_write {
             Box::pin(run.prepare_abandoning()).await;
         }
-        let mut written = run.write(&ending).await;
+        let mut written = run.write(&final_write).await;
         let mut fenced = *written.as_ref().unwrap_or(&Fenced::Applied);
-        if fenced == Fenced::Lost && !matches!(ending, Ending::Release) {
-            written = Box::pin(run.write_again(&ending)).await;
+        if fenced == Fenced::Lost && !matches!(final_write, FinalWrite::Release) {
+            written = Box::pin(run.write_again(&final_write)).await;
             // From now on, another run may have the key, and its response takes precedence.
             fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
         }
-        let (mut execution, is_confirmed) = (self.execution.take(), written.is_ok());
+        let (mut run_guard, is_confirmed) = (self.run_guard.take(), written.is_ok());
         if let Ok(Fenced::Applied) = written {
-            run.remove_copies(!matches!(ending, Ending::Abandon), execution.as_ref());
+            run.remove_copies(!matches!(final_write, FinalWrite::Abandon), run_guard.as_ref());
         }
-        let outcome = match (&ending, written) {
-            (Ending::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
-            (Ending::Complete(_), Ok(_)) => Outcome::Completed,
-            (Ending::Abandon, _) if is_interrupted => Outcome::Abandoned,
+        let outcome = match (&final_write, written) {
+            (FinalWrite::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
+            (FinalWrite::Complete(_), Ok(_)) => Outcome::Completed,
+            (FinalWrite::Abandon, _) if is_interrupted => Outcome::Abandoned,
             (_, Ok(_)) => Outcome::Released,
             (_, Err(error)) => {
                 let permit = Arc::clone(&run.engine.backlog).try_acquire_owned().ok();
                 if error.is_rejected() || permit.is_none() {
-                    ending.reduce();
+                    final_write.reduce();
                 }
                 // The run is over, so another one may have its turn.
-                execution.iter_mut().for_each(|execution| execution.permit = None);
+                run_guard.iter_mut().for_each(|run_guard| run_guard.permit = None);
                 let (run, pending) =
-                    (Arc::clone(&self.ownership), (fenced == Fenced::Applied).then(observe::Level::pending));
+                    (Arc::clone(&self.context), (fenced == Fenced::Applied).then(observe::Level::pending));
                 tokio::spawn(async move {
-                    // When a drain ends with this execution, the gauge must be at 0.
-                    let (until_then, is_over) = ((pending, execution, permit), !matches!(ending, Ending::Abandon));
+                    // When a drain ends with this guard, the gauge must be at 0.
+                    let (until_then, is_over) =
+                        ((pending, run_guard, permit), !matches!(final_write, FinalWrite::Abandon));
                     sleep(FIRST_PAUSE).await;
-                    match run.retry(ending, run.engine.policy.retention).await {
+                    match run.retry(final_write, run.engine.policy.retention).await {
                         Some(Fenced::Applied) => run.remove_copies(is_over, until_then.1.as_ref()),
                         Some(Fenced::Lost) => {}
                         None => run.engine.warnings.emit(&Event::GivenUp(&run.id)),

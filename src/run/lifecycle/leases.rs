@@ -24,8 +24,8 @@ use crate::{
     run::{
         rules::step_error::StepError,
         state::{
-            active_runs::Executions,
-            context::{Ownership, RunStage, Schedule, Tenure},
+            active_runs::ActiveRuns,
+            context::{RunContext, RunStage, Schedule, Tenure},
             coordinator::Coordinator,
             engine::RENEWALS_PER_LEASE,
         },
@@ -38,7 +38,7 @@ use crate::{
 /// store hangs, the other leases are still renewed.
 const CONCURRENT: usize = 1024;
 
-/// Starts to renew the leases of this runtime's executions.
+/// Starts to renew the leases of this runtime's runs.
 ///
 /// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
 /// not polled would lose its key.
@@ -46,7 +46,7 @@ pub(in crate::run) async fn start(coordinator: &Coordinator, dropped: oneshot::R
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
     let awake = has_workers.then(|| keep_awake(coordinator.policy.lease / (4 * RENEWALS_PER_LEASE)));
     let schedule = (RuntimeId::current(), coordinator.policy.lease);
-    tokio::spawn(run(Arc::downgrade(&coordinator.executions), schedule, dropped, awake));
+    tokio::spawn(run(Arc::downgrade(&coordinator.active_runs), schedule, dropped, awake));
     // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
     // would start the task.
     yield_now().await;
@@ -54,7 +54,7 @@ pub(in crate::run) async fn start(coordinator: &Coordinator, dropped: oneshot::R
 
 /// Renews leases until there are none, or until the last layer is dropped. It keeps no store alive while it sleeps.
 async fn run(
-    executions: Weak<Executions>,
+    active_runs: Weak<ActiveRuns>,
     schedule: Schedule,
     mut dropped: oneshot::Receiver<()>,
     _awake: Option<Sender<()>>,
@@ -62,17 +62,17 @@ async fn run(
     let (_, term) = schedule;
     let permits = Arc::new(Semaphore::new(CONCURRENT));
     let mut renewals = JoinSet::new();
-    while let Some(executions) = executions.upgrade() {
+    while let Some(active_runs) = active_runs.upgrade() {
         let now = Instant::now();
-        let (due, next) = executions.take_due(schedule, now);
+        let (due, next) = active_runs.take_due(schedule, now);
         for run in due {
             renewals.spawn(run.renew(Arc::clone(&permits)));
         }
         while renewals.try_join_next().is_some() {}
-        if next.is_none() && renewals.is_empty() && executions.stop_renewing(schedule) {
+        if next.is_none() && renewals.is_empty() && active_runs.stop_renewing(schedule) {
             return;
         }
-        drop(executions);
+        drop(active_runs);
         // A renewal in progress may fail, and its retry must not come too late.
         let at_latest =
             now + if renewals.is_empty() { term / RENEWALS_PER_LEASE } else { term / (4 * RENEWALS_PER_LEASE) };
@@ -81,7 +81,7 @@ async fn run(
     }
 }
 
-impl Ownership {
+impl RunContext {
     async fn renew(self: Arc<Self>, permits: Arc<Semaphore>) {
         let permit = permits.acquire().await;
         let _renewing = self.renewing.lock().await;

@@ -16,12 +16,12 @@ use crate::{
         rules::{
             admission::Reply,
             clock,
-            final_write::{Ending, Meaning, Report},
+            final_write::{FinalWrite, ResponseKind, WorkReport},
             mode::Role,
             policy::{Abandoned, OnAbandoned, Verdict},
             step_error::StepError,
         },
-        state::context::{Ownership, Takeover},
+        state::context::{RunContext, Takeover},
     },
     store::{StoreError, search::Stuck},
 };
@@ -35,7 +35,7 @@ pub(in crate::run) type Unread = (Rejection, Option<StoreError>);
 impl Run {
     /// Prepares an attempt after the first.
     pub(super) async fn prepare_rerun(mut self, takeover: Takeover, encode: &Encode<'_>) -> Start {
-        self.ownership.state().takeover = takeover;
+        self.context.state().takeover = takeover;
         if !takeover.is_cleared
             && let Some(start) = self.ask(encode).await
         {
@@ -43,13 +43,13 @@ impl Run {
         }
         // Middleware may respond before the request reaches the inner layer again.
         if takeover.is_stacked {
-            self.ownership.tighten(|_| {});
+            self.context.tighten(|_| {});
         }
         // Before the work, because a read that fails after it would have to discard what it has done.
-        if self.ownership.policy().mode.tracks_half_done()
-            && let Err((rejection, cause)) = self.ownership.read_earlier_steps().await
+        if self.context.policy().mode.tracks_half_done()
+            && let Err((rejection, cause)) = self.context.read_earlier_steps().await
         {
-            let _ = self.end(Report::nothing_done()).await;
+            let _ = self.end(WorkReport::nothing_done()).await;
             return Start::Reply(Reply::Refused(rejection, cause));
         }
         Start::Run(self)
@@ -57,7 +57,7 @@ impl Run {
 
     /// Asks the user's callback about the earlier runs, if there is one. Returns `None` if the work should run.
     async fn ask(&mut self, encode: &Encode<'_>) -> Option<Start> {
-        let run = Arc::clone(&self.ownership);
+        let run = Arc::clone(&self.context);
         let OnAbandoned::Ask(ask) = &run.engine.policy.abandoned else { return None };
         let abandoned = Abandoned { id: run.id.clone(), attempt: run.attempt };
         let verdict = self.work(ask.verdict(abandoned)).await;
@@ -71,7 +71,7 @@ impl Run {
                     run.superseding().await.unwrap_or(Rejection::InFlight.into())
                 }
                 Err(_) => {
-                    let _ = self.end(Report::nothing_done()).await;
+                    let _ = self.end(WorkReport::nothing_done()).await;
                     Rejection::StoreUnavailable.into()
                 }
             },
@@ -86,7 +86,7 @@ impl Run {
             }
             #[expect(deprecated, reason = "an older name of the same verdict")]
             Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
-                let report = Report::new(Ending::Complete(encode(&mut response)), Meaning::Verdict);
+                let report = WorkReport::new(FinalWrite::Complete(encode(&mut response)), ResponseKind::StatedError);
                 match self.end(report).await {
                     Ok(_) => return Some(Start::Asked(Box::new(response))),
                     Err(reply) => reply,
@@ -97,7 +97,7 @@ impl Run {
     }
 }
 
-impl Ownership {
+impl RunContext {
     pub(in crate::run) async fn read_earlier_steps(&self) -> Result<(), Unread> {
         self.load_steps().await.map_err(|failure| match failure {
             StepError::Store(error) if error.is_damaged() => (Rejection::RecordDamaged, Some(error)),

@@ -9,8 +9,8 @@ use crate::{
     run::{
         rules::admission::Reply,
         state::{
-            active_runs::Execution,
-            context::{Ownership, Progress},
+            active_runs::RunGuard,
+            context::{Progress, RunContext},
             engine::Engine,
         },
     },
@@ -34,9 +34,9 @@ pub(crate) enum Start {
 
 /// A run that owns its record.
 pub(crate) struct Run {
-    pub(in crate::run) ownership: Arc<Ownership>,
+    pub(in crate::run) context: Arc<RunContext>,
     /// Exists until the last write. A drain waits for it.
-    pub(in crate::run) execution: Option<Execution>,
+    pub(in crate::run) run_guard: Option<RunGuard>,
     /// The writes of the work in the database, until they are committed or rolled back.
     pub(super) transaction: Option<Box<Transaction>>,
 }
@@ -49,27 +49,27 @@ pub(super) struct Transaction {
 
 impl Run {
     pub(crate) fn id(&self) -> &RecordId {
-        &self.ownership.id
+        &self.context.id
     }
 
     pub(crate) fn engine(&self) -> &Engine {
-        &self.ownership.engine
+        &self.context.engine
     }
 
     /// Returns whether the last write is done or left to the background.
     pub(crate) fn has_ended(&self) -> bool {
-        self.execution.is_none()
+        self.run_guard.is_none()
     }
 
     /// Gives the turn of this run to another one, because this run only waits from now on.
     pub(crate) fn release_permit(&mut self) {
-        if let Some(execution) = &mut self.execution {
-            execution.permit = None;
+        if let Some(run_guard) = &mut self.run_guard {
+            run_guard.permit = None;
         }
     }
 
     /// Returns what this key has begun. In a later attempt, this may have to read the record.
     pub(crate) async fn progress(&self) -> Progress {
-        self.ownership.progress().await
+        self.context.progress().await
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     run::{
         rules::final_write::Effects,
         state::{
-            context::Ownership,
+            context::RunContext,
             transaction_watch::{Part, Watch},
         },
         steps::{RESUMABLE, TRACKED},
@@ -43,12 +43,12 @@ type PollWork<'a> = dyn FnMut(&mut Context<'_>) -> Poll<()> + 'a;
 impl Run {
     /// Does the work. If it has no result, the caller has to [`stop`](Self::stop) the run.
     pub(crate) fn work<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Stopped>> {
-        Working { work, supervisor: Supervisor::new(&self.ownership) }
+        Working { work, supervisor: Supervisor::new(&self.context) }
     }
 
     /// Awaits a part of the work. Returns `None` if the run has taken too long, and the caller has to abandon it.
     pub(crate) fn supervise<F: Future>(&self, work: F) -> Supervised<'_, F> {
-        Supervised { work, supervisor: Supervisor::new(&self.ownership) }
+        Supervised { work, supervisor: Supervisor::new(&self.context) }
     }
 }
 
@@ -99,13 +99,13 @@ impl<F: Future> Future for Supervised<'_, F> {
 }
 
 struct Supervisor<'a> {
-    run: &'a Arc<Ownership>,
+    run: &'a Arc<RunContext>,
     watch: Watch<'a>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<'a> Supervisor<'a> {
-    fn new(run: &'a Arc<Ownership>) -> Self {
+    fn new(run: &'a Arc<RunContext>) -> Self {
         Self { run, watch: Watch::new(Part::Run, run.monitor.as_ref()), deadline: None }
     }
 

@@ -19,7 +19,7 @@ use crate::{
 impl Run {
     /// Prepares the transaction if the layer is transactional. It begins when the work first uses it.
     pub(super) fn prepare_transaction(&mut self) -> thread::Result<()> {
-        let run = &self.ownership;
+        let run = &self.context;
         if let (Some(store), Some(monitor)) = (&run.engine.transactions, &run.monitor) {
             let mut access = Extensions::new();
             access.insert(monitor.clone());
@@ -35,7 +35,7 @@ impl Run {
 
     /// Returns what the work sees of this run.
     pub(crate) fn attempt(&self) -> Attempt {
-        let run = &self.ownership;
+        let run = &self.context;
         Attempt {
             id: run.id.clone(),
             number: run.attempt,
@@ -56,14 +56,14 @@ impl Run {
     pub(super) async fn has_written(&self) -> bool {
         let check = self.transaction.as_ref().and_then(|transaction| transaction.access.get::<WriteCheck>());
         let Some(WriteCheck(Some(has_written))) = check else { return true };
-        self.ownership.engine.with_timeout("lookup", has_written()).await.unwrap_or(true)
+        self.context.engine.with_timeout("lookup", has_written()).await.unwrap_or(true)
     }
 
     /// Commits the writes of the work together with the completion. The transaction is dropped afterwards, because it may
     /// have locked the record.
     pub(in crate::run) async fn commit(&mut self, response: &mut StoredResponse) -> Result<Committed, StoreError> {
         let Some(mut transaction) = self.transaction.take() else { return Ok(Committed::Untouched) };
-        let (engine, retention) = (&self.ownership.engine, self.ownership.engine.retention(&self.ownership.claim()));
+        let (engine, retention) = (&self.context.engine, self.context.engine.retention(&self.context.claim()));
         let mut committed =
             engine.with_write_timeout(Some(response), "commit", transaction.own.commit(response, retention)).await;
         if committed.as_ref().is_err_and(StoreError::is_rejected) {
@@ -72,7 +72,7 @@ impl Run {
         }
         drop(transaction);
         if let Ok(Committed::Applied) = committed {
-            self.ownership.remove_copies(true, self.execution.take().as_ref());
+            self.context.remove_copies(true, self.run_guard.take().as_ref());
             observe::set_outcome(Outcome::Completed);
         }
         committed
@@ -86,7 +86,7 @@ impl Run {
                 Ok(())
             });
             // If this takes too long, the transaction is dropped, which also rolls it back.
-            let _ = Box::pin(self.ownership.engine.with_timeout("rollback", rolled_back)).await;
+            let _ = Box::pin(self.context.engine.with_timeout("rollback", rolled_back)).await;
         }
     }
 }

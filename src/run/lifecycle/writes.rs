@@ -11,14 +11,14 @@ use crate::{
         journal::Journal,
         rules::{
             admission::{Admission, Reply, admit},
-            final_write::Ending,
+            final_write::FinalWrite,
             mode::{Mode, Role},
             policy::OnAbandoned,
             step_error::Failure,
         },
         state::{
-            active_runs::Execution,
-            context::{Ownership, RunStage},
+            active_runs::RunGuard,
+            context::{RunContext, RunStage},
             engine::FIRST_PAUSE,
         },
     },
@@ -40,29 +40,30 @@ pub(super) enum Reclaimed {
     Over,
 }
 
-impl Ownership {
+impl RunContext {
     /// Frees in the background what a failed claim may have written. Otherwise the key would be blocked for the rest of
     /// its lease, or longer if an abandoned key has to be settled. A takeover is abandoned again.
-    pub(super) fn undo_failed_claim(self: Arc<Self>, mut execution: Execution) {
+    pub(super) fn undo_failed_claim(self: Arc<Self>, mut run_guard: RunGuard) {
         // Above the limit nothing is freed, and the leases run out.
         let Ok(permit) = Arc::clone(&self.engine.failed_claims).try_acquire_owned() else { return };
         // Nothing runs for it, so another key can have its turn.
-        execution.permit = None;
+        run_guard.permit = None;
         // Until then, other requests in this process see the key as in flight, and not as one with an unknown outcome.
-        let _ = execution.register(&self);
+        let _ = run_guard.register(&self);
         tokio::spawn(async move {
-            let (_permit, mut execution, policy) = (permit, Some(execution), &self.engine.policy);
+            let (_permit, mut run_guard, policy) = (permit, Some(run_guard), &self.engine.policy);
             let is_rerun = matches!(policy.abandoned, OnAbandoned::Rerun);
             let longest = if is_rerun { policy.lease } else { policy.retention.max(policy.lease) };
             for look in 0..=LATE_CLAIMS {
-                let ending = if self.claim().replaces.is_some() { Ending::Abandon } else { Ending::Release };
-                match self.retry(ending, longest).await {
+                let final_write =
+                    if self.claim().replaces.is_some() { FinalWrite::Abandon } else { FinalWrite::Release };
+                match self.retry(final_write, longest).await {
                     Some(Fenced::Applied) => return,
                     None if look == 0 => return,
                     Some(Fenced::Lost) | None => {}
                 }
                 // The claim does not exist, or not yet, because the store may execute it after the time limit.
-                drop(execution.take());
+                drop(run_guard.take());
                 sleep(policy.store_timeout).await;
             }
         });
@@ -106,7 +107,7 @@ impl Ownership {
         let reclaimed = self.reclaim(replaces).await?;
         if matches!(reclaimed, Reclaimed::Ours) && !self.is_running() {
             // The run has ended in the meantime, so nothing else renews or ends the record that was written for it.
-            let _ = self.write(&Ending::Abandon).await?;
+            let _ = self.write(&FinalWrite::Abandon).await?;
             return Ok(Reclaimed::Over);
         }
         Ok(reclaimed)
@@ -135,7 +136,7 @@ impl Ownership {
             Admission::Run { .. } | Admission::Refuse(Rejection::Mismatch) => return None,
             Admission::Replay(response) => Reply::Stored(response),
             Admission::Refuse(rejection) => rejection.into(),
-            Admission::Contend(_) | Admission::AwaitRecovery(..) => Rejection::InFlight.into(),
+            Admission::Conflict(_) | Admission::AwaitRecovery(..) => Rejection::InFlight.into(),
         };
         observe::set_outcome(Outcome::Superseded);
         Some(reply)
@@ -143,17 +144,17 @@ impl Ownership {
 
     pub(in crate::run) fn write<'a>(
         &'a self,
-        ending: &'a Ending,
+        final_write: &'a FinalWrite,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
         let (mut claim, mut steps) = (self.claim(), None);
-        if let Ending::Abandon = ending {
+        if let FinalWrite::Abandon = final_write {
             steps = self.final_steps();
             let journal = self.journal();
             if self.attempt == 1 && !journal.has_calls() && !journal.state().is_shared {
                 claim.lease = self.engine.policy.lease_without_steps();
             }
         }
-        self.engine.write(&self.id, &claim, ending, steps)
+        self.engine.write(&self.id, &claim, final_write, steps)
     }
 
     pub(super) async fn prepare_abandoning(&self) {
@@ -164,8 +165,8 @@ impl Ownership {
 
     /// Ends a run that has lost its record, if it can get the record back. If the record is gone, the next run still has
     /// to learn of this one.
-    pub(super) async fn write_again(&self, ending: &Ending) -> Result<Fenced, StoreError> {
-        let has_response = matches!(ending, Ending::Complete(_));
+    pub(super) async fn write_again(&self, final_write: &FinalWrite) -> Result<Fenced, StoreError> {
+        let has_response = matches!(final_write, FinalWrite::Complete(_));
         if !has_response && self.could_erase_steps() {
             return Ok(Fenced::Lost);
         }
@@ -174,7 +175,7 @@ impl Ownership {
                 if !has_response {
                     self.save_shared_steps().await;
                 }
-                self.write(ending).await
+                self.write(final_write).await
             }
             // The response of that run takes precedence. But if that run ends without one, this is the only response.
             Reclaimed::Taken if has_response => Err(StoreError::unavailable("another run has the record")),
@@ -250,23 +251,23 @@ impl Ownership {
 
     /// Retries a write until the store accepts it, for at most `longest`. Returns its result, or `None` if the store
     /// never responded.
-    pub(in crate::run) async fn retry(&self, mut ending: Ending, longest: Duration) -> Option<Fenced> {
+    pub(in crate::run) async fn retry(&self, mut final_write: FinalWrite, longest: Duration) -> Option<Fenced> {
         let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
         loop {
-            let permit = match ending {
-                Ending::Complete(_) => None,
+            let permit = match final_write {
+                FinalWrite::Complete(_) => None,
                 // After an outage, thousands of these may be waiting. They must neither overload a recovering store nor
                 // delay a response.
-                Ending::Release | Ending::Abandon => self.engine.freeing.acquire().await.ok(),
+                FinalWrite::Release | FinalWrite::Abandon => self.engine.freeing.acquire().await.ok(),
             };
-            let mut written = self.write(&ending).await;
+            let mut written = self.write(&final_write).await;
             drop(permit);
-            if let (Ok(Fenced::Lost), Ending::Complete(_)) = (&written, &ending) {
-                written = self.write_again(&ending).await;
+            if let (Ok(Fenced::Lost), FinalWrite::Complete(_)) = (&written, &final_write) {
+                written = self.write_again(&final_write).await;
             }
             match written {
                 Ok(fenced) => return Some(fenced),
-                Err(error) if error.is_rejected() => ending.reduce(),
+                Err(error) if error.is_rejected() => final_write.reduce(),
                 Err(_) => {}
             }
             if start.elapsed() >= longest {

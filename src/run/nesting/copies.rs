@@ -15,11 +15,11 @@ use crate::{
     response::StoredResponse,
     run::{
         journal::Journal,
-        lifecycle::{claim::Claimant, run::Run},
-        rules::final_write::{Effects, Ending, Report},
+        lifecycle::{claim::PendingClaim, run::Run},
+        rules::final_write::{Effects, FinalWrite, WorkReport},
         state::{
-            active_runs::Execution,
-            context::{NestedCopy, Ownership},
+            active_runs::RunGuard,
+            context::{NestedCopy, RunContext},
             engine::{Engine, NESTED_RETENTION},
         },
         steps::TRACKED,
@@ -38,7 +38,7 @@ const REMOVALS: usize = 8;
 
 /// Keeps the result of one nested run for the work around it.
 pub(crate) struct Keeper {
-    outer: Arc<Ownership>,
+    outer: Arc<RunContext>,
     copy: NestedCopy,
     fingerprint: Fingerprint,
     /// Whether an earlier attempt may have made the copy.
@@ -46,12 +46,12 @@ pub(crate) struct Keeper {
 }
 
 impl Keeper {
-    /// `within` identifies the step of `outer` around the nested run. The claimant's key is marked as a nested one.
+    /// `within` identifies the step of `outer` around the nested run. The key of `nested` is marked as a nested key.
     pub(in crate::run) fn new(
-        outer: Arc<Ownership>,
+        outer: Arc<RunContext>,
         within: Option<String>,
         is_rerun: bool,
-        nested: &mut Claimant,
+        nested: &mut PendingClaim,
     ) -> Self {
         let claim = &mut nested.claim;
         claim.token = claim.token.nested();
@@ -103,9 +103,9 @@ impl Keeper {
 
     /// Precedes the end of the nested run, so that no crash separates its result from the copy. Returns a result that has
     /// to be [kept](Self::keep) afterwards instead, because it may not become final.
-    pub(crate) async fn keep_early(&self, run: &Run, report: &Report) -> Option<StoredResponse> {
-        let (Ending::Complete(result), run) = (&report.ending, &run.ownership) else { return None };
-        let is_open = |journal: &Journal| journal.effects() > Effects::Finished || journal.debt(false).is_some();
+    pub(crate) async fn keep_early(&self, run: &Run, report: &WorkReport) -> Option<StoredResponse> {
+        let (FinalWrite::Complete(result), run) = (&report.final_write, &run.context) else { return None };
+        let is_open = |journal: &Journal| journal.effects() > Effects::Finished || journal.restriction(false).is_some();
         let may_fail = run.has_begun_transaction() || run.state().journal.as_deref().is_some_and(is_open);
         let has_copy = may_fail || self.keep(result).await;
         run.state().claim.has_copy = has_copy;
@@ -128,7 +128,7 @@ impl Keeper {
 impl Run {
     /// Returns whether the record has no steps, so nothing in it shows that the key has run before.
     pub(crate) async fn is_blank(&self) -> Result<bool, StoreError> {
-        let run = &self.ownership;
+        let run = &self.context;
         if run.attempt > 1 && run.load_steps().await.is_err() {
             return Err(StoreError::unavailable("the steps of earlier attempts cannot be read"));
         }
@@ -138,10 +138,10 @@ impl Run {
     }
 }
 
-impl Ownership {
+impl RunContext {
     /// Follows a last write that the store has confirmed, and removes the copies that no later attempt can need. `is_over`
     /// says whether the key has a response or is free.
-    pub(in crate::run) fn remove_copies(&self, is_over: bool, execution: Option<&Execution>) {
+    pub(in crate::run) fn remove_copies(&self, is_over: bool, run_guard: Option<&RunGuard>) {
         let mut state = self.state();
         let Some(copies) = &mut state.copies else { return };
         copies.is_over = is_over;
@@ -154,10 +154,10 @@ impl Ownership {
         }
         drop(state);
         if !copies.is_empty() {
-            let execution = execution.map(Execution::another);
+            let run_guard = run_guard.map(RunGuard::another);
             tokio::spawn(async move {
                 stream::iter(copies).for_each_concurrent(REMOVALS, remove).await;
-                drop(execution);
+                drop(run_guard);
             });
         }
     }

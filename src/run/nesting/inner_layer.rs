@@ -11,12 +11,12 @@ use crate::{
     run::{
         lifecycle::rerun::Unread,
         rules::{
-            final_write::Meaning,
+            final_write::ResponseKind,
             policy::{Abandoned, OnAbandoned, Verdict},
         },
         state::{
             attempt::Attempt,
-            context::{InnerResponse, Ownership, Progress},
+            context::{InnerResponse, Progress, RunContext},
             engine::Engine,
         },
         steps::{RESUMABLE, TRACKED},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The run of an outer layer, as a resumable layer within it sees it.
-pub(crate) struct OuterRun(Arc<Ownership>);
+pub(crate) struct OuterRun(Arc<RunContext>);
 
 impl OuterRun {
     /// Returns `None` unless the run of this attempt lacks a rule of the inner engine.
@@ -76,7 +76,7 @@ impl OuterRun {
     }
 
     /// Records that the inner layer would store a response with this meaning.
-    pub(crate) fn accept(&self, meaning: Meaning) {
-        self.0.state().inner_response = InnerResponse::Final(meaning);
+    pub(crate) fn accept(&self, response_kind: ResponseKind) {
+        self.0.state().inner_response = InnerResponse::Final(response_kind);
     }
 }

@@ -13,11 +13,11 @@ use crate::{
     observe::Event,
     run::{
         journal::Journal,
-        lifecycle::claim::Claimant,
+        lifecycle::claim::PendingClaim,
         rules::clock::{ago, now},
         state::{
             attempt::Attempt,
-            context::{JournalGuard, Ownership, RunStage},
+            context::{JournalGuard, RunContext, RunStage},
             engine::NESTED_RETENTION,
         },
         steps::{RESUMABLE, TRACKED, enclosing_step},
@@ -27,16 +27,16 @@ use crate::{
 /// The work in which a run of `Once` is created or polled.
 pub(crate) struct Origin {
     /// The innermost run that keeps its unfinished work, and the step of it that encloses the nested run.
-    tracked: Arc<Ownership>,
+    tracked: Arc<RunContext>,
     within: Option<String>,
     /// The innermost resumable run. A step or a transaction accounts for its own side effects, so within it there is none.
-    resumable: Option<Arc<Ownership>>,
+    resumable: Option<Arc<RunContext>>,
     is_rerun: bool,
 }
 
 /// A nested run, as the resumable run around it sees it. Unless it succeeds, no error of that run is final.
 pub(crate) struct Nested {
-    outer: Arc<Ownership>,
+    outer: Arc<RunContext>,
     /// Whether it is running in another task, so the outer run may end first.
     is_spawned: AtomicBool,
 }
@@ -54,11 +54,11 @@ impl Origin {
         Some(Self { within: enclosing_step(&tracked), tracked, resumable, is_rerun })
     }
 
-    /// Begins the nested run of this claimant. `is_spawned` says whether it is polled outside of this work.
-    pub(crate) fn enter(self, claimant: &mut Claimant, is_spawned: bool) -> (Keeper, Option<Nested>) {
-        let retention = claimant.engine().policy.retention;
+    /// Begins the nested run of this claim. `is_spawned` says whether it is polled outside of this work.
+    pub(crate) fn enter(self, pending_claim: &mut PendingClaim, is_spawned: bool) -> (Keeper, Option<Nested>) {
+        let retention = pending_claim.engine().policy.retention;
         let nested = self.resumable.clone().map(|outer| Nested::enter(outer, retention, is_spawned));
-        (Keeper::new(Arc::clone(&self.tracked), self.within.clone(), self.is_rerun, claimant), nested)
+        (Keeper::new(Arc::clone(&self.tracked), self.within.clone(), self.is_rerun, pending_claim), nested)
     }
 }
 
@@ -69,7 +69,7 @@ impl Drop for Origin {
 }
 
 impl Nested {
-    fn enter(outer: Arc<Ownership>, retention: Duration, is_spawned: bool) -> Self {
+    fn enter(outer: Arc<RunContext>, retention: Duration, is_spawned: bool) -> Self {
         let mut journal = outer.journal();
         let idle = Duration::from_secs(journal.state().takeover.idle_secs.into());
         let age = outer.engine.policy.record_age.unwrap_or_default().max(idle);

@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::Searched;
+use super::ScanTarget;
 use crate::{run::state::coordinator::Coordinator, task::Background};
 
 mod engines;
@@ -33,13 +33,13 @@ const FAILURES: u32 = 3;
 
 /// One search for a layer and all that were made from it. It ends when this is dropped.
 #[derive(Debug, Default)]
-pub(in crate::run) struct Search {
+pub(in crate::run) struct Scan {
     engines: Arc<Engines>,
     task: Background,
 }
 
 /// The state of the task.
-struct Searcher {
+struct Scanner {
     engines: Arc<Engines>,
     walks: Vec<Walk>,
     findings: Findings,
@@ -50,8 +50,8 @@ struct Searcher {
     rests_until: Instant,
 }
 
-impl Search {
-    pub(in crate::run) fn add(&self, engine: &Arc<Searched>) {
+impl Scan {
+    pub(in crate::run) fn add(&self, engine: &Arc<ScanTarget>) {
         self.engines.add(engine);
     }
 
@@ -62,15 +62,15 @@ impl Search {
     pub(in crate::run) fn keep_running(&self) {
         self.task.keep_running(|| {
             let queue = Arc::new(Queue::default());
-            let searcher = Searcher::new(Arc::clone(&self.engines), Arc::clone(&queue));
+            let scanner = Scanner::new(Arc::clone(&self.engines), Arc::clone(&queue));
             async move {
-                select(pin!(searcher.go_on()), pin!(queue.keep_starting())).await;
+                select(pin!(scanner.go_on()), pin!(queue.keep_starting())).await;
             }
         });
     }
 }
 
-impl Searcher {
+impl Scanner {
     fn new(engines: Arc<Engines>, queue: Arc<Queue>) -> Self {
         let (now, examiner) = (Instant::now(), Examiner::new(Arc::clone(&engines), queue));
         let (walks, findings) = (vec![Walk::new(List::All)], Findings::new());

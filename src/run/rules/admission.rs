@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::policy::{LONGEST_SEARCH_PAUSE, OnAbandoned, Policy};
+use super::policy::{LONGEST_SCAN_PAUSE, OnAbandoned, Policy};
 use crate::{
     reject::Rejection,
     response::StoredResponse,
@@ -17,14 +17,14 @@ pub(in crate::run) enum Admission {
     },
     Replay(StoredResponse),
     Refuse(Rejection),
-    Contend(Contender),
+    Conflict(Conflict),
     /// Only a recovery may continue the work, and the next one begins within this time.
     AwaitRecovery(Rejection, Duration),
 }
 
 /// The other run that has the record.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::run) enum Contender {
+pub(in crate::run) enum Conflict {
     /// An owner whose work is running. Claim again after it has ended.
     Owner(Token),
     /// An interrupted run. The next claim may take over its record.
@@ -56,13 +56,13 @@ pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> A
     let Record { token, fingerprint, attempt, ref steps, .. } = record;
     let is_own = token == own.token;
     let is_refused = matches!(policy.abandoned, OnAbandoned::Refuse);
-    let next_search = policy.recover_after.min(LONGEST_SEARCH_PAUSE);
-    let until_recovery = |since| policy.recovery_pause(&record).saturating_sub(since) + next_search;
+    let next_scan = policy.recover_after.min(LONGEST_SCAN_PAUSE);
+    let until_recovery = |since| policy.recovery_pause(&record).saturating_sub(since) + next_scan;
     match record.state {
         _ if fingerprint != own.fingerprint => Admission::Refuse(Rejection::Mismatch),
         // The claim succeeded, but its reply was lost.
         State::InFlight { .. } if is_own => Admission::Run { attempt },
-        State::InFlight { .. } => Admission::Contend(Contender::Owner(token)),
+        State::InFlight { .. } => Admission::Conflict(Conflict::Owner(token)),
         // The handler could book what the recovery has begun to refund.
         State::Abandoned { since } if policy.is_left_to_recovery(steps.as_ref()) => {
             Admission::AwaitRecovery(Rejection::InFlight, until_recovery(since))
@@ -73,7 +73,7 @@ pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> A
                 false => Admission::Refuse(Rejection::OutcomeUnknown),
             }
         }
-        State::Abandoned { .. } => Admission::Contend(Contender::Abandoned(token)),
+        State::Abandoned { .. } => Admission::Conflict(Conflict::Abandoned(token)),
         // The wrapper that decrypts it is missing.
         State::Completed(response) if response.is_sealed() => Admission::Refuse(Rejection::RecordDamaged),
         State::Completed(response) if response.is_replayable() => Admission::Replay(response),
@@ -99,7 +99,7 @@ mod tests {
             let in_flight = State::InFlight { lease_left: Duration::from_secs(9) };
             assert_eq!(admitted(in_flight), Admission::Run { attempt: 3 });
             let abandoned = State::Abandoned { since: Duration::ZERO };
-            assert_eq!(admitted(abandoned), Admission::Contend(Contender::Abandoned(own.token)));
+            assert_eq!(admitted(abandoned), Admission::Conflict(Conflict::Abandoned(own.token)));
         }
     }
 }

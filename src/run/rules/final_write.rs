@@ -1,28 +1,28 @@
 //! Chooses the final write of a run, and the response that its client gets. Uses no clock and no store.
 //!
-//! A front end describes the response of a handler or a recovery in a [`Report`]. [`judge`] combines that report with
-//! the [facts](Known) that the engine has collected.
+//! A front end describes the response of a handler or a recovery in a [`WorkReport`]. [`judge`] combines that report with
+//! the [facts](RunFacts) that the engine has collected.
 
 mod lenient;
 
 use super::mode::Mode;
 use crate::response::StoredResponse;
 
-/// What the work says about itself.
+/// What a front end reports about the response of the work.
 #[derive(Debug)]
-pub(crate) struct Report {
-    /// How it wants its run to end.
-    pub(crate) ending: Ending,
-    pub(crate) meaning: Meaning,
+pub(crate) struct WorkReport {
+    /// The write that the work asks for. [`judge`] may choose another.
+    pub(crate) final_write: FinalWrite,
+    pub(crate) response_kind: ResponseKind,
     /// Whether its writes in the transaction of the run count.
     pub(crate) commits: bool,
-    /// Whether its response is still being produced. A commit stores the ending now, and otherwise another report follows.
+    /// Whether its response is still being produced. A commit stores the response now, and otherwise another report follows.
     pub(crate) is_partial: bool,
 }
 
-/// How a claim ends.
+/// The write with which a claim ends.
 #[derive(Debug)]
-pub(crate) enum Ending {
+pub(crate) enum FinalWrite {
     /// The response is stored.
     Complete(StoredResponse),
     /// Nothing was executed, so the key is free.
@@ -33,15 +33,15 @@ pub(crate) enum Ending {
 
 /// What a client concludes from a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Meaning {
+pub(crate) enum ResponseKind {
     /// The work is done.
     Success,
     /// An error whose outcome the handler has stated itself.
-    Verdict,
+    StatedError,
     /// An error that a client takes for final.
-    Refusal,
+    FinalError,
     /// An error after which a client sends the request again.
-    Failure,
+    RetryableError,
     /// There is no response, because the work has panicked, taken too long or broken off.
     Missing,
 }
@@ -62,9 +62,9 @@ pub(in crate::run) enum Effects {
     Misused,
 }
 
-/// What a step that an attempt has not accounted for keeps it from doing, from least to most.
+/// What an unresolved step keeps an attempt from doing, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::run) enum Debt {
+pub(in crate::run) enum Restriction {
     None,
     /// Nothing, but the step may have taken effect, so a final response is logged.
     Doubtful,
@@ -78,11 +78,11 @@ pub(in crate::run) enum Debt {
 
 /// What the engine knows when a run ends.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::run) struct Known {
+pub(in crate::run) struct RunFacts {
     pub(in crate::run) mode: Mode,
     pub(in crate::run) attempt: u32,
     pub(in crate::run) effects: Effects,
-    pub(in crate::run) debt: Debt,
+    pub(in crate::run) restriction: Restriction,
     /// Whether the transaction of the run may have writes that wait for a commit.
     pub(in crate::run) has_writes: bool,
     /// Whether a step or a commit of any attempt may have taken effect.
@@ -107,40 +107,40 @@ pub(in crate::run) enum ClientGets {
     NotCommitted,
 }
 
-impl Report {
-    pub(crate) fn new(ending: Ending, meaning: Meaning) -> Self {
-        let commits = meaning == Meaning::Success && matches!(ending, Ending::Complete(_));
-        Self { ending, meaning, commits, is_partial: false }
+impl WorkReport {
+    pub(crate) fn new(final_write: FinalWrite, response_kind: ResponseKind) -> Self {
+        let commits = response_kind == ResponseKind::Success && matches!(final_write, FinalWrite::Complete(_));
+        Self { final_write, response_kind, commits, is_partial: false }
     }
 
     pub(crate) fn interrupted() -> Self {
-        Self::new(Ending::Abandon, Meaning::Missing)
+        Self::new(FinalWrite::Abandon, ResponseKind::Missing)
     }
 
     pub(crate) fn nothing_done() -> Self {
-        Self::new(Ending::Release, Meaning::Failure)
+        Self::new(FinalWrite::Release, ResponseKind::RetryableError)
     }
 
-    /// Returns whether a debt keeps the response from being stored.
-    pub(in crate::run) fn is_barred_by(&self, debt: Debt, has_writes: bool) -> bool {
-        let is_error = !matches!(self.meaning, Meaning::Success | Meaning::Verdict);
-        match debt {
-            Debt::None | Debt::Doubtful => false,
-            Debt::Errors => is_error,
-            Debt::Commits => is_error || self.commits && has_writes,
-            Debt::Everything => true,
+    /// Returns whether an unresolved step keeps the response from being stored.
+    pub(in crate::run) fn is_barred_by(&self, restriction: Restriction, has_writes: bool) -> bool {
+        let is_error = !matches!(self.response_kind, ResponseKind::Success | ResponseKind::StatedError);
+        match restriction {
+            Restriction::None | Restriction::Doubtful => false,
+            Restriction::Errors => is_error,
+            Restriction::Commits => is_error || self.commits && has_writes,
+            Restriction::Everything => true,
         }
     }
 
     /// Returns whether the client will rely on the response, so a commit in doubt has to be resolved first.
     pub(in crate::run) fn needs_certainty(&self) -> bool {
-        self.meaning.looks_final() && !matches!(self.ending, Ending::Abandon)
+        self.response_kind.looks_final() && !matches!(self.final_write, FinalWrite::Abandon)
     }
 }
 
-impl Meaning {
+impl ResponseKind {
     pub(in crate::run) fn looks_final(self) -> bool {
-        !matches!(self, Self::Failure | Self::Missing)
+        !matches!(self, Self::RetryableError | Self::Missing)
     }
 
     /// Returns what the client gets if the response is not stored, although another attempt may contradict it.
@@ -149,7 +149,7 @@ impl Meaning {
     }
 }
 
-impl Ending {
+impl FinalWrite {
     /// Replaces the response by the fact that there was one.
     pub(in crate::run) fn reduce(&mut self) {
         if let Self::Complete(response) = self {
@@ -159,66 +159,75 @@ impl Ending {
 }
 
 /// A final response is stored, and one that leaves the work half done asks for a retry.
-pub(in crate::run) fn judge(report: Report, mut known: Known) -> (Ending, ClientGets) {
-    if known.is_behind {
-        known.debt = known.debt.max(Debt::Commits);
+pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWrite, ClientGets) {
+    if facts.is_behind {
+        facts.restriction = facts.restriction.max(Restriction::Commits);
     }
-    let meaning = report.meaning;
-    let (ending, gets) = match known.mode {
-        Mode::Resumable if known.is_half_done || known.effects >= Effects::CommitInDoubt => half_done(report, known),
-        Mode::Resumable => untouched(report, known),
-        Mode::Plain | Mode::Tracked => lenient::judge(report, known),
+    let response_kind = report.response_kind;
+    let (final_write, gets) = match facts.mode {
+        Mode::Resumable if facts.is_half_done || facts.effects >= Effects::CommitInDoubt => half_done(report, facts),
+        Mode::Resumable => untouched(report, facts),
+        Mode::Plain | Mode::Tracked => lenient::judge(report, facts),
     };
     // If the last write is lost, a recovery continues the work, and may do what this response refuses.
-    let may_be_contradicted = match known.mode {
+    let may_be_contradicted = match facts.mode {
         // It comes to the same response if the record has all that this one rests on.
-        Mode::Resumable => known.has_unsaved || !known.is_half_done,
-        Mode::Plain | Mode::Tracked => meaning != Meaning::Success,
+        Mode::Resumable => facts.has_unsaved || !facts.is_half_done,
+        Mode::Plain | Mode::Tracked => response_kind != ResponseKind::Success,
     };
-    let needs_write = gets == ClientGets::Own && meaning.looks_final() && known.looks_half_done && may_be_contradicted;
-    (ending, if needs_write { ClientGets::OwnIfSaved } else { gets })
+    let needs_write =
+        gets == ClientGets::Own && response_kind.looks_final() && facts.looks_half_done && may_be_contradicted;
+    (final_write, if needs_write { ClientGets::OwnIfSaved } else { gets })
 }
 
 /// Ends resumable work that may have taken effect. Its key is never freed.
-fn half_done(report: Report, known: Known) -> (Ending, ClientGets) {
-    let (is_final, meaning) = (is_final(&report, known), report.meaning);
-    match report.ending {
-        Ending::Complete(response) if is_final => (Ending::Complete(response), ClientGets::Own),
+fn half_done(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
+    let (is_final, response_kind) = (is_final(&report, facts), report.response_kind);
+    match report.final_write {
+        FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),
         // The handler itself has said that this success is not the end.
-        Ending::Abandon if meaning == Meaning::Success => (Ending::Abandon, ClientGets::Own),
-        Ending::Release if meaning == Meaning::Success && known.effects < Effects::CommitInDoubt => {
-            (Ending::Abandon, ClientGets::Own)
+        FinalWrite::Abandon if response_kind == ResponseKind::Success => (FinalWrite::Abandon, ClientGets::Own),
+        FinalWrite::Release if response_kind == ResponseKind::Success && facts.effects < Effects::CommitInDoubt => {
+            (FinalWrite::Abandon, ClientGets::Own)
         }
-        _ => (Ending::Abandon, meaning.unstored()),
+        _ => (FinalWrite::Abandon, response_kind.unstored()),
     }
 }
 
 /// Ends resumable work that has had no effect, so there is nothing to bury.
-fn untouched(report: Report, known: Known) -> (Ending, ClientGets) {
-    let (is_final, meaning) = (is_final(&report, known), report.meaning);
+fn untouched(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
+    let (is_final, response_kind) = (is_final(&report, facts), report.response_kind);
     // Only a decision, a commit or a call that sent nothing has failed.
-    let is_own_failure = known.effects == Effects::None && !known.has_writes && !known.is_behind;
-    let own = if known.is_behind && meaning != Meaning::Success { meaning.unstored() } else { ClientGets::Own };
-    match report.ending {
-        Ending::Complete(response) if is_final => (Ending::Complete(response), ClientGets::Own),
+    let is_own_failure = facts.effects == Effects::None && !facts.has_writes && !facts.is_behind;
+    let own = if facts.is_behind && response_kind != ResponseKind::Success {
+        response_kind.unstored()
+    } else {
+        ClientGets::Own
+    };
+    match report.final_write {
+        FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),
         // An error may look like a success.
-        Ending::Complete(_) if is_own_failure && meaning == Meaning::Success => (Ending::Release, ClientGets::Own),
-        Ending::Complete(response) if is_own_failure => (Ending::Complete(response), ClientGets::Own),
-        Ending::Complete(_) => (Ending::Release, meaning.unstored()),
-        Ending::Release => (Ending::Release, own),
-        // The interruption is not the word of the handler, so it is no reason to block the key.
-        Ending::Abandon if known.effects == Effects::Failed || meaning == Meaning::Missing && known.guards_reruns => {
-            (Ending::Release, own)
+        FinalWrite::Complete(_) if is_own_failure && response_kind == ResponseKind::Success => {
+            (FinalWrite::Release, ClientGets::Own)
         }
-        Ending::Abandon => (Ending::Abandon, own),
+        FinalWrite::Complete(response) if is_own_failure => (FinalWrite::Complete(response), ClientGets::Own),
+        FinalWrite::Complete(_) => (FinalWrite::Release, response_kind.unstored()),
+        FinalWrite::Release => (FinalWrite::Release, own),
+        // The interruption is not the word of the handler, so it is no reason to block the key.
+        FinalWrite::Abandon
+            if facts.effects == Effects::Failed || response_kind == ResponseKind::Missing && facts.guards_reruns =>
+        {
+            (FinalWrite::Release, own)
+        }
+        FinalWrite::Abandon => (FinalWrite::Abandon, own),
     }
 }
 
 /// Returns whether nothing keeps a response of resumable work from being stored.
-fn is_final(report: &Report, known: Known) -> bool {
-    let is_stated = matches!(report.meaning, Meaning::Success | Meaning::Verdict);
+fn is_final(report: &WorkReport, facts: RunFacts) -> bool {
+    let is_stated = matches!(report.response_kind, ResponseKind::Success | ResponseKind::StatedError);
     let tolerated = if is_stated { Effects::StepInDoubt } else { Effects::Finished };
-    known.effects <= tolerated && !report.is_barred_by(known.debt, known.has_writes)
+    facts.effects <= tolerated && !report.is_barred_by(facts.restriction, facts.has_writes)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 pub(crate) enum Mode {
     /// A step is saved when it finishes, so only finished ones count.
     Plain,
-    /// A step is in the record before it begins, and is a debt from then on. Other code may have effects too.
+    /// A step is in the record before it begins, and is unresolved from then on. Other code may have side effects too.
     Tracked,
     /// Every effect is in a step or a commit, so the engine knows what has happened.
     Resumable,

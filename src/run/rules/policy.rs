@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The longest pause between two searches for half-done work.
-pub(in crate::run) const LONGEST_SEARCH_PAUSE: Duration = Duration::from_secs(60);
+pub(in crate::run) const LONGEST_SCAN_PAUSE: Duration = Duration::from_secs(60);
 
 /// Up to here, the pause before the next try doubles with each recovery.
 const LONGEST_RECOVERY_PAUSE: Duration = Duration::from_secs(60 * 60);

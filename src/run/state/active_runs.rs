@@ -14,15 +14,15 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::context::{Ownership, RunStage, Schedule};
+use super::context::{RunContext, RunStage, Schedule};
 use crate::{
     observe,
     store::{RecordId, Token},
 };
 
-/// The executions of one layer and its clones.
+/// The runs of one layer and its clones.
 #[derive(Default)]
-pub(crate) struct Executions {
+pub(crate) struct ActiveRuns {
     held: Mutex<Held>,
     live: AtomicUsize,
     idle: Notify,
@@ -32,39 +32,39 @@ pub(crate) struct Executions {
 struct Held {
     /// Indexed by record. At most one per record is running, because a process never runs a key twice at the same time.
     /// Others may be ending.
-    runs: HashTable<Arc<Ownership>>,
+    runs: HashTable<Arc<RunContext>>,
     /// The tasks that renew leases. Each keeps the receiver, and ends when the sender is dropped.
     renewers: Vec<(Schedule, oneshot::Sender<()>)>,
 }
 
-/// Represents one execution from just before its claim until the end of its last write.
-pub(in crate::run) struct Execution {
-    executions: Arc<Executions>,
+/// Counts a run as active, from just before its claim until the end of its final write.
+pub(in crate::run) struct RunGuard {
+    active_runs: Arc<ActiveRuns>,
     /// The run, once it is in the table.
-    run: Option<Arc<Ownership>>,
+    run: Option<Arc<RunContext>>,
     /// The turn of this run, if the number of runs is limited.
     pub(in crate::run) permit: Option<OwnedSemaphorePermit>,
     active: observe::Level,
 }
 
-/// The outcome of [`Execution::register`].
+/// The outcome of [`RunGuard::register`].
 #[must_use]
 pub(in crate::run) enum Registered {
     Added,
     /// The run was added, and no task renews its lease yet. The new task has to keep this.
     NeedsRenewer(oneshot::Receiver<()>),
     /// Nothing was added, because this run of the process still has the key.
-    AlreadyRunning(Arc<Ownership>),
+    AlreadyRunning(Arc<RunContext>),
 }
 
-impl Executions {
-    /// Adds an execution, which a drain waits for. It ends when the returned guard is dropped.
-    pub(in crate::run) fn enter(self: &Arc<Self>) -> Execution {
+impl ActiveRuns {
+    /// Counts one more run, which a drain waits for. That run ends when the returned guard is dropped.
+    pub(in crate::run) fn enter(self: &Arc<Self>) -> RunGuard {
         self.live.fetch_add(1, Ordering::SeqCst);
-        Execution { executions: Arc::clone(self), run: None, permit: None, active: observe::Level::active() }
+        RunGuard { active_runs: Arc::clone(self), run: None, permit: None, active: observe::Level::active() }
     }
 
-    /// Waits until no execution is left, for at most `deadline`. Returns how many are left.
+    /// Waits until no run is left, for at most `deadline`. Returns how many are left.
     pub(crate) async fn drain(&self, deadline: Duration) -> usize {
         let drained = async {
             loop {
@@ -85,14 +85,14 @@ impl Executions {
     }
 
     /// Returns the run with this token, if it belongs to this process.
-    pub(in crate::run) fn find(&self, id: &RecordId, token: Token) -> Option<Arc<Ownership>> {
+    pub(in crate::run) fn find(&self, id: &RecordId, token: Token) -> Option<Arc<RunContext>> {
         self.lock().runs.find(id.table_hash, |run| run.token() == token).cloned()
     }
 
     /// Returns the claim of this process that keeps others from the record, although the lease of `token` has ended. It
     /// belongs to a run that continues, or to one that is being freed.
     pub(in crate::run) fn local_owner(&self, id: &RecordId, token: Token) -> Option<Token> {
-        let is_owner = |run: &Arc<Ownership>| {
+        let is_owner = |run: &Arc<RunContext>| {
             let state = run.state();
             match state.stage {
                 RunStage::Running => run.id == *id,
@@ -105,7 +105,7 @@ impl Executions {
 
     /// Returns the runs of a runtime whose leases have to be renewed now, and the time when the next one is due. A
     /// returned run is not due again until its renewal says so.
-    pub(in crate::run) fn take_due(&self, schedule: Schedule, now: Instant) -> (Vec<Arc<Ownership>>, Option<Instant>) {
+    pub(in crate::run) fn take_due(&self, schedule: Schedule, now: Instant) -> (Vec<Arc<RunContext>>, Option<Instant>) {
         let (mut due, mut next) = (Vec::new(), None::<Instant>);
         for run in self.lock().runs.iter().filter(|run| run.schedule == schedule) {
             let mut state = run.state();
@@ -133,16 +133,16 @@ impl Executions {
 }
 
 /// Omits the runs, because each refers to its engine, and so to this.
-impl std::fmt::Debug for Executions {
+impl std::fmt::Debug for ActiveRuns {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Executions").field("live", &self.live).finish_non_exhaustive()
+        f.debug_struct("ActiveRuns").field("live", &self.live).finish_non_exhaustive()
     }
 }
 
-impl Execution {
-    /// Returns an execution for a task that outlasts this one, so a drain waits for that task too.
+impl RunGuard {
+    /// Returns a guard for a task that outlasts this one, so a drain waits for that task too.
     pub(in crate::run) fn another(&self) -> Self {
-        self.executions.enter()
+        self.active_runs.enter()
     }
 
     /// Gives up the turn while the caller waits for another run. A drain still waits for it, because it may yet run.
@@ -156,9 +156,9 @@ impl Execution {
     }
 
     /// Adds a run to the table.
-    pub(in crate::run) fn register(&mut self, run: &Arc<Ownership>) -> Registered {
+    pub(in crate::run) fn register(&mut self, run: &Arc<RunContext>) -> Registered {
         let (hash, is_running) = (run.id.table_hash, run.is_running());
-        let mut held = self.executions.lock();
+        let mut held = self.active_runs.lock();
         if is_running && let Some(live) = held.runs.find(hash, |other| other.id == run.id && other.is_running()) {
             return Registered::AlreadyRunning(Arc::clone(live));
         }
@@ -174,10 +174,11 @@ impl Execution {
     }
 }
 
-impl Drop for Execution {
+impl Drop for RunGuard {
     fn drop(&mut self) {
         if let Some(run) = self.run.take() {
-            if let Ok(entry) = self.executions.lock().runs.find_entry(run.id.table_hash, |held| Arc::ptr_eq(held, &run))
+            if let Ok(entry) =
+                self.active_runs.lock().runs.find_entry(run.id.table_hash, |held| Arc::ptr_eq(held, &run))
             {
                 entry.remove();
             }
@@ -187,8 +188,8 @@ impl Drop for Execution {
         }
         // Done before a drain is woken up, so that metrics exported after the drain are correct.
         self.active.leave();
-        if self.executions.live.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.executions.idle.notify_waiters();
+        if self.active_runs.live.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.active_runs.idle.notify_waiters();
         }
     }
 }
@@ -200,41 +201,41 @@ mod tests {
         fingerprint::Fingerprint,
         key::{IdempotencyKey, Scope},
         run::{
-            rules::final_write::Report,
+            rules::final_write::WorkReport,
             state::{context::Tenure, engine::Engine, facts::Noticed},
         },
         store::Claim,
     };
 
-    fn run() -> Arc<Ownership> {
+    fn run() -> Arc<RunContext> {
         let engine = Arc::new(Engine::new(Arc::new(crate::MemoryStore::new()), None));
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
         let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), engine.policy.lease());
-        Arc::new(Ownership::new(&engine, id, claim, 1, Some(Instant::now())))
+        Arc::new(RunContext::new(&engine, id, claim, 1, Some(Instant::now())))
     }
 
     #[tokio::test]
     async fn a_key_is_held_once_until_its_run_ends_or_is_being_freed() {
-        let (executions, first, second) = (Arc::new(Executions::default()), run(), run());
-        let (mut running, mut next) = (executions.enter(), executions.enter());
+        let (active_runs, first, second) = (Arc::new(ActiveRuns::default()), run(), run());
+        let (mut running, mut next) = (active_runs.enter(), active_runs.enter());
         assert!(matches!(running.register(&first), Registered::NeedsRenewer(_)));
         assert!(matches!(next.register(&second), Registered::AlreadyRunning(live) if live.token() == first.token()));
-        first.conclude(Report::nothing_done(), Noticed::default());
+        first.conclude(WorkReport::nothing_done(), Noticed::default());
         assert!(matches!(next.register(&second), Registered::NeedsRenewer(_)));
         drop(running);
-        assert!(executions.find(&second.id, second.token()).is_some(), "the end of the first leaves it alone");
+        assert!(active_runs.find(&second.id, second.token()).is_some(), "the end of the first leaves it alone");
     }
 
     #[tokio::test]
     async fn nobody_waits_for_a_run_that_has_lost_its_record() {
-        let (executions, run) = (Arc::new(Executions::default()), run());
-        let mut running = executions.enter();
+        let (active_runs, run) = (Arc::new(ActiveRuns::default()), run());
+        let mut running = active_runs.enter();
         assert!(matches!(running.register(&run), Registered::NeedsRenewer(_)));
 
         let early = run.watch().unwrap();
         run.state().set_tenure(Tenure::Taken);
         early.await;
         assert!(run.watch().is_none());
-        assert_eq!(executions.live(), 1, "a drain waits for it");
+        assert_eq!(active_runs.live(), 1, "a drain waits for it");
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use http::Extensions;
 
-use super::{context::Ownership, engine::Engine};
+use super::{context::RunContext, engine::Engine};
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
@@ -57,7 +57,7 @@ pub struct Attempt {
     /// Distinguishes the request from others with the same key.
     pub(crate) fingerprint: Fingerprint,
     /// `None` if this run has no record.
-    pub(crate) run: Option<Arc<Ownership>>,
+    pub(crate) run: Option<Arc<RunContext>>,
     /// Whether its steps fail, because it has no record and so could not commit what they do.
     pub(crate) refuses_steps: bool,
     /// The front end that owns the record, with whose options a layer within it compares its own.

@@ -18,7 +18,7 @@ use crate::{
     run::{
         journal::{Journal, last_calls::LastCalls},
         rules::{
-            final_write::{Debt, Effects, Ending, Meaning, Report},
+            final_write::{Effects, FinalWrite, ResponseKind, Restriction, WorkReport},
             mode::Mode,
             policy::Policy,
         },
@@ -35,7 +35,7 @@ const SHORTEST_SLOW: Duration = Duration::from_secs(60);
 pub(in crate::run) type Schedule = (RuntimeId, Duration);
 
 /// What a run owns, from its claim to its last write.
-pub(crate) struct Ownership {
+pub(crate) struct RunContext {
     pub(in crate::run) engine: Arc<Engine>,
     pub(in crate::run) id: RecordId,
     /// 1 for the first run of a key, and one more after each interrupted run.
@@ -112,7 +112,7 @@ pub(in crate::run) enum InnerResponse {
     None,
     /// It has no response, or one that it would not store.
     Open,
-    Final(Meaning),
+    Final(ResponseKind),
 }
 
 /// The progress of a run.
@@ -153,7 +153,7 @@ pub(crate) struct Progress {
 /// Access to the journal of a run. It locks the whole state.
 pub(in crate::run) struct JournalGuard<'a>(MutexGuard<'a, RunState>);
 
-impl Ownership {
+impl RunContext {
     /// `since` is when the lease began. Without it, the claim has failed but may exist in the store, and is being freed.
     pub(in crate::run) fn new(
         engine: &Arc<Engine>,
@@ -269,14 +269,15 @@ impl Ownership {
         self.state()
             .journal
             .as_ref()
-            .and_then(|journal| journal.debt(false))
-            .is_some_and(|(debt, _)| debt == Debt::Commits)
+            .and_then(|journal| journal.restriction(false))
+            .is_some_and(|(restriction, _)| restriction == Restriction::Commits)
     }
 
     /// Returns whether another run may have begun steps that this one has to know before it ends in this way.
-    pub(in crate::run) fn may_be_behind(&self, report: &Report) -> bool {
-        let is_final = report.meaning.looks_final() || matches!(report.ending, Ending::Complete(_));
-        let is_late = |state: &RunState| state.is_shared || report.meaning != Meaning::Success && !state.has_lease();
+    pub(in crate::run) fn may_be_behind(&self, report: &WorkReport) -> bool {
+        let is_final = report.response_kind.looks_final() || matches!(report.final_write, FinalWrite::Complete(_));
+        let is_late =
+            |state: &RunState| state.is_shared || report.response_kind != ResponseKind::Success && !state.has_lease();
         self.policy().mode.tracks_half_done() && is_final && is_late(&self.state())
     }
 

@@ -4,7 +4,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{active_runs::Executions, context::RunStage, engine::Engine, scan_marks::ClaimTerms, waiters::Waiters};
+use super::{active_runs::ActiveRuns, context::RunStage, engine::Engine, scan_marks::ClaimTerms, waiters::Waiters};
 use crate::{
     run::rules::policy::{OnAbandoned, Policy},
     store::{Record, RecordId, State, StoreError, Token},
@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) struct Coordinator {
     pub(in crate::run) engine: Arc<Engine>,
-    pub(crate) executions: Arc<Executions>,
+    pub(crate) active_runs: Arc<ActiveRuns>,
     pub(in crate::run) waiters: Arc<Waiters>,
     pub(in crate::run) terms: ClaimTerms,
 }
@@ -22,7 +22,7 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     pub(in crate::run) fn new(engine: Engine) -> Self {
         let terms = ClaimTerms::of(&engine.policy);
-        Self { engine: Arc::new(engine), executions: Arc::default(), waiters: Arc::default(), terms }
+        Self { engine: Arc::new(engine), active_runs: Arc::default(), waiters: Arc::default(), terms }
     }
 
     /// Returns a coordinator of the same runs, with a changed engine.
@@ -46,7 +46,7 @@ impl Coordinator {
     pub(in crate::run) async fn wait_for(&self, id: &RecordId, owner: Token, deadline: Instant) {
         const FIRST_PAUSE: Duration = Duration::from_millis(10);
         const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-        let (mut pause, local) = (FIRST_PAUSE, || self.executions.find(id, owner));
+        let (mut pause, local) = (FIRST_PAUSE, || self.active_runs.find(id, owner));
         loop {
             // Checked each time, because an owner in this process may learn of its claim later than others.
             if let Some(ended) = local().and_then(|run| run.watch()) {
@@ -76,7 +76,7 @@ impl Coordinator {
     pub(in crate::run) async fn current_record(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let mut record = self.look_up(id).await?;
         if let Some(Record { token, state: state @ State::Abandoned { .. }, .. }) = &mut record
-            && self.executions.local_owner(id, *token).is_some()
+            && self.active_runs.local_owner(id, *token).is_some()
         {
             *state = State::InFlight { lease_left: self.policy.lease };
         }

@@ -14,7 +14,7 @@ use tokio::{
 use crate::{
     observe::Throttle,
     response::StoredResponse,
-    run::rules::{final_write::Ending, policy::Policy},
+    run::rules::{final_write::FinalWrite, policy::Policy},
     store::{self, Claim, Fenced, Lease, ReceiptStatement, Record, RecordId, StoreError, Token, TransactionalStore},
     timeout::with_timeout,
 };
@@ -67,21 +67,21 @@ impl Engine {
         }
     }
 
-    /// Writes the ending of a claim. An abandoned record keeps its steps, unless there are new `steps`.
+    /// Sends the final write of a claim. An abandoned record keeps its steps, unless there are new `steps`.
     pub(in crate::run) fn write<'a>(
         &'a self,
         id: &'a RecordId,
         claim: &Claim,
-        ending: &'a Ending,
+        final_write: &'a FinalWrite,
         steps: Option<StoredResponse>,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + use<'a> {
         let (token, ended) = (claim.token, Lease { term: Duration::ZERO, ..claim.lease });
-        let (written, operation, call) = match ending {
-            Ending::Complete(response) => {
+        let (written, operation, call) = match final_write {
+            FinalWrite::Complete(response) => {
                 (Some(response), "complete", self.store.complete(id, token, response, self.retention(claim)))
             }
-            Ending::Release => (None, "release", self.store.release(id, token)),
-            Ending::Abandon => {
+            FinalWrite::Release => (None, "release", self.store.release(id, token)),
+            FinalWrite::Abandon => {
                 (None, "renew", Box::pin(async move { self.store.renew(id, token, ended, steps.as_ref()).await }) as _)
             }
         };

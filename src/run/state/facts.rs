@@ -1,13 +1,13 @@
 //! Collects the facts about a run that is ending, passes them to [`judge`], and logs an unresolved step.
 
-use super::context::{InnerResponse, Ownership, RunStage, RunState};
+use super::context::{InnerResponse, RunContext, RunStage, RunState};
 use crate::{
     observe::{self, Event},
     run::{
         journal::Journal,
         rules::{
             clock::now,
-            final_write::{ClientGets, Debt, Effects, Ending, Known, Meaning, Report, judge},
+            final_write::{ClientGets, Effects, FinalWrite, ResponseKind, Restriction, RunFacts, WorkReport, judge},
             mode::Mode,
             policy::OnAbandoned,
         },
@@ -23,56 +23,62 @@ pub(in crate::run) struct Noticed {
     pub(in crate::run) is_behind: bool,
 }
 
-impl Ownership {
+impl RunContext {
     /// Returns how the run ends. Unless it completes, no step can begin afterwards.
-    pub(in crate::run) fn conclude(&self, mut report: Report, noticed: Noticed) -> (Ending, ClientGets) {
+    pub(in crate::run) fn conclude(&self, mut report: WorkReport, noticed: Noticed) -> (FinalWrite, ClientGets) {
         let of_transaction = match &self.monitor {
             Some(monitor) if monitor.is_misused() => Effects::Misused,
             Some(monitor) if monitor.has_failed() => Effects::Failed,
             _ => Effects::None,
         };
         let mut state = self.state();
-        if let (Meaning::Refusal | Meaning::Verdict, Some(journal)) = (report.meaning, &mut state.journal) {
+        if let (ResponseKind::FinalError | ResponseKind::StatedError, Some(journal)) =
+            (report.response_kind, &mut state.journal)
+        {
             journal.accept_nested_errors();
         }
         if let Some(journal) = state.journal.as_mut().filter(|journal| journal.has_spawned_runs()) {
-            journal.expect_spawned_runs(!report.meaning.looks_final(), now());
+            journal.expect_spawned_runs(!report.response_kind.looks_final(), now());
         }
-        if matches!(report.ending, Ending::Complete(_)) && self.is_left_open_by_inner_layer(&state, report.meaning) {
-            report.ending = Ending::Abandon;
+        if matches!(report.final_write, FinalWrite::Complete(_))
+            && self.is_left_open_by_inner_layer(&state, report.response_kind)
+        {
+            report.final_write = FinalWrite::Abandon;
         }
         let journal = state.journal.as_deref();
-        let is_error = matches!(&report.ending, Ending::Complete(response) if response.status().as_u16() >= 400);
+        let is_error =
+            matches!(&report.final_write, FinalWrite::Complete(response) if response.status().as_u16() >= 400);
         // Middleware between two layers may have had side effects, so only the outer one can call such a run untouched.
         let mode = if self.is_half_done(journal) { self.policy().mode } else { self.engine.policy.mode };
-        let owed = journal.filter(|_| mode == self.policy().mode).and_then(|journal| journal.debt(is_error));
+        let owed = journal.filter(|_| mode == self.policy().mode).and_then(|journal| journal.restriction(is_error));
         let is_resumable = mode == Mode::Resumable;
         // The rest of a stream may still come back to the step.
-        let most = if is_resumable && report.is_partial { Debt::Commits } else { Debt::Everything };
-        let debt = owed.map_or(Debt::None, |(debt, _)| debt.min(most));
-        let known = self.known(&state, mode, of_transaction, debt, noticed);
-        let (is_partial, is_barred) = (report.is_partial, report.is_barred_by(debt, noticed.has_writes));
-        let (ending, gets) = judge(report, known);
-        let is_stored = matches!(ending, Ending::Complete(_));
+        let most = if is_resumable && report.is_partial { Restriction::Commits } else { Restriction::Everything };
+        let restriction = owed.map_or(Restriction::None, |(restriction, _)| restriction.min(most));
+        let facts = self.facts(&state, mode, of_transaction, restriction, noticed);
+        let (is_partial, is_barred) = (report.is_partial, report.is_barred_by(restriction, noticed.has_writes));
+        let (final_write, gets) = judge(report, facts);
+        let is_stored = matches!(final_write, FinalWrite::Complete(_));
         let is_logged =
             if is_stored { !is_partial } else { is_barred && (is_error || gets == ClientGets::NotCommitted) };
         // Without an effect, a failed decision or commit is an ordinary refusal.
-        let is_logged = is_logged && (!is_resumable || known.is_half_done || known.has_writes);
+        let is_logged = is_logged && (!is_resumable || facts.is_half_done || facts.has_writes);
         let has_failed = owed.is_some_and(|(_, step)| journal.is_some_and(|journal| journal.has_failed(step.name())));
         let logged = owed.filter(|_| is_logged).map(|(_, step)| (step.name().to_owned(), step.is_finished()));
         // A harmless step that was left out must not hide a charge that may have arrived.
-        let hidden =
-            journal.filter(|_| is_stored && matches!(logged, Some((_, true)))).and_then(Journal::unfinished_debt);
+        let hidden = journal
+            .filter(|_| is_stored && matches!(logged, Some((_, true))))
+            .and_then(Journal::first_unfinished_unresolved);
         let hidden = hidden.map(|step| step.name().to_owned());
-        if let (Ending::Abandon, Some(step)) = (&ending, journal.and_then(Journal::unresolved_step)) {
+        if let (FinalWrite::Abandon, Some(step)) = (&final_write, journal.and_then(Journal::unresolved_step)) {
             observe::left_unresolved(step.name());
         }
-        match ending {
+        match final_write {
             // A stream may last for as long as its client listens.
-            Ending::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
+            FinalWrite::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
             // Another run of the key may begin as soon as the store allows it.
-            Ending::Release => state.stage = RunStage::Freeing,
-            Ending::Abandon => state.stop(),
+            FinalWrite::Release => state.stage = RunStage::Freeing,
+            FinalWrite::Abandon => state.stop(),
         }
         drop(state);
         match &logged {
@@ -87,28 +93,35 @@ impl Ownership {
         if let Some(name) = &hidden {
             self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name));
         }
-        (ending, gets)
+        (final_write, gets)
     }
 
     /// Returns whether a resumable layer within this one would let a retry resume the steps or commits of this run.
-    fn is_left_open_by_inner_layer(&self, state: &RunState, meaning: Meaning) -> bool {
+    fn is_left_open_by_inner_layer(&self, state: &RunState, response_kind: ResponseKind) -> bool {
         let is_open = match state.inner_response {
             InnerResponse::Open => true,
-            InnerResponse::Final(Meaning::Failure) => false,
-            InnerResponse::Final(_) | InnerResponse::None => meaning == Meaning::Failure,
+            InnerResponse::Final(ResponseKind::RetryableError) => false,
+            InnerResponse::Final(_) | InnerResponse::None => response_kind == ResponseKind::RetryableError,
         };
         let has_begun = state.journal.as_ref().is_some_and(|journal| journal.has_calls() || journal.is_half_done());
         self.policy().mode != self.engine.policy.mode && is_open && has_begun
     }
 
-    fn known(&self, state: &RunState, mode: Mode, of_transaction: Effects, debt: Debt, noticed: Noticed) -> Known {
+    fn facts(
+        &self,
+        state: &RunState,
+        mode: Mode,
+        of_transaction: Effects,
+        restriction: Restriction,
+        noticed: Noticed,
+    ) -> RunFacts {
         let (journal, policy) = (state.journal.as_deref(), &self.engine.policy);
         let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
-        Known {
+        RunFacts {
             mode,
             attempt: self.attempt,
             effects: journal.map_or(Effects::None, Journal::effects).max(of_others).max(of_transaction),
-            debt,
+            restriction,
             has_writes: noticed.has_writes,
             is_half_done: self.is_half_done(journal),
             looks_half_done: journal.is_some_and(Journal::looks_half_done),

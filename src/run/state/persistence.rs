@@ -8,14 +8,14 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    context::{Ownership, Tenure},
+    context::{RunContext, Tenure},
     engine::FIRST_PAUSE,
 };
 use crate::{
     response::StoredResponse,
     run::{
         journal::Journal,
-        rules::{final_write::Ending, step_error::Failure},
+        rules::{final_write::FinalWrite, step_error::Failure},
     },
     store::{
         Claim, Fenced, StoreError, Token,
@@ -28,7 +28,7 @@ pub(in crate::run) fn unconfirmed() -> Failure {
     Failure::Store(StoreError::unavailable("an earlier write of the steps has timed out"))
 }
 
-impl Ownership {
+impl RunContext {
     /// Adds the steps of earlier attempts to the journal, once.
     pub(in crate::run) async fn load_steps(&self) -> Result<(), Failure> {
         if self.journal().is_unread() { self.read_steps_if(Journal::is_unread).await } else { Ok(()) }
@@ -175,7 +175,7 @@ impl Ownership {
         };
         calls.read(Some(&steps));
         let steps = calls.write(steps, claim.token, self.attempt);
-        let _ = self.engine.write(&self.id, &claim, &Ending::Abandon, Some(steps)).await;
+        let _ = self.engine.write(&self.id, &claim, &FinalWrite::Abandon, Some(steps)).await;
     }
 
     /// Tries once to save what an interrupted run has finished while another run had its record.

@@ -15,7 +15,7 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::{context::Ownership, engine::Engine};
+use super::{context::RunContext, engine::Engine};
 use crate::{
     fingerprint::Fingerprint,
     run::rules::policy::Policy,
@@ -52,7 +52,7 @@ impl ClaimTerms {
     }
 }
 
-impl Ownership {
+impl RunContext {
     /// Precedes a write of the steps. The first one counts twice, because its claim has counted against it.
     pub(super) fn count_for_marks(&self) {
         if self.lacks_mark() {
@@ -61,7 +61,7 @@ impl Ownership {
     }
 
     /// Precedes a receipt. If it fails, the search finds the record all the same, only later.
-    pub(in crate::run) async fn mark_for_search(self: &Arc<Self>) {
+    pub(in crate::run) async fn mark_for_scan(self: &Arc<Self>) {
         if !self.lacks_mark() {
             return;
         }

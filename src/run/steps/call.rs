@@ -23,7 +23,7 @@ use crate::{
         },
         state::{
             attempt::Attempt,
-            context::Ownership,
+            context::RunContext,
             persistence::unconfirmed,
             transaction_watch::{Part, Watch},
         },
@@ -44,7 +44,7 @@ pub(super) const NEW_FIELD: &str = "if a deployment has added a field, give that
 
 pub(super) struct Call<'a> {
     pub(super) attempt: &'a Attempt,
-    pub(super) run: &'a Arc<Ownership>,
+    pub(super) run: &'a Arc<RunContext>,
     pub(super) name: &'a str,
     pub(super) called: Called<'a>,
     /// Whether the call is made within a transaction that allows none.

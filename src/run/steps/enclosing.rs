@@ -2,22 +2,22 @@
 
 use std::{iter::successors, sync::Arc};
 
-use crate::run::state::context::Ownership;
+use crate::run::state::context::RunContext;
 
 tokio::task_local! {
     /// The innermost step that is being polled.
     pub(super) static ENCLOSING: Arc<Enclosing>;
 
     /// The innermost resumable run that is being polled.
-    pub(in crate::run) static RESUMABLE: Arc<Ownership>;
+    pub(in crate::run) static RESUMABLE: Arc<RunContext>;
 
     /// The innermost run that is being polled and keeps its unfinished work. It may be resumable or not.
-    pub(in crate::run) static TRACKED: Option<Arc<Ownership>>;
+    pub(in crate::run) static TRACKED: Option<Arc<RunContext>>;
 }
 
 /// A step, as the steps within it see it.
 pub(super) struct Enclosing {
-    pub(super) run: Arc<Ownership>,
+    pub(super) run: Arc<RunContext>,
     pub(super) name_hash: String,
     /// The steps within an item are left out together with it.
     pub(super) is_item: bool,
@@ -33,13 +33,13 @@ pub(super) struct Enclosing {
 
 impl Enclosing {
     /// Returns the innermost step of this run.
-    pub(super) fn of(run: &Arc<Ownership>) -> Option<Arc<Self>> {
+    pub(super) fn of(run: &Arc<RunContext>) -> Option<Arc<Self>> {
         let innermost = ENCLOSING.try_with(Arc::clone).ok();
         successors(innermost.as_ref(), |step| step.outer.as_ref()).find(|step| Arc::ptr_eq(&step.run, run)).cloned()
     }
 }
 
 /// Identifies the innermost step of this run, if there is one.
-pub(in crate::run) fn enclosing_step(run: &Arc<Ownership>) -> Option<String> {
+pub(in crate::run) fn enclosing_step(run: &Arc<RunContext>) -> Option<String> {
     Enclosing::of(run).map(|step| step.name_hash.clone())
 }

@@ -33,7 +33,7 @@ impl<'a> Call<'a> {
                 "the store keeps none; use a SQL store, run its `migrate_receipts`, and let it read that table",
             ));
         }
-        self.run.mark_for_search().await;
+        self.run.mark_for_scan().await;
         self.wait_for_reaction().await;
         self.begin().await
     }

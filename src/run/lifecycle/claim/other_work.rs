@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::Claimant;
+use super::PendingClaim;
 use crate::{
     run::state::waiters::Place,
     store::{State, StoreError},
@@ -15,13 +15,13 @@ pub(crate) struct OtherWork {
     pub(crate) was_in_flight: bool,
 }
 
-impl Claimant {
+impl PendingClaim {
     /// Waits as a retry does while the record is in flight, whatever its fingerprint. It changes nothing.
     pub(crate) async fn wait_for_other_work(&mut self) -> Result<OtherWork, StoreError> {
         self.must_finish.set(false);
         // A drain waits for this caller, because it may yet run.
-        let mut execution = self.coordinator.executions.enter();
-        execution.pause();
+        let mut run_guard = self.coordinator.active_runs.enter();
+        run_guard.pause();
         let (coordinator, mut place, mut was_in_flight) = (&self.coordinator, Place::default(), false);
         let deadline = Instant::now() + coordinator.policy.wait.unwrap_or_default();
         loop {

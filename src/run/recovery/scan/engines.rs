@@ -7,18 +7,18 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::run::{recovery::Searched, rules::policy::LONGEST_SEARCH_PAUSE, state::coordinator::Coordinator};
+use crate::run::{recovery::ScanTarget, rules::policy::LONGEST_SCAN_PAUSE, state::coordinator::Coordinator};
 
 /// Each engine can have options and a function of its own.
 #[derive(Debug, Default)]
 pub(super) struct Engines {
-    list: Mutex<Vec<Weak<Searched>>>,
+    list: Mutex<Vec<Weak<ScanTarget>>>,
     /// Ends the pause of the search, because a record that it has passed over may be due now.
     pub(super) has_news: Notify,
 }
 
 impl Engines {
-    pub(super) fn add(&self, engine: &Arc<Searched>) {
+    pub(super) fn add(&self, engine: &Arc<ScanTarget>) {
         let is_new = engine.recovery.iter().flat_map(|own| own.names()).any(|name| self.owning(name).is_none());
         let mut engines = self.lock();
         engines.retain(|other| other.strong_count() > 0);
@@ -35,17 +35,15 @@ impl Engines {
 
     /// Returns the engine whose function gets the records with this name. Among several, the one that keeps responses
     /// longest is safe for all. Otherwise a changed clone has the final options.
-    pub(super) fn owning(&self, owner: &str) -> Option<Arc<Searched>> {
-        let owns = |engine: &Arc<Searched>| engine.recovery.iter().flat_map(|own| own.names()).any(|own| own == owner);
+    pub(super) fn owning(&self, owner: &str) -> Option<Arc<ScanTarget>> {
+        let owns =
+            |engine: &Arc<ScanTarget>| engine.recovery.iter().flat_map(|own| own.names()).any(|own| own == owner);
         self.all().into_iter().filter(owns).max_by_key(|engine| (engine.coordinator.policy.retention, engine.revision))
     }
 
     /// Returns the time from one search to the next.
     pub(super) fn pause(&self) -> Duration {
-        self.all()
-            .iter()
-            .map(|engine| engine.coordinator.policy.recover_after)
-            .fold(LONGEST_SEARCH_PAUSE, Duration::min)
+        self.all().iter().map(|engine| engine.coordinator.policy.recover_after).fold(LONGEST_SCAN_PAUSE, Duration::min)
     }
 
     pub(super) fn longest_retention(&self) -> Duration {
@@ -64,12 +62,12 @@ impl Engines {
         policies.filter(|policy| policy.reruns()).map(|policy| policy.retention).max()
     }
 
-    fn all(&self) -> Vec<Arc<Searched>> {
+    fn all(&self) -> Vec<Arc<ScanTarget>> {
         self.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     // No code of the user runs under the lock.
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Searched>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<ScanTarget>>> {
         self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

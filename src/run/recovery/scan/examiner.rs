@@ -13,7 +13,7 @@ use super::{
 use crate::{
     run::{
         journal::Journal,
-        recovery::{Due, LATE_RETRIES, Searched},
+        recovery::{Due, LATE_RETRIES, ScanTarget},
         state::coordinator::Coordinator,
     },
     store::{
@@ -134,13 +134,13 @@ impl Examiner {
         found: &Found,
         journal: &'a Journal,
     ) -> (bool, Option<Obstacle<'a>>) {
-        let (Found { record, since, .. }, searched) = (found, self.engines.owning(&owner.name));
-        let policy = &searched.as_ref().map_or(engine, |searched| &searched.coordinator).policy;
+        let (Found { record, since, .. }, scan_target) = (found, self.engines.owning(&owner.name));
+        let policy = &scan_target.as_ref().map_or(engine, |scan_target| &scan_target.coordinator).policy;
         let mark = finding.mark(record);
-        let (has_missed_turn, obstacle) = if let Some(searched) = &searched {
+        let (has_missed_turn, obstacle) = if let Some(scan_target) = &scan_target {
             let obstacle = Obstacle::of(policy, owner, (record, *since), journal, mark);
             let is_futile = obstacle.as_ref().is_some_and(|obstacle| obstacle.is_confirmed);
-            (is_futile || !self.enqueue(searched, &owner.name, finding, found), obstacle)
+            (is_futile || !self.enqueue(scan_target, &owner.name, finding, found), obstacle)
         } else {
             // The function may belong to a layer with another scan, which needs time to come to the record.
             let is_orphan = *since >= policy.recovery_pause(record).saturating_add(LONGEST_DELAY);
@@ -153,7 +153,7 @@ impl Examiner {
     }
 
     /// Queues a recovery if it is due. Returns `false` if it could not begin in time.
-    fn enqueue(&self, owner: &Arc<Searched>, name: &Arc<str>, finding: &mut Finding, found: &Found) -> bool {
+    fn enqueue(&self, owner: &Arc<ScanTarget>, name: &Arc<str>, finding: &mut Finding, found: &Found) -> bool {
         let (Record { token, fingerprint, .. }, since, round) = (&found.record, found.since, self.engines.pause());
         let earlier = finding.recovery.take().filter(|ticket| ticket.token == *token);
         if let Some(ticket) = earlier.as_ref().filter(|ticket| !ticket.has_ended()) {

@@ -1,28 +1,28 @@
 //! The final write of a run that is not resumable. Any of its code may have had a side effect, so the response decides.
 
-use super::{ClientGets, Effects, Ending, Known, Meaning, Report};
+use super::{ClientGets, Effects, FinalWrite, ResponseKind, RunFacts, WorkReport};
 
-pub(super) fn judge(report: Report, known: Known) -> (Ending, ClientGets) {
-    let Known { attempt, effects, debt, has_writes, is_half_done, is_behind, .. } = known;
-    let tolerated = match report.meaning {
+pub(super) fn judge(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
+    let RunFacts { attempt, effects, restriction, has_writes, is_half_done, is_behind, .. } = facts;
+    let tolerated = match report.response_kind {
         // A handler that overlooks a failure and reports a success has done its work. Discarding that would run it twice.
-        Meaning::Success => Effects::Failed,
-        Meaning::Verdict => Effects::StepInDoubt,
-        Meaning::Refusal | Meaning::Failure | Meaning::Missing => Effects::Finished,
+        ResponseKind::Success => Effects::Failed,
+        ResponseKind::StatedError => Effects::StepInDoubt,
+        ResponseKind::FinalError | ResponseKind::RetryableError | ResponseKind::Missing => Effects::Finished,
     };
-    let is_final = effects <= tolerated && !report.is_barred_by(debt, has_writes);
+    let is_final = effects <= tolerated && !report.is_barred_by(restriction, has_writes);
     // A recovery or another retry may yet do what this response refuses.
-    let is_open = (is_half_done || is_behind) && report.meaning != Meaning::Success;
-    let unstored = report.meaning.unstored();
-    match report.ending {
-        Ending::Complete(response) if is_final => (Ending::Complete(response), ClientGets::Own),
-        Ending::Complete(_) => (Ending::Abandon, unstored),
-        Ending::Release if effects == Effects::None && attempt == 1 => {
-            (Ending::Release, if is_open && is_behind { unstored } else { ClientGets::Own })
+    let is_open = (is_half_done || is_behind) && report.response_kind != ResponseKind::Success;
+    let unstored = report.response_kind.unstored();
+    match report.final_write {
+        FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),
+        FinalWrite::Complete(_) => (FinalWrite::Abandon, unstored),
+        FinalWrite::Release if effects == Effects::None && attempt == 1 => {
+            (FinalWrite::Release, if is_open && is_behind { unstored } else { ClientGets::Own })
         }
-        Ending::Release if effects >= Effects::CommitInDoubt => (Ending::Abandon, unstored),
-        Ending::Release | Ending::Abandon if is_open => (Ending::Abandon, unstored),
+        FinalWrite::Release if effects >= Effects::CommitInDoubt => (FinalWrite::Abandon, unstored),
+        FinalWrite::Release | FinalWrite::Abandon if is_open => (FinalWrite::Abandon, unstored),
         // This run may have done nothing, but the next one has to learn of the earlier ones.
-        Ending::Release | Ending::Abandon => (Ending::Abandon, ClientGets::Own),
+        FinalWrite::Release | FinalWrite::Abandon => (FinalWrite::Abandon, ClientGets::Own),
     }
 }

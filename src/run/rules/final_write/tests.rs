@@ -4,17 +4,19 @@ use http::StatusCode;
 
 use super::*;
 
-const MEANINGS: [Meaning; 4] = [Meaning::Success, Meaning::Verdict, Meaning::Refusal, Meaning::Failure];
+const MEANINGS: [ResponseKind; 4] =
+    [ResponseKind::Success, ResponseKind::StatedError, ResponseKind::FinalError, ResponseKind::RetryableError];
 const EFFECTS: [Effects; 6] =
     [Effects::None, Effects::Finished, Effects::StepInDoubt, Effects::Failed, Effects::CommitInDoubt, Effects::Misused];
-const DEBTS: [Debt; 5] = [Debt::None, Debt::Doubtful, Debt::Errors, Debt::Commits, Debt::Everything];
+const DEBTS: [Restriction; 5] =
+    [Restriction::None, Restriction::Doubtful, Restriction::Errors, Restriction::Commits, Restriction::Everything];
 
-fn all() -> impl Iterator<Item = (Meaning, Known)> {
-    let known = |(effects, debt), bits: u32| Known {
+fn all() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
+    let facts = |(effects, restriction), bits: u32| RunFacts {
         mode: Mode::Tracked,
         attempt: 1 + (bits & 1),
         effects,
-        debt,
+        restriction,
         has_writes: bits & 2 > 0,
         is_half_done: bits & 4 > 0,
         looks_half_done: false,
@@ -22,49 +24,51 @@ fn all() -> impl Iterator<Item = (Meaning, Known)> {
         is_behind: false,
         guards_reruns: false,
     };
-    let pairs = EFFECTS.into_iter().flat_map(|effects| DEBTS.map(|debt| (effects, debt)));
-    let all = pairs.flat_map(move |pair| (0..8).map(move |bits| known(pair, bits)));
-    all.flat_map(|known| MEANINGS.map(|meaning| (meaning, known)))
+    let pairs = EFFECTS.into_iter().flat_map(|effects| DEBTS.map(|restriction| (effects, restriction)));
+    let all = pairs.flat_map(move |pair| (0..8).map(move |bits| facts(pair, bits)));
+    all.flat_map(|facts| MEANINGS.map(|response_kind| (response_kind, facts)))
 }
 
-fn complete(meaning: Meaning) -> Report {
-    Report::new(Ending::Complete(StoredResponse::not_replayable(StatusCode::OK)), meaning)
+fn complete(response_kind: ResponseKind) -> WorkReport {
+    WorkReport::new(FinalWrite::Complete(StoredResponse::not_replayable(StatusCode::OK)), response_kind)
 }
 
 #[test]
 fn a_response_is_stored_or_asks_for_a_retry() {
-    for (meaning, known) in all() {
-        match judge(complete(meaning), known) {
-            (Ending::Complete(_), gets) => {
-                assert!(gets == ClientGets::Own && known.effects < Effects::CommitInDoubt)
+    for (response_kind, facts) in all() {
+        match judge(complete(response_kind), facts) {
+            (FinalWrite::Complete(_), gets) => {
+                assert!(gets == ClientGets::Own && facts.effects < Effects::CommitInDoubt)
             }
-            (Ending::Abandon, gets) => {
-                assert!(known.effects > Effects::Finished || known.debt >= Debt::Errors);
-                assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
+            (FinalWrite::Abandon, gets) => {
+                assert!(facts.effects > Effects::Finished || facts.restriction >= Restriction::Errors);
+                assert_eq!(gets == ClientGets::Own, response_kind == ResponseKind::RetryableError);
             }
-            (Ending::Release, _) => panic!("{meaning:?} with {known:?} frees the key"),
+            (FinalWrite::Release, _) => panic!("{response_kind:?} with {facts:?} frees the key"),
         }
     }
 }
 
 #[test]
-fn over_a_debt_no_error_is_final_and_no_write_commits() {
-    for (meaning, known) in all().filter(|(_, known)| known.effects <= Effects::Finished) {
-        let least = match meaning {
-            Meaning::Refusal | Meaning::Failure | Meaning::Missing => Debt::Errors,
-            Meaning::Success if known.has_writes => Debt::Commits,
-            Meaning::Success | Meaning::Verdict => Debt::Everything,
+fn over_an_unresolved_step_no_error_is_final_and_no_write_commits() {
+    for (response_kind, facts) in all().filter(|(_, facts)| facts.effects <= Effects::Finished) {
+        let least = match response_kind {
+            ResponseKind::FinalError | ResponseKind::RetryableError | ResponseKind::Missing => Restriction::Errors,
+            ResponseKind::Success if facts.has_writes => Restriction::Commits,
+            ResponseKind::Success | ResponseKind::StatedError => Restriction::Everything,
         };
-        assert_eq!(matches!(judge(complete(meaning), known).0, Ending::Abandon), known.debt >= least);
+        assert_eq!(matches!(judge(complete(response_kind), facts).0, FinalWrite::Abandon), facts.restriction >= least);
     }
 }
 
 #[test]
 fn no_error_looks_final_while_a_record_stays_half_done() {
-    for (meaning, known) in all().filter(|(meaning, known)| known.is_half_done && *meaning != Meaning::Success) {
-        for ending in [Ending::Release, Ending::Abandon] {
-            if let (Ending::Abandon, gets) = judge(Report::new(ending, meaning), known) {
-                assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
+    for (response_kind, facts) in
+        all().filter(|(response_kind, facts)| facts.is_half_done && *response_kind != ResponseKind::Success)
+    {
+        for final_write in [FinalWrite::Release, FinalWrite::Abandon] {
+            if let (FinalWrite::Abandon, gets) = judge(WorkReport::new(final_write, response_kind), facts) {
+                assert_eq!(gets == ClientGets::Own, response_kind == ResponseKind::RetryableError);
             }
         }
     }
@@ -72,52 +76,59 @@ fn no_error_looks_final_while_a_record_stays_half_done() {
 
 #[test]
 fn no_refusal_looks_final_if_another_run_may_have_begun_a_step() {
-    for (_, known) in all() {
-        for report in [complete(Meaning::Refusal), Report::new(Ending::Release, Meaning::Refusal)] {
-            assert_eq!(judge(report, Known { is_behind: true, ..known }).1, ClientGets::NotCommitted);
+    for (_, facts) in all() {
+        for report in
+            [complete(ResponseKind::FinalError), WorkReport::new(FinalWrite::Release, ResponseKind::FinalError)]
+        {
+            assert_eq!(judge(report, RunFacts { is_behind: true, ..facts }).1, ClientGets::NotCommitted);
         }
     }
 }
 
-fn resumable() -> impl Iterator<Item = (Meaning, Known)> {
-    all().map(|(meaning, known)| (meaning, Known { mode: Mode::Resumable, ..known }))
+fn resumable() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
+    all().map(|(response_kind, facts)| (response_kind, RunFacts { mode: Mode::Resumable, ..facts }))
 }
 
 #[test]
 fn resumable_work_frees_its_key_unless_something_may_have_taken_effect() {
-    for (meaning, known) in resumable() {
-        let (ending, _) = judge(Report::new(Ending::Release, meaning), known);
-        assert_eq!(matches!(ending, Ending::Release), known.effects < Effects::CommitInDoubt && !known.is_half_done);
+    for (response_kind, facts) in resumable() {
+        let (final_write, _) = judge(WorkReport::new(FinalWrite::Release, response_kind), facts);
+        assert_eq!(
+            matches!(final_write, FinalWrite::Release),
+            facts.effects < Effects::CommitInDoubt && !facts.is_half_done
+        );
     }
 }
 
 #[test]
 fn no_response_of_half_done_resumable_work_is_final_after_a_failure() {
-    for (meaning, known) in resumable().filter(|(_, known)| known.is_half_done) {
-        if known.debt == Debt::Everything || known.effects >= Effects::Failed {
-            let (ending, gets) = judge(complete(meaning), known);
-            assert!(matches!(ending, Ending::Abandon));
-            assert_eq!(gets == ClientGets::Own, meaning == Meaning::Failure);
+    for (response_kind, facts) in resumable().filter(|(_, facts)| facts.is_half_done) {
+        if facts.restriction == Restriction::Everything || facts.effects >= Effects::Failed {
+            let (final_write, gets) = judge(complete(response_kind), facts);
+            assert!(matches!(final_write, FinalWrite::Abandon));
+            assert_eq!(gets == ClientGets::Own, response_kind == ResponseKind::RetryableError);
         }
     }
 }
 
 #[test]
 fn only_a_first_run_without_effects_frees_its_key() {
-    for (meaning, known) in all() {
-        let (ending, _) = judge(Report::new(Ending::Release, meaning), known);
-        let is_untouched = (known.effects, known.attempt) == (Effects::None, 1);
-        assert_eq!(matches!(ending, Ending::Release), is_untouched);
+    for (response_kind, facts) in all() {
+        let (final_write, _) = judge(WorkReport::new(FinalWrite::Release, response_kind), facts);
+        let is_untouched = (facts.effects, facts.attempt) == (Effects::None, 1);
+        assert_eq!(matches!(final_write, FinalWrite::Release), is_untouched);
     }
 }
 
 #[test]
 fn no_refusal_is_sent_unconfirmed_if_a_recovery_could_contradict_it() {
-    let is_refusal = |(meaning, _): &(Meaning, Known)| matches!(meaning, Meaning::Refusal | Meaning::Verdict);
-    for (meaning, known) in all().chain(resumable()).filter(is_refusal) {
-        let known = Known { looks_half_done: true, has_unsaved: true, ..known };
-        for report in [complete(meaning), Report::new(Ending::Release, meaning)] {
-            assert_ne!(judge(report, known).1, ClientGets::Own, "{meaning:?} with {known:?}");
+    let is_refusal = |(response_kind, _): &(ResponseKind, RunFacts)| {
+        matches!(response_kind, ResponseKind::FinalError | ResponseKind::StatedError)
+    };
+    for (response_kind, facts) in all().chain(resumable()).filter(is_refusal) {
+        let facts = RunFacts { looks_half_done: true, has_unsaved: true, ..facts };
+        for report in [complete(response_kind), WorkReport::new(FinalWrite::Release, response_kind)] {
+            assert_ne!(judge(report, facts).1, ClientGets::Own, "{response_kind:?} with {facts:?}");
         }
     }
 }
