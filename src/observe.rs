@@ -7,6 +7,7 @@ pub(crate) mod code;
 mod context;
 mod half_done;
 mod log;
+mod messages;
 mod senders;
 mod throttle;
 #[cfg(feature = "tracing")]
