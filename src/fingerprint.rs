@@ -1,4 +1,6 @@
 //! The fingerprint of a request: a SHA-256 over everything that has to be equal in a retry.
+//!
+//! Its computation never changes, because stored records and the keys of steps depend on it.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
 //! Removes expired records, once or in the background.
+//!
+//! A purge deletes rows instead of dropping partitions. In a table that is partitioned by time, a key would be unique
+//! only within one partition.
 
 use std::{
     future::Future,

@@ -13,6 +13,7 @@ const YEAR: u64 = 365 * 24 * 60 * 60;
 
 /// How long a record is kept that may be half done. This stands for "until it is finished". It differs from the "for ever"
 /// of a key that has to be settled, so that the search can remove such a record if it has no steps.
+// A shorter time would not do, because a receipt cannot extend its record, and a service may be down for any time.
 pub(crate) const UNTIL_FINISHED: Duration = Duration::from_secs(100 * YEAR);
 
 /// From here on, a lifetime is a marker. Version 0.1.5 takes any up to [`UNTIL_FINISHED`] for that one.

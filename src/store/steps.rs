@@ -33,6 +33,7 @@ use crate::{
 
 static WITHIN: HeaderName = HeaderName::from_static("steps-within");
 static NOTES: HeaderName = HeaderName::from_static("steps-notes");
+/// Names the recovery function in the list and in each receipt, so that name needs no write of its own.
 static OWNER: HeaderName = HeaderName::from_static("steps-owner");
 static RESUME: HeaderName = HeaderName::from_static("steps-resume");
 
@@ -261,6 +262,9 @@ impl List {
     }
 
     /// Encodes the list of an operator who holds the record with this token.
+    // The operator's consent is a header that names this token, so it is written together with a settled result, and
+    // the next takeover uses it up. The list has no version, because retracting a result lowers the count from which
+    // later versions follow.
     pub(crate) fn encode_resumed(&self, token: Token, owner: Option<&Owner>) -> StoredResponse {
         self.encode_after(Some((RESUME.clone(), token_hash(token))), owner)
     }

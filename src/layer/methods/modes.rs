@@ -121,6 +121,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// Without a scope, the layer panics when it wraps a service. With an axum router, that happens when you add the
     /// layer. If you add it to a single method, it happens when the router gets its state or its first connection.
+    // No type can require the scope, because it may be set before or after this call.
     #[must_use]
     pub fn recommended(self) -> Self {
         self.change(|options| options.run.set_up = options.run.set_up.max(SetUp::Recommended))

@@ -1,5 +1,8 @@
 //! The rules for work that is not resumable, and for the function of `recover`. Such code also skips steps for good
 //! reasons, so an unresolved step restricts it only by degrees.
+//!
+//! An item, or a step after whose failure its attempt continued, blocks only errors. A success without writes is never
+//! discarded, because each retry would repeat its side effects. Such cases are logged instead.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Claims a record, and waits for its owner or takes it over if another run has it.
+//!
+//! A takeover is a second claim. A store that replaced an expired lease by itself would have to know the policy and to
+//! compare fingerprints. The second claim costs a round trip, but only after an interrupted run.
 
 mod other_work;
 
@@ -264,7 +267,7 @@ impl PendingClaim {
     /// Starts to renew the lease after a successful claim, and takes one of the turns for runs.
     async fn hold(&mut self, mut since: Instant) -> Result<Start, Conflict> {
         if since.elapsed() >= self.claim.lease.term / RENEWALS_PER_LEASE {
-            // The lease may have ended in the meantime.
+            // The store was slow, so another run may have taken the record over. A renewal has to rule that out.
             since = match Box::pin(self.coordinator.confirm(&self.id, self.claim.token)).await {
                 Ok(confirmed) => confirmed.ok_or(Conflict::Successor)?,
                 Err(error) => return Ok(self.failed(error)),

@@ -41,7 +41,7 @@ const CONCURRENT: usize = 1024;
 /// Starts to renew the leases of this runtime's runs.
 ///
 /// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
-/// not polled would lose its key.
+/// not polled would lose its key. All runs share the task, because one for each would cost each request a spawn.
 pub(in crate::run) async fn start(coordinator: &Coordinator, dropped: oneshot::Receiver<()>) {
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
     let awake = has_workers.then(|| keep_awake(coordinator.policy.lease / (4 * RENEWALS_PER_LEASE)));

@@ -1,4 +1,7 @@
 //! Transactional mode: the writes of the work and its response commit together, or neither does.
+//!
+//! The claim commits on its own, before that transaction. Otherwise a crash would erase the claim, and the next attempt
+//! would not know that it is a rerun. Duplicates would also wait with a connection each, and steps could not be saved.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

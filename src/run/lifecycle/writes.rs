@@ -1,4 +1,7 @@
 //! The fenced writes of a run, and their retries if the store fails or has lost the record.
+//!
+//! An expired lease alone does not fence a run. A process that was paused beyond its lease still holds the only
+//! response there is, so it may store that response while no other run is active or has completed the record.
 
 use std::{sync::Arc, time::Duration};
 

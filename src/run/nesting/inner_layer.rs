@@ -1,6 +1,9 @@
 //! A resumable layer within another layer that owns the record. The inner layer tightens the rules of the outer run.
 //!
 //! The run keeps its record and its fingerprint, so its steps give gateways the keys that the outer layer alone would.
+//!
+//! The steps follow `RunContext::policy`, to which the inner layer adds its rules. They carry a flag in the record,
+//! because middleware between the layers may respond to a retry before the inner layer sees it.
 
 use std::sync::Arc;
 

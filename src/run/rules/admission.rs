@@ -67,6 +67,8 @@ pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> A
         State::Abandoned { since } if policy.is_left_to_recovery(steps.as_ref()) => {
             Admission::AwaitRecovery(Rejection::InFlight, until_recovery(since))
         }
+        // This blocks even resumable work without a step. The record may date from before the layer was resumable, when
+        // any code could have had a side effect.
         State::Abandoned { since } if !is_own && is_refused && !record.is_cleared() => {
             match policy.is_recovered_anyway(steps.as_ref()) {
                 true => Admission::AwaitRecovery(Rejection::OutcomeUnknown, until_recovery(since)),

@@ -36,6 +36,7 @@ pub(in crate::run) trait Value {
     fn encode(&self) -> Encoded;
 
     /// Returns whether it is the `Err` of a `Result`. Only serde can tell that for a value of any type.
+    // A separate method for business errors would leave a trap, because `commit` would then commit `Ok(Err(SoldOut))`.
     fn is_refusal(&self) -> bool;
 }
 

@@ -28,6 +28,9 @@ impl<'a> Watch<'a> {
     /// `own` is the transaction of the run that the part belongs to.
     pub(in crate::run) fn new(part: Part, own: Option<&'a TransactionMonitor>) -> Self {
         let nearby = own.filter(|_| part != Part::Run).cloned().or_else(enclosing_transaction);
+        // Nothing shows whether a connection that was borrowed earlier is still in use, so a write through it looks
+        // like a gateway call beside an open transaction. Such a step is only logged, because a rerun would repeat that
+        // call.
         let is_lent = nearby.as_ref().is_some_and(|monitor| monitor.activity().is_lent);
         let nearby = nearby.map(|monitor| (monitor.clone(), monitor.activity().stray_uses));
         Self { part, used: if is_lent { Use::Unknown } else { Use::None }, own, nearby }

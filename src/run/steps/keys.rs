@@ -1,4 +1,7 @@
 //! The keys that steps give other services. Those services store them, so they never change.
+//!
+//! A retracted step keeps its key too. A new key would get past a 500 that the gateway has stored, but after a wrong
+//! lookup it would charge twice even while the gateway still knows the old key.
 
 use crate::{
     fingerprint::{Digest, Fingerprint},

@@ -1,4 +1,5 @@
-//! The functions that let a completion or a receipt travel in one message with its commit.
+//! The functions that let a completion or a receipt travel in one message with its commit. That matters because each
+//! round trip holds a connection of the application.
 //!
 //! Each raises an error unless it has written its row, so the server skips the `commit` behind it. They hold no data, run
 //! with the rights of their caller, and a store that does not find them sends statements instead.

@@ -1,4 +1,8 @@
 //! The transaction of `Attempt::commit`: that of transactional mode, on any pool, with a receipt in place of the completion.
+//!
+//! On PostgreSQL and MySQL, only these transactions make a stray commit fail. Transactional mode has no such guard,
+//! because existing handlers may choose their isolation level after `begin`, or send statements that an XA transaction
+//! rejects.
 
 use std::sync::Arc;
 

@@ -153,6 +153,8 @@ pub(crate) fn sent_uri(head: &Parts) -> &Uri {
 /// These are `Cookie` and each header whose name contains a word of `is_credential`, except `User-Agent` and the
 /// headers that can carry the idempotency key. A list of full names would not be enough, because each API chooses its
 /// own names.
+// Whole cookies are compared, because the layer cannot know which one authenticates a caller. A false mismatch costs a
+// client its retry, but a missed one would show a customer the response of another.
 #[derive(Debug)]
 pub(crate) struct Credentials<'a>(Vec<&'a HeaderName>);
 

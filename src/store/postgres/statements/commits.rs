@@ -11,6 +11,7 @@ pub(crate) const REFUSE_COMMIT: &str = "declare tower_idempotency no scroll curs
 pub(crate) const ALLOW_COMMIT: &str = "close tower_idempotency";
 
 /// These keep the closure's writes if the function for receipts cannot be called, so its statement can follow.
+/// A check before the transaction would leave a gap in which the function could be dropped or its privilege revoked.
 pub(crate) const BEFORE_CALL: &str = "savepoint tower_idempotency_receipt";
 pub(crate) const UNDO_CALL: &str = "rollback to savepoint tower_idempotency_receipt";
 
