@@ -42,9 +42,9 @@ const CLOCKS: [i32; INSTANCES] = [0, 30, -30];
 /// 5 s; the rest is for a busy machine.
 const BLOCKED: Duration = Duration::from_secs(60);
 
-/// How long a campaign breaks things, in seconds; at most an hour.
+/// How long a campaign at least breaks things; at most an hour.
 pub(crate) fn duration() -> Duration {
-    let seconds = env::var("FAULTS_SECONDS").map_or(5, |seconds| seconds.parse().expect("FAULTS_SECONDS is a number"));
+    let seconds = env::var("FAULTS_SECONDS").map_or(2, |seconds| seconds.parse().expect("FAULTS_SECONDS is a number"));
     Duration::from_secs(seconds.clamp(1, 3600))
 }
 
@@ -146,8 +146,8 @@ async fn restart_one_by_one(deployment: Deployment) {
     let seed = seed();
     let campaign = Campaign::start(deployment, Manners::Polite).await;
     let clients = campaign.clients(seed);
-    for instance in campaign.instances.iter().cycle().take(2 * INSTANCES) {
-        sleep(Duration::from_millis(200)).await;
+    for (number, instance) in campaign.instances.iter().enumerate().cycle().take(2 * INSTANCES) {
+        campaign.crowd.traffic.until_busy(Some(number)).await;
         assert_eq!(with(instance, Instance::restart).await, 0, "an instance left requests unfinished");
     }
     campaign.end(clients, seed, vec!["Terminate".to_owned(); 2 * INSTANCES]).await;
@@ -211,7 +211,8 @@ impl Campaign {
         }
         let ledger = charges(&self.deployment.ledger_url()).await;
         let breaches = breaches(&self.deployment, &self.crowd.answers.seen(), &ledger, &blocked, &codes, &faults);
-        println!("reproduce with FAULTS_SEED={seed} FAULTS_SECONDS={}", duration().as_secs());
+        let seconds = if is_long() { format!(" FAULTS_SECONDS={}", duration().as_secs()) } else { String::new() };
+        println!("reproduce with FAULTS_SEED={seed}{seconds}");
         breaches
     }
 
@@ -242,19 +243,17 @@ impl Campaign {
         }
     }
 
-    /// Draws and applies faults until the time is over and each of them has ended; returns their kinds.
+    /// Applies a fault of each kind, and then random ones until the time is over. Each begins while a request is in
+    /// flight. Returns their kinds when all have ended.
     pub(crate) async fn break_things(&self, mut random: Rng, duration: Duration) -> Vec<String> {
         let end = Instant::now() + duration;
-        // The worst ones are part of every campaign, however short.
-        let mut first = vec![Fault::Pause(1, Duration::from_secs(1)), Fault::Kill(0)];
-        if self.deployment.may_restart() {
-            first.push(Fault::CrashStore(Duration::from_millis(200)));
-        }
+        let mut first = Fault::of_each_kind(&mut random, &self.deployment);
         let mut lasting = JoinSet::new();
         let mut kinds = Vec::new();
-        while Instant::now() < end {
+        while !first.is_empty() || Instant::now() < end {
             sleep(Duration::from_millis(random.u64(20..400))).await;
             let fault = first.pop().unwrap_or_else(|| Fault::draw(&mut random, &self.deployment));
+            self.crowd.traffic.until_busy(fault.instance()).await;
             kinds.extend(format!("{fault:?}").split('(').next().map(str::to_owned));
             lasting.spawn(fault.apply(Arc::clone(&self.deployment), self.instances.clone()));
             // As many at the same time as there are instances.

@@ -26,6 +26,7 @@ use tokio::{
 use crate::faults::{
     instance::Address,
     report::{Answers, Created, Outcome},
+    traffic::{Traffic, next_order},
 };
 
 /// What all clients share.
@@ -34,6 +35,7 @@ pub(crate) struct Crowd {
     pub(crate) addresses: Vec<Address>,
     pub(crate) answers: Answers,
     pub(crate) stop: AtomicBool,
+    pub(crate) traffic: Traffic,
     manners: Manners,
     keys: AtomicU64,
 }
@@ -96,6 +98,7 @@ impl Client {
             let shared = if self.random.u8(..4) == 0 { self.crowd.recent_key(&mut self.random) } else { None };
             let key = shared.unwrap_or_else(|| self.crowd.new_key());
             self.until_answered(&key, Self::is_stopped).await;
+            next_order(Duration::ZERO).await;
         }
     }
 
@@ -146,8 +149,10 @@ impl Client {
     }
 
     async fn send(&mut self, key: &str, manner: &Manner) -> Outcome {
-        let address = self.crowd.addresses[self.random.usize(..self.crowd.addresses.len())].lock().unwrap().clone();
+        let instance = self.random.usize(..self.crowd.addresses.len());
+        let address = self.crowd.addresses[instance].lock().unwrap().clone();
         let Some(address) = address else { return Outcome::Broken };
+        let _in_flight = self.crowd.traffic.count(instance);
         let reset = self.random.bool();
         match manner {
             Manner::Patient(patience) => match timeout(*patience, self.exchange(&address, key)).await {
@@ -175,8 +180,8 @@ impl Client {
         Some(match head.status {
             StatusCode::CREATED => Outcome::Created(Created { body, is_replayed }),
             StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE => Outcome::Later(head.status),
-            // The example says so in plain mode when its ledger broke off in the middle.
-            StatusCode::INTERNAL_SERVER_ERROR if body.windows(9).any(|words| words == b"not known") => {
+            // In plain mode, the example says that the outcome is not known if the write to its ledger broke off.
+            StatusCode::INTERNAL_SERVER_ERROR if String::from_utf8_lossy(&body).contains("known") => {
                 Outcome::Later(head.status)
             }
             status => {

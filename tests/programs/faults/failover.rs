@@ -90,6 +90,7 @@ async fn fail_over(deployment: Deployment, replication: Replication, seed: u64) 
         Replication::Synchronous => sleep(Duration::from_millis(random.u64(..1000))).await,
         Replication::Asynchronous => until_paid(&campaign, "without the replica").await,
     }
+    campaign.crowd.traffic.until_busy(None).await;
     campaign.deployment.fail_over().await;
     faults.push("Failover".to_owned());
     until_paid(&campaign, "after the failover").await;

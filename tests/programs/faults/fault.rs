@@ -1,9 +1,10 @@
 //! The faults, how a seed draws them, and how each is applied.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, future::ready, mem, sync::Arc, time::Duration};
 
 use fastrand::Rng;
 use sqlx::{Connection, SqliteConnection};
+use support::{calls::until, proxy::Proxy};
 use tokio::time::sleep;
 
 use crate::faults::{
@@ -59,6 +60,32 @@ impl Fault {
         }
     }
 
+    /// Returns a kill of each instance and one fault of every other kind that the store knows, in random order.
+    pub(crate) fn of_each_kind(random: &mut Rng, deployment: &Deployment) -> Vec<Self> {
+        let mut faults = Vec::from_iter((0..INSTANCES).map(Self::Kill));
+        let mut kinds: HashSet<_> = faults.iter().map(mem::discriminant).collect();
+        // So many draws miss no kind, because even the rarest is one in sixteen.
+        let drawn = (0..1000).map(|_| Self::draw(random, deployment));
+        faults.extend(drawn.filter(|fault| kinds.insert(mem::discriminant(fault))));
+        random.shuffle(&mut faults);
+        faults
+    }
+
+    /// Returns the instance that it hits, or `None` if it hits the store.
+    pub(crate) fn instance(self) -> Option<usize> {
+        match self {
+            Self::Kill(number)
+            | Self::Terminate(number)
+            | Self::Pause(number, _)
+            | Self::Cut(number)
+            | Self::CutInHalf(number, _)
+            | Self::LoseAnswers(number, _)
+            | Self::Delay(number, _)
+            | Self::Stall(number, ..) => Some(number),
+            Self::CrashStore(_) | Self::LockFile(_) => None,
+        }
+    }
+
     /// Breaks something, and mends it after its time.
     pub(crate) async fn apply(self, deployment: Arc<Deployment>, instances: Vec<Shared>) {
         let network = |number| deployment.network(number).expect("drawn only where there is one");
@@ -76,8 +103,12 @@ impl Fault {
                 connection.close().await.unwrap();
             }
             Self::Cut(number) => network(number).cut(),
-            Self::CutInHalf(number, messages) => network(number).cut_messages_in_half(messages),
-            Self::LoseAnswers(number, answers) => network(number).lose_answers(answers),
+            Self::CutInHalf(number, messages) => {
+                break_a_connection(network(number), |proxy| proxy.cut_messages_in_half(messages)).await;
+            }
+            Self::LoseAnswers(number, answers) => {
+                break_a_connection(network(number), |proxy| proxy.lose_answers(answers)).await;
+            }
             Self::Delay(number, delay) => {
                 network(number).delay(delay);
                 sleep(Duration::from_secs(1)).await;
@@ -93,4 +124,11 @@ impl Fault {
             }
         }
     }
+}
+
+/// Sets a fault of the proxy, and waits until a message has met it.
+async fn break_a_connection(proxy: &Proxy, set_fault: impl FnOnce(&Proxy)) {
+    let before = proxy.broken();
+    set_fault(proxy);
+    until("the proxy breaks a connection", || ready((proxy.broken() > before).then_some(()))).await;
 }

@@ -15,6 +15,7 @@ use crate::faults::{
     fault::Fault,
     gateway::{GATEWAY, Gateway},
     instance::{Address, Instance, Shared, with},
+    traffic::Traffic,
 };
 
 /// The variable with the arguments of the payments example for the store, one on each line.
@@ -28,6 +29,7 @@ pub(super) struct Fleet<T> {
     pub(super) gateway: Gateway<T>,
     pub(super) deployment: Arc<Deployment>,
     pub(super) http: reqwest::Client,
+    pub(super) traffic: Traffic,
 }
 
 impl<T: Send + 'static> Fleet<T> {
@@ -46,7 +48,7 @@ impl<T: Send + 'static> Fleet<T> {
         gateway.serve(&instances);
         let addresses = instances.iter().map(|instance| instance.lock().unwrap().address()).collect();
         let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().unwrap();
-        Self { instances, addresses, gateway, deployment: Arc::new(deployment), http }
+        Self { instances, addresses, gateway, deployment: Arc::new(deployment), http, traffic: Traffic::default() }
     }
 
     pub(super) async fn url(&self, instance: usize) -> String {
@@ -54,7 +56,8 @@ impl<T: Send + 'static> Fleet<T> {
         format!("http://{address}")
     }
 
-    /// Applies one random fault after the other, and returns how many. A short campaign only kills.
+    /// Applies one random fault after the other while requests are in flight, and returns how many. A short campaign
+    /// only kills.
     pub(super) async fn break_things(&self, mut random: Rng, duration: Duration) -> usize {
         let end = Instant::now() + if is_long() { duration } else { Duration::from_secs(1) };
         let mut faults = 0;
@@ -62,6 +65,7 @@ impl<T: Send + 'static> Fleet<T> {
             sleep(Duration::from_millis(random.u64(100..800))).await;
             let kill = Fault::Kill(random.usize(..INSTANCES));
             let fault = if is_long() { Fault::draw(&mut random, &self.deployment) } else { kill };
+            self.traffic.until_busy(fault.instance()).await;
             fault.apply(Arc::clone(&self.deployment), self.instances.clone()).await;
             faults += 1;
         }

@@ -29,11 +29,17 @@ use tower_idempotency::{
 };
 use uuid::Uuid;
 
+use crate::faults::campaign::is_long;
+
 const STREAM: &str = "orders";
 const GROUP: &str = "booking";
 
 /// Processes that read the stream.
 const CONSUMERS: usize = 4;
+
+/// A short run ends its kills when so many have hit a consumer with unfinished messages. Each kill costs a process and its
+/// connections, and delays the end, so a busy machine would otherwise make hundreds.
+const HITS: usize = 12;
 
 /// How long a message may be with a consumer before another one takes it, in milliseconds.
 const IDLE: usize = 500;
@@ -88,7 +94,7 @@ fn distinct(mut numbers: Vec<i64>) -> usize {
     numbers.len()
 }
 
-/// Sends messages, and kills consumers until each message is finished. Returns how many there were.
+/// Sends messages, kills consumers, and waits until each message is finished. Returns how many there were.
 async fn deliver(broker: &Server, store: &str) -> i64 {
     let messages =
         env::var("FAULTS_MESSAGES").map_or(1000, |number| number.parse().expect("FAULTS_MESSAGES is a number"));
@@ -106,7 +112,7 @@ async fn deliver(broker: &Server, store: &str) -> i64 {
         send.exec_async(&mut connection).await.unwrap();
     }
 
-    let (started, mut killed) = (Instant::now(), 0);
+    let (started, mut killed, mut hits) = (Instant::now(), 0, 0);
     let mut consumers: Vec<_> = (0..CONSUMERS).map(|_| Consumer::start(broker, store)).collect();
     let (mut left, mut progress) = (usize::MAX, Instant::now());
     while left > 0 {
@@ -114,9 +120,11 @@ async fn deliver(broker: &Server, store: &str) -> i64 {
         let consumer = &mut consumers[random.usize(0..CONSUMERS)];
         assert!(consumer.process.try_wait().unwrap().is_none(), "a consumer ended by itself");
         // One that has finished nothing yet may go on, or slow machines would never get anywhere.
-        if connection.hexists("finished", &consumer.name).await.unwrap() {
+        if (is_long() || hits < HITS) && connection.hexists("finished", &consumer.name).await.unwrap() {
+            let name = consumer.name.clone();
             *consumer = Consumer::start(broker, store);
             killed += 1;
+            hits += connection.xpending_consumer_count(STREAM, GROUP, "-", "+", 1, name).await.unwrap().ids.len();
         }
         let group = connection.xinfo_groups(STREAM).await.unwrap().groups.remove(0);
         let now = group.pending + group.lag.expect("no message was deleted");
@@ -127,7 +135,7 @@ async fn deliver(broker: &Server, store: &str) -> i64 {
     }
     drop(consumers);
     println!("{messages} messages, each sent twice: {killed} consumers killed in {:.0?}", started.elapsed());
-    assert!(killed > 0 || messages < 1000);
+    assert!(hits > 0 || messages < 1000, "no kill has hit a consumer with unfinished messages");
     let results = connection.scard("results").await.unwrap();
     assert_eq!(results, messages as usize, "each message has one result, whoever asks");
     messages

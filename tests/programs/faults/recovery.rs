@@ -15,7 +15,6 @@ use std::{
 use fastrand::Rng;
 use futures_util::future::join_all;
 use support::calls::until;
-use tokio::time::sleep;
 
 use self::shop::Route;
 use crate::faults::{
@@ -23,6 +22,7 @@ use crate::faults::{
     deployment::{Deployment, Mode},
     fleet::Fleet,
     gateway::{self, Point},
+    traffic::next_order,
 };
 
 /// Clients that pay all the time, beside those whose instance is killed on purpose.
@@ -94,6 +94,7 @@ impl Campaign {
         if has_key {
             request = request.header("idempotency-key", format!("order-{number}"));
         }
+        let _in_flight = self.traffic.count(instance);
         let is_confirmed = request.send().await.is_ok_and(|response| response.status() == 201);
         self.gateway.orders()[number].client.is_confirmed = is_confirmed;
         number
@@ -103,7 +104,7 @@ impl Campaign {
         let mut random = Rng::with_seed(seed);
         while !is_over.load(Ordering::Relaxed) {
             self.pay(random.usize(..INSTANCES), random.choice(Route::ALL).unwrap(), random.bool(), &[]).await;
-            sleep(Duration::from_millis(random.u64(..60))).await;
+            next_order(Duration::from_millis(random.u64(..60))).await;
         }
     }
 

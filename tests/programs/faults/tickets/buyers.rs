@@ -9,7 +9,7 @@ use fastrand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::{Campaign, Order, books, shop::Setup};
-use crate::faults::{campaign::INSTANCES, gateway::Point};
+use crate::faults::{campaign::INSTANCES, gateway::Point, traffic::next_order};
 
 /// How long an order may stay open. Leases last a second, and the rest is for a failover on a busy machine.
 pub(super) const BLOCKED: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ impl Campaign {
             order.is_declined = random.u8(..10) == 0;
             order.losses.extend([Point::Charged, Point::Refunded].into_iter().filter(|_| random.u8(..10) == 0));
             self.buy(self.expect(order), random.usize(..INSTANCES)).await;
-            sleep(Duration::from_millis(random.u64(..100))).await;
+            next_order(Duration::from_millis(random.u64(..100))).await;
         }
     }
 
@@ -96,6 +96,7 @@ impl Campaign {
         let request = self.fleet.http.post(format!("{}/tickets", self.fleet.url(instance).await));
         let request = request.bearer_auth(user(number)).header("idempotency-key", key(number));
         let request = request.header("content-type", "application/json").body(format!("[{number}, {show}]"));
+        let _in_flight = self.fleet.traffic.count(instance);
         let told = Told::of(request).await.unwrap_or_else(|_| Told::Later("no response".to_owned()));
         let earlier = &mut self.fleet.gateway.orders()[number].client.told;
         if earlier.last() != Some(&told) {
