@@ -1,5 +1,7 @@
 //! The target `programs`: whole processes, which are started and killed.
 
+mod ports;
+
 /// The program `idempotency`, as an operator runs it.
 mod cli {
     mod commands;
@@ -48,4 +50,5 @@ mod faults {
     mod recovery;
     mod report;
     mod tickets;
+    mod traffic;
 }

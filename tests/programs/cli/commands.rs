@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use support::{mysql, postgres, redis_server, sqlite};
 use tower_idempotency::{MySqlStore, PostgresStore, RedisStore, SqliteStore, Store, StoredResponse, store::Fenced};
 
-use crate::cli::program::{Program, SCOPE, Service, claimed, id};
+use crate::cli::program::{Program, SCOPE, Service, claimed, has_all, id, numbers};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -103,16 +103,16 @@ async fn complete(store: &impl Store, key: &str, retention: Duration) {
 
 fn migrates(program: &Program, is_sql: bool) {
     if !is_sql {
-        program.refuses(&["schema"], 2, "Redis has no schema");
+        program.refuses(&["schema"], 2, &["Redis", "schema"]);
         let ran = program.run(&["migrate"]);
-        assert!(ran.code == Some(0) && ran.out.starts_with("nothing to create: Redis has no tables"), "{ran:?}");
+        assert!(ran.code == Some(0) && ran.out.contains("Redis"), "{ran:?}");
         // The servers of the tests write no file.
-        assert!(ran.error.contains("warning: without an append-only file"), "{ran:?}");
+        assert!(has_all(&ran.error, &["warning", "appendonly"]), "{ran:?}");
         return;
     }
     assert!(program.says(&["schema"]).contains("create table if not exists"));
     for _ in 0..2 {
-        assert!(program.says(&["migrate"]).contains("the table"));
+        assert!(program.says(&["migrate"]).contains("table"));
     }
 }
 
@@ -132,7 +132,7 @@ fn lists(program: &Program, is_sql: bool) {
     if is_sql {
         assert_eq!(keys(&["--older-than", "1ms"]).len(), 3);
     } else {
-        program.refuses(&["list", "--older-than", "1ms"], 2, "add `--status abandoned`");
+        program.refuses(&["list", "--older-than", "1ms"], 2, &["--status abandoned"]);
     }
 
     let table = program.says(&["list"]);
@@ -149,16 +149,22 @@ fn counts(program: &Program, is_sql: bool) {
     assert_eq!(stats["expired"], u8::from(is_sql));
     assert_eq!(stats["oldest_abandoned"]["key"], "abandoned");
     let text = program.says(&["stats"]);
-    assert!(text.contains("oldest: abandoned in scope \"tenant 42\""), "{text}");
+    assert!(has_all(field(&text, "abandoned"), &["abandoned", "\"tenant 42\""]), "{text}");
+}
+
+/// Returns the rest of the line that has this label.
+#[track_caller]
+fn field<'a>(text: &'a str, label: &str) -> &'a str {
+    text.lines().find_map(|line| line.strip_prefix(label)).expect(text).trim_start()
 }
 
 fn shows(program: &Program) {
     let show = |key: &str| program.says(&["show", key, "--scope", SCOPE]);
-    assert!(show("in flight").contains("the request is running"));
-    assert!(show("\"abandoned\"").contains("the run was interrupted"));
+    assert!(field(&show("in flight"), "status").starts_with("in-flight"));
+    assert!(field(&show("\"abandoned\""), "status").starts_with("abandoned"));
     let completed = show("completed");
     assert!(completed.contains("201 Created") && completed.contains("location: /ch/7"), "{completed}");
-    assert!(completed.contains("6 bytes") && !completed.contains("secret"), "{completed}");
+    assert!(numbers(field(&completed, "body")) == [6] && !completed.contains("secret"), "{completed}");
     assert_eq!(program.says(&["show", "completed", "--scope", SCOPE, "--body"]), "secret");
 
     let listed = program.json(&["list", "--status", "completed"]).remove(0);
@@ -173,30 +179,27 @@ fn shows(program: &Program) {
 }
 
 fn refuses(program: &Program) {
-    for (key, says) in [
-        ("in flight", "is still running; nothing was changed"),
-        ("completed", "already has a response; nothing was changed"),
-        ("expired", "there is no record of the key expired"),
-        ("nowhere", "there is no record of the key nowhere"),
-    ] {
-        program.refuses(&["settle", key, "--scope", SCOPE, "--status", "200", "--yes"], 3, says);
-        program.refuses(&["release", key, "--scope", SCOPE, "--yes"], 3, says);
+    for (key, term) in
+        [("in flight", "lease"), ("completed", "response"), ("expired", "no record"), ("nowhere", "no record")]
+    {
+        program.refuses(&["settle", key, "--scope", SCOPE, "--status", "200", "--yes"], 3, &[key, term]);
+        program.refuses(&["release", key, "--scope", SCOPE, "--yes"], 3, &[key, term]);
     }
-    program.refuses(&["show", "abandoned"], 3, "without a scope; `idempotency list` shows the scopes");
-    program.refuses(&["show", "abandoned", "--scope", "-"], 3, "leave --scope out");
+    program.refuses(&["show", "abandoned"], 3, &["idempotency list", "--scope"]);
+    program.refuses(&["show", "abandoned", "--scope", "-"], 3, &["\"-\"", "--scope"]);
     // Nobody is there to answer.
-    program.refuses(&["settle", "abandoned", "--scope", SCOPE, "--status", "200"], 2, "add --yes");
-    program.refuses(&["release", "abandoned", "--scope", SCOPE], 2, "add --yes");
-    assert!(program.says(&["show", "abandoned", "--scope", SCOPE]).contains("the run was interrupted"));
+    program.refuses(&["settle", "abandoned", "--scope", SCOPE, "--status", "200"], 2, &["--yes"]);
+    program.refuses(&["release", "abandoned", "--scope", SCOPE], 2, &["--yes"]);
+    assert_eq!(program.json(&["show", "abandoned", "--scope", SCOPE])[0]["status"], "abandoned");
 }
 
 fn purges(program: &Program, is_sql: bool) {
     if is_sql {
-        program.refuses(&["purge"], 2, "add --yes");
-        assert_eq!(program.says(&["purge", "--yes"]), "removed 1 records\n");
+        program.refuses(&["purge"], 2, &["--yes"]);
+        assert_eq!(numbers(&program.says(&["purge", "--yes"])), [1]);
         assert_eq!(program.json(&["purge", "--yes"]), [json!({ "removed": 0 })]);
     } else {
-        assert!(program.says(&["purge"]).contains("Redis removes expired records by itself"));
+        assert!(program.says(&["purge"]).contains("Redis"));
     }
     assert_eq!(program.json(&["list"]).len(), 3, "what is not over stays");
 }
@@ -207,10 +210,10 @@ async fn settles(program: &Program, store: impl Store) {
     assert_eq!(service.charge("pay-1").await.problem(), "outcome-unknown");
     let show = ["show", "pay-1", "--scope", SCOPE];
     let shown = program.says(&show);
-    assert!(shown.contains("reserve: finished") && !shown.contains("seat"), "{shown}");
-    assert!(shown.contains("other steps may have begun later"), "{shown}");
+    assert!(has_all(field(&shown, "step"), &["reserve", " finished"]) && !shown.contains("seat"), "{shown}");
+    assert!(field(&shown, "note").contains("resumable"), "{shown}");
     let show = [&show[..], &["--body"]].concat();
-    program.refuses(&show, 3, "the record has no response");
+    program.refuses(&show, 3, &["response"]);
     let step = json!({ "name": "reserve", "is_finished": true, "result": "seat 7" });
     assert_eq!(program.json(&show)[0]["steps"], json!([step]));
 
@@ -221,7 +224,7 @@ async fn settles(program: &Program, store: impl Store) {
     settling.stdin.take().unwrap().write_all(&body).unwrap();
     let settled = tokio::task::block_in_place(|| settling.wait_with_output().unwrap());
     assert!(settled.status.success(), "{settled:?}");
-    assert_eq!(settled.stdout, b"settled: retries of pay-1 get 202 Accepted\n");
+    assert!(has_all(str::from_utf8(&settled.stdout).unwrap(), &["pay-1", "202"]), "{settled:?}");
 
     let retry = service.charge("pay-1").await;
     assert_eq!((retry.status, retry.is_replay(), &retry.body[..]), (StatusCode::ACCEPTED, true, &body[..]));
@@ -234,7 +237,7 @@ async fn settles(program: &Program, store: impl Store) {
 async fn releases(program: &Program, store: impl Store) {
     let service = Service::start(store).await;
     assert_eq!(service.charge("pay-2").await.status, StatusCode::GATEWAY_TIMEOUT);
-    program.refuses(&["release", "pay-2", "--scope", SCOPE, "--yes"], 3, "the finished steps reserve");
+    program.refuses(&["release", "pay-2", "--scope", SCOPE, "--yes"], 3, &["reserve", "--erase-steps"]);
     let released = program.json(&["release", "pay-2", "--scope", SCOPE, "--yes", "--erase-steps"]);
     assert_eq!(released, [json!({ "scope": SCOPE, "key": "pay-2", "outcome": "released" })]);
     assert_eq!(service.charge("pay-2").await.text(), "attempt 1");

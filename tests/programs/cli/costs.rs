@@ -8,7 +8,7 @@ use tower_idempotency::{EncryptedStore, EncryptionKeys, Once, RedisStore, Store}
 use crate::cli::{
     commands::on_sqlite,
     findings::charge,
-    program::{Program, claimed, id},
+    program::{Program, claimed, id, numbers},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,6 +59,7 @@ async fn the_indexed_list_reads_only_marked_records_and_the_full_list_omits_none
     // Whoever reads this record warns of it.
     let damage = "update idempotency_keys set idempotency_key = char(1) where idempotency_key = 'plain'";
     sqlite::run(&folder.pool().await, damage).await;
-    assert!(program.run(&["list", "--half-done"]).error.contains("1 records cannot be read"));
+    let warning = program.run(&["list", "--half-done"]).error;
+    assert!(warning.contains("warning") && numbers(&warning) == [1], "{warning}");
     assert_eq!(keys(&["--indexed"]), ["marked"]);
 }

@@ -12,7 +12,13 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, Once, Ran, StepError, Store};
 
-use crate::cli::{commands::on_sqlite, program::Program};
+use crate::cli::{
+    commands::on_sqlite,
+    program::{Program, outcomes},
+};
+
+/// The command that a message recommends for a key that no recovery will finish.
+const SETTLE: &str = "`settle`";
 
 /// Calls the step `charge`, which times out.
 pub(super) async fn charge(store: impl Store, key: &str) -> Option<u128> {
@@ -37,24 +43,22 @@ async fn no_command_accepts_an_attempt_after_which_the_step_was_called() {
         Vec::from_iter(command.split(' ').chain(["--scope", "shop", "-y", "--attempt", attempt]))
     };
     for (command, attempt) in commands.into_iter().zip([&first, "1", &first, "1", "3"]) {
-        program.refuses(&with(command, attempt), 3, "the lookup is outdated");
+        program.refuses(&with(command, attempt), 3, &["lookup", "attempt"]);
     }
     for command in ["retract-step k charge", "retract-step k charge", "release k"] {
         program.says(&with(command, "2"));
     }
     // The key has attempt 1 again.
     charge(store, "k").await;
-    program.refuses(&with("release k", &first), 3, "released and run again");
+    program.refuses(&with("release k", &first), 3, &["lookup", "released"]);
     assert_eq!(program.json(&["show", "k", "--scope", "shop"])[0]["attempt_id"], listed(&program)[0]["attempt_id"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_promises_only_what_can_continue_the_key() {
-    for (has_key, has_decision, ways, words) in [
-        (true, true, json!(["retry", "recovery"]), "the next retry or recovery continues"),
-        (true, false, json!(["retry"]), "only a retry continues"),
-        (false, true, json!([]), "nothing continues"),
-    ] {
+    for (has_key, has_decision, ways) in
+        [(true, true, &["retry", "recovery"][..]), (true, false, &["retry"]), (false, true, &[])]
+    {
         let (program, store, _folder) = on_sqlite().await;
         let layer = IdempotencyLayer::new(store).recommended().guard_keyless().scope(|_| Some("shop".into()));
         let layer = layer.without_search().recover_from("order", async |_, ()| StatusCode::CREATED);
@@ -69,8 +73,9 @@ async fn a_command_promises_only_what_can_continue_the_key() {
         app.oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         let key = listed(&program)[0]["key"].as_str().unwrap().to_owned();
         let said = program.says(&["settle-step", &key, "charge", "--scope", "shop", "--result", "null", "-y"]);
-        assert!(said.contains(words), "{said}");
-        assert_eq!(program.json(&["resume", &key, "--scope", "shop", "-y"])[0]["continued_by"], ways);
+        assert_eq!(said.contains("retry"), ways.contains(&"retry"), "{said}");
+        assert_eq!(said.contains(SETTLE), !ways.contains(&"recovery"), "{said}");
+        assert_eq!(program.json(&["resume", &key, "--scope", "shop", "-y"])[0]["continued_by"], json!(ways));
     }
 }
 
@@ -80,7 +85,7 @@ async fn a_command_leaves_a_nested_key_to_the_work_around_it() {
     let outer = tower_idempotency::Once::new(store.clone()).resumable().without_search();
     outer.key("lists", "all").run(async |_| Err::<(), _>(charge(store, "k").await)).await.unwrap_err();
     let said = program.says(&["retract-step", "k", "charge", "--scope", "shop", "-y"]);
-    assert!(said.contains("the work around it") && !said.contains("`settle` the key"), "{said}");
+    assert!(said.contains("nested") && !said.contains(SETTLE), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,34 +98,34 @@ async fn apply_reports_each_line_of_a_file_from_an_editor_and_continues_after_ba
     let line = |at: usize, added: &str| format!("{},{added}}}", listed[at].to_string().strip_suffix('}').unwrap());
     let short = |more: &str| format!(r#"{{"scope":"shop","key":"b","action":"retract-step"{more}}}"#);
     let lines = [
-        (line(0, &format!(r#" "action" : "settle-step", "result": {} "#, u128::MAX)), "applied", "settled charge"),
-        (line(0, r#""action":"retract-step""#), "rejected", "has been settled"),
-        (line(1, r#""action":"settle-step","reslut":1"#), "invalid", "unknown field \"reslut\""),
-        (line(1, r#""action":"settle-step""#), "invalid", "needs a `result`"),
-        (line(1, r#""action":"retract-step","result":null"#), "invalid", "takes no `result`"),
+        (line(0, &format!(r#" "action" : "settle-step", "result": {} "#, u128::MAX)), "applied", "settled"),
+        (line(0, r#""action":"retract-step""#), "rejected", "settled"),
+        (line(1, r#""action":"settle-step","reslut":1"#), "invalid", "reslut"),
+        (line(1, r#""action":"settle-step""#), "invalid", "`result`"),
+        (line(1, r#""action":"retract-step","result":null"#), "invalid", "`result`"),
         (line(1, r#""action":"settle-step","result":1,"result":2"#), "invalid", "twice"),
-        (line(1, r#""action":"retract""#), "invalid", "`action` must be"),
-        (line(1, r#""\u001b[2J\nline 9: applied":1"#), "invalid", "unknown field"),
-        (line(1, r#""action":"retract-step","step":"\u001b[2J\n""#), "rejected", "has no step"),
-        (listed[1].to_string(), "invalid", "`action` is missing"),
-        (short(r#","step":"charge""#), "invalid", "`attempt_id` is missing"),
-        (short(r#","attempt":1"#), "invalid", "`step` is missing"),
-        (short(r#","attempt":2,"attempt_id":"1-00000000""#), "invalid", "different attempts"),
+        (line(1, r#""action":"retract""#), "invalid", "retract-step"),
+        (line(1, r#""\u001b[2J\nline 9: applied":1"#), "invalid", "[2J"),
+        (line(1, r#""action":"retract-step","step":"\u001b[2J\n""#), "rejected", "[2J"),
+        (listed[1].to_string(), "invalid", "`action`"),
+        (short(r#","step":"charge""#), "invalid", "`attempt_id`"),
+        (short(r#","attempt":1"#), "invalid", "`step`"),
+        (short(r#","attempt":2,"attempt_id":"1-00000000""#), "invalid", "`attempt`"),
         (short(r#","attempt":1,"step":"charge""#).replace("shop", r"\u001b\n"), "rejected", "no record"),
-        ("[1, 2]".to_owned(), "invalid", "not one JSON object"),
-        ("x".repeat(5 << 20), "invalid", "longer than 4 MiB"),
-        (short(r#","attempt":1,"step":"charge""#), "applied", "retracted charge"),
+        ("[1, 2]".to_owned(), "invalid", "JSON object"),
+        ("x".repeat(5 << 20), "invalid", "4 MiB"),
+        (short(r#","attempt":1,"step":"charge""#), "applied", "retracted"),
     ];
     let file = folder.path().join("findings.jsonl");
     let text = Vec::from_iter(lines.iter().map(|(line, ..)| line.as_str())).join("\r\n \r\n");
     fs::write(&file, format!("\u{feff}{text}")).unwrap();
     let apply = ["apply", file.to_str().unwrap(), "--yes"];
-    program.refuses(&apply[..2], 2, "add --yes");
+    program.refuses(&apply[..2], 2, &["--yes"]);
     let ran = program.run(&apply);
-    assert!(ran.code == Some(2) && ran.error.contains("2 applied, 0 skipped, 3 rejected, 12 invalid"), "{ran:?}");
+    assert!(ran.code == Some(2) && outcomes(&ran.error) == [2, 0, 3, 12, 0], "{ran:?}");
     assert!(ran.out.lines().count() == lines.len() && !ran.out.contains('\x1b'), "{ran:?}");
-    for (at, (said, (_, outcome, words))) in ran.out.lines().zip(&lines).enumerate() {
-        assert!(said.starts_with(&format!("line {}: {outcome}", 2 * at + 1)) && said.contains(words), "{said}");
+    for (at, (said, (_, outcome, term))) in ran.out.lines().zip(&lines).enumerate() {
+        assert!(said.starts_with(&format!("line {}: {outcome}", 2 * at + 1)) && said.contains(term), "{said}");
     }
     assert_eq!(charge(store, "a").await, Some(u128::MAX));
 
@@ -132,7 +137,7 @@ async fn apply_reports_each_line_of_a_file_from_an_editor_and_continues_after_ba
     assert_eq!((again.status.code(), reports), (Some(0), json!([[1, "a", "skipped"], [2, "b", "skipped"]])));
 
     fs::write(&file, b"\xff\xfe{\0}\0").unwrap();
-    program.refuses(&apply, 2, "UTF-16");
+    program.refuses(&apply, 2, &["UTF-16"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,11 +148,11 @@ async fn no_recovery_is_promised_for_a_key_whose_function_no_service_has() {
     work.await.unwrap_err();
     let (file, mut finding) = (folder.path().join("findings.jsonl"), listed(&program).remove(0));
     finding["action"] = "resume".into();
-    for (stuck, words) in [(Value::Null, "retry or recovery continues"), ("no-recovery".into(), "only a retry")] {
+    for (stuck, has_recovery) in [(Value::Null, true), ("no-recovery".into(), false)] {
         finding["stuck"] = stuck;
         fs::write(&file, finding.to_string()).unwrap();
         let ran = program.run(&["apply", file.to_str().unwrap(), "--yes"]);
-        assert!(ran.out.contains(words), "{ran:?}");
+        assert!(ran.out.contains("retry") && ran.out.contains(SETTLE) != has_recovery, "{ran:?}");
     }
 }
 
@@ -157,5 +162,5 @@ async fn apply_stops_if_the_store_keeps_failing() {
     let file = folder.path().join("findings.jsonl");
     fs::write(&file, "{\"scope\":\"\",\"key\":\"k\",\"attempt\":1,\"action\":\"resume\"}\n".repeat(9)).unwrap();
     let ran = program.run(&["apply", file.to_str().unwrap(), "--yes", "--table", "missing"]);
-    assert!(ran.code == Some(1) && ran.error.contains("stopped after line 5"), "{ran:?}");
+    assert!(ran.code == Some(1) && ran.out.lines().count() == 5 && outcomes(&ran.error) == [0, 0, 0, 0, 5], "{ran:?}");
 }

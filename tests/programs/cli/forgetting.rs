@@ -7,7 +7,7 @@ use tower_idempotency::{EncryptedStore, EncryptionKeys, Store};
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, SCOPE, Service, claimed, id},
+    program::{Program, SCOPE, Service, claimed, id, numbers},
 };
 
 /// Runs on each store, as a part of the tests of all commands.
@@ -16,9 +16,9 @@ pub(crate) async fn erases_and_forgets(program: &Program, store: impl Store) {
     assert_eq!(service.charge("cut").await.status, 504);
     assert_eq!(service.charge("gone").await.text(), "attempt 1");
     for command in ["erase", "forget"] {
-        program.refuses(&[command, "cut", "--scope", SCOPE, "--yes"], 3, "interrupted");
-        program.refuses(&[command, "gone", "--yes"], 3, "no record");
-        program.refuses(&[command, "gone", "--scope", SCOPE], 2, "add --yes");
+        program.refuses(&[command, "cut", "--scope", SCOPE, "--yes"], 3, &["interrupted"]);
+        program.refuses(&[command, "gone", "--yes"], 3, &["no record"]);
+        program.refuses(&[command, "gone", "--scope", SCOPE], 2, &["--yes"]);
     }
     assert_eq!(service.charge("gone").await.text(), "attempt 1");
     let erased = program.json(&["erase", "gone", "--scope", SCOPE, "--yes"]);
@@ -45,12 +45,12 @@ async fn erasing_a_scope_has_to_be_asked_for_and_reports_what_is_left() {
     for unclear in [&["erase", "--scope", SCOPE][..], &["erase", "--all"], &["erase", "a", "--all", "--scope", SCOPE]] {
         assert_eq!(program.run(&[unclear, &["--yes"]].concat()).code, Some(2));
     }
-    program.refuses(&["erase", "--all", "--scope", SCOPE], 2, "add --yes");
+    program.refuses(&["erase", "--all", "--scope", SCOPE], 2, &["--yes"]);
     assert_eq!(service.charge("a").await.status, 201);
     let ran = program.run(&["erase", "--all", "--scope", SCOPE, "--yes", "--json"]);
     let counts = json!({ "scope": SCOPE, "erased": 2, "in_flight": 1, "abandoned": 1, "unreadable": 0 });
     assert_eq!(ran.out.parse::<serde_json::Value>().unwrap(), counts);
-    assert!(ran.error.contains("2 records were not erased"), "{ran:?}");
+    assert!(ran.error.contains("warning") && numbers(&ran.error).contains(&2), "{ran:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,8 +66,8 @@ async fn erasing_needs_the_encryption_key_of_the_service_and_forgetting_does_not
         format!("--encryption-key={number}:{}", file.display())
     });
     for what in ["k", "--all"] {
-        program.refuses(&["erase", what, "--scope", SCOPE, "--yes"], 2, "add --encryption-key");
-        program.refuses(&["erase", what, "--scope", SCOPE, "--yes", &wrong, &right], 2, "first --encryption-key");
+        program.refuses(&["erase", what, "--scope", SCOPE, "--yes"], 2, &["--encryption-key"]);
+        program.refuses(&["erase", what, "--scope", SCOPE, "--yes", &wrong, &right], 2, &["first", "--encryption-key"]);
     }
     program.says(&["erase", "k", "--scope", SCOPE, "--yes", &right]);
     assert_eq!(service.charge("k").await.problem(), "not-replayable");

@@ -13,7 +13,7 @@ use tower_idempotency::{EncryptedStore, EncryptionKeys, OnAbandoned, Once, Ran, 
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, SCOPE, Service, claimed, id},
+    program::{Program, SCOPE, Service, claimed, has_all, id, numbers},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +21,8 @@ async fn only_interrupted_records_with_steps_are_half_done() {
     let (program, store, _folder) = on_sqlite().await;
     claimed(&store, &id(SCOPE, "no steps"), Duration::ZERO).await;
     claimed(&store, &id(SCOPE, "running"), Duration::from_secs(3600)).await;
-    assert_eq!(program.run(&["list", "--half-done"]).error, "no records\n");
+    let none = program.run(&["list", "--half-done"]);
+    assert!(none.code == Some(0) && none.out.is_empty() && none.error.lines().count() == 1, "{none:?}");
     let service = Service::start(store.clone()).await;
     for key in ["finished", "completed"] {
         service.charge(key).await;
@@ -45,8 +46,8 @@ async fn only_interrupted_records_with_steps_are_half_done() {
     let column = text.find("STEPS").unwrap();
     let steps: Vec<_> = text.lines().map(|line| &line[column..]).collect();
     let key = program.json(&["list", "--half-done"])[0]["unfinished"][0]["key"].take();
-    let begun = format!("charge (begun, key {})", key.as_str().unwrap());
-    assert_eq!(steps, ["STEPS", &begun, "reserve", "(encrypted or unreadable)"]);
+    let ["STEPS", begun, "reserve", sealed] = steps[..] else { panic!("{text}") };
+    assert!(has_all(begun, &["charge", key.as_str().unwrap()]) && sealed.contains("encrypted"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,14 +110,14 @@ pub(super) async fn lets_work_go_on(program: &Program, store: impl Store) {
     let shown = program.says(&show);
     assert!([began, &key, &stable_key, "decision  order"].iter().all(|part| shown.contains(part)), "{shown}");
 
-    program.refuses(&on_step("settle-step", "reserve", &["--result", "1"]), 3, "has finished");
-    program.refuses(&on_step("retract-step", "payout", &[]), 3, "unfinished: \"pay out\"");
+    program.refuses(&on_step("settle-step", "reserve", &["--result", "1"]), 3, &["reserve", "`resume`"]);
+    program.refuses(&on_step("retract-step", "payout", &[]), 3, &["\"pay out\""]);
     for invalid in ["po_1", "", "1 2", "{'id': 1}"] {
-        program.refuses(&on_step("settle-step", "pay out", &["--result", invalid]), 2, "not JSON");
+        program.refuses(&on_step("settle-step", "pay out", &["--result", invalid]), 2, &["JSON"]);
     }
-    program.refuses(&["retract-step", "payout", "pay out", "--scope", SCOPE], 2, "add --yes");
+    program.refuses(&["retract-step", "payout", "pay out", "--scope", SCOPE], 2, &["--yes"]);
     let resumed = program.run(&["resume", "payout", "--scope", SCOPE, "--yes"]);
-    assert!(resumed.code == Some(0) && resumed.error.contains("still unfinished: \"pay out\""), "{resumed:?}");
+    assert!(resumed.code == Some(0) && has_all(&resumed.error, &["warning", "\"pay out\""]), "{resumed:?}");
     assert_eq!((payouts.run().await, payouts.sent.lock().unwrap().len()), (None, 1));
 
     assert_eq!(program.json(&on_step("retract-step", "pay out", &[]))[0]["outcome"], "retracted-step");
@@ -127,7 +128,7 @@ pub(super) async fn lets_work_go_on(program: &Program, store: impl Store) {
     program.says(&on_step("settle-step", "pay out", &["--result", &u128::MAX.to_string()]));
     assert_eq!(payouts.run().await, Some(u128::MAX));
     assert_eq!(*payouts.sent.lock().unwrap(), [[key.clone(), stable_key.clone()], [key, stable_key]]);
-    program.refuses(&on_step("retract-step", "pay out", &[]), 3, "already has a response");
+    program.refuses(&on_step("retract-step", "pay out", &[]), 3, &["completed"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,8 +141,8 @@ async fn encrypted_work_goes_on_only_with_the_key_of_the_service() {
         fs::write(&file, [byte; 32]).unwrap();
         format!("1:{}", file.display())
     });
-    program.refuses(&on_step("settle-step", "pay out", &["--result", "7"]), 2, "--encryption-key");
-    program.refuses(&on_step("retract-step", "pay out", &["--encryption-key", &wrong]), 2, "--encryption-key");
+    program.refuses(&on_step("settle-step", "pay out", &["--result", "7"]), 2, &["--encryption-key"]);
+    program.refuses(&on_step("retract-step", "pay out", &["--encryption-key", &wrong]), 2, &["--encryption-key"]);
     let program = program.with(&["--encryption-key", &right]);
     assert!(program.says(&["list", "--half-done"]).contains(&payouts.sent.lock().unwrap()[0][0]));
     // As Notepad saves it.
@@ -158,8 +159,8 @@ async fn the_steps_of_a_running_key_are_not_changed() {
     claimed(&store, &id(SCOPE, "payout"), Duration::from_secs(3600)).await;
     support::prelude::take_over_id(&store, &id(SCOPE, "payout")).await;
     let listed = program.run(&["list", "--half-done"]);
-    assert!(listed.out.is_empty() && listed.error.contains("1 interrupted keys are being retried"), "{listed:?}");
-    program.refuses(&on_step("settle-step", "pay out", &["--result", "7"]), 3, "still running");
-    program.refuses(&on_step("retract-step", "pay out", &[]), 3, "still running");
-    program.refuses(&["resume", "payout", "--scope", SCOPE, "--yes"], 3, "still running");
+    assert!(listed.out.is_empty() && numbers(&listed.error) == [1], "{listed:?}");
+    program.refuses(&on_step("settle-step", "pay out", &["--result", "7"]), 3, &["lease"]);
+    program.refuses(&on_step("retract-step", "pay out", &[]), 3, &["lease"]);
+    program.refuses(&["resume", "payout", "--scope", SCOPE, "--yes"], 3, &["lease"]);
 }

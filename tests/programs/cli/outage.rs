@@ -1,4 +1,4 @@
-//! "The gateway was down" of docs/operating.md, as it is printed, takes 2,000 stuck keys to a correct ledger.
+//! The runbook's commands for an outage of the gateway, as they are printed, take 2,000 stuck keys to a correct ledger.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,17 +17,25 @@ use axum::{
 };
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
-use support::{calls::until, postgres, redis_server, sqlite::Folder};
+use support::{calls::until, postgres, read, redis_server, sqlite::Folder};
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, OnAbandoned, PostgresStore, RedisStore, StepError, Store};
 
-use crate::cli::program::id;
+use crate::cli::{
+    program::{id, outcomes},
+    runbook::RUNBOOK,
+};
 
-const RUNBOOK: &str = include_str!("../../../docs/operating.md");
 const ORDERS: usize = 2000;
 
 /// The second call of these orders loses its reply too.
 const UNLUCKY: [usize; 2] = [3, 1003];
+
+/// What the runbook tells the operator's script to add to a listed line.
+const CHARGED: &str = r#""action": "settle-step", "result": "ch_7""#;
+const DECLINED: &str = r#""action": "settle-step", "result": null"#;
+const NOT_CHARGED: &str = r#""action": "retract-step""#;
+const NO_STEP: &str = r#""action": "resume""#;
 
 /// A gateway that does not deduplicate, and the shop's ledger.
 #[derive(Default)]
@@ -62,20 +70,13 @@ impl Books {
     fn look_up(&self, line: &str) -> String {
         let listed: Value = serde_json::from_str(line).unwrap();
         let finding = match listed["unfinished"][0]["key"].as_str().map(|key| self.calls[key].0) {
-            Some(order) if self.charged.contains_key(&order) => {
-                printed_finding("the charge").replace("\"ch_7\"", &order.to_string())
-            }
-            Some(order) if is_failed(order) => printed_finding("no charge, but"),
-            Some(_) => printed_finding("no charge, and"),
-            None => printed_finding("nothing to look up"),
+            Some(order) if self.charged.contains_key(&order) => CHARGED.replace("\"ch_7\"", &order.to_string()),
+            Some(order) if is_failed(order) => DECLINED.to_owned(),
+            Some(_) => NOT_CHARGED.to_owned(),
+            None => NO_STEP.to_owned(),
         };
         format!("{}, {finding}}}\n", line.strip_suffix('}').unwrap())
     }
-}
-
-fn printed_finding(case: &str) -> String {
-    let row = &RUNBOOK[RUNBOOK.find(&format!("\n| {case}")).unwrap()..];
-    row.split(" | `").nth(1).unwrap().split('`').next().unwrap().to_owned()
 }
 
 async fn fulfil(books: Shared, attempt: Attempt, order: usize) -> Result<StatusCode, StepError<StatusCode>> {
@@ -91,7 +92,7 @@ struct Operator {
 }
 
 impl Operator {
-    /// Runs a line of the runbook, and returns its exit code, its output, and the last line of its standard error.
+    /// Runs a line of the runbook, and returns its exit code, its standard output and its standard error.
     fn run(&self, command: &str) -> (i32, String, String) {
         if let Some((from, to)) = command.strip_prefix("./look-up < ").and_then(|files| files.split_once(" > ")) {
             let (listed, books) =
@@ -106,13 +107,17 @@ impl Operator {
         shell.env("PATH", format!("{}:{}", programs.display(), env::var("PATH").unwrap()));
         let ran = tokio::task::block_in_place(|| shell.output().unwrap());
         let [out, error] = [ran.stdout, ran.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-        (ran.status.code().unwrap(), out, error.lines().last().unwrap_or_default().to_owned())
+        (ran.status.code().unwrap(), out, error)
     }
 }
 
 async fn rescue(url: &str, store: impl Store + Clone) {
-    let section = RUNBOOK.split("## The gateway was down").nth(1).unwrap();
-    let commands = Vec::from_iter(section.split("```").nth(1).unwrap().lines().skip(1));
+    let runbook = read(RUNBOOK);
+    for finding in [CHARGED, DECLINED, NOT_CHARGED, NO_STEP] {
+        assert!(runbook.contains(&format!("`{finding}`")), "{finding}");
+    }
+    let block = runbook.split("```").find(|block| block.contains("./look-up <")).unwrap();
+    let commands = Vec::from_iter(block.lines().skip(1));
     let [list, look_up, apply, check] = commands[..] else { panic!("{commands:?}") };
     let books = Shared::default();
     let operator = Operator { url: url.to_owned(), folder: Folder::new(), books: books.clone() };
@@ -137,12 +142,12 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     };
     stream::iter(0..ORDERS).for_each_concurrent(100, pay).await;
 
-    for command in [list, list, look_up, look_up] {
+    for command in [list, look_up] {
         assert_eq!(operator.run(command).0, 0, "{command}");
     }
-    for counts in ["2000 applied, 0 skipped", "0 applied, 2000 skipped"] {
+    for counts in [[2000, 0, 0, 0, 0], [0, 2000, 0, 0, 0]] {
         let (code, out, summary) = operator.run(apply);
-        assert!(code == 0 && out.lines().count() == ORDERS && summary.contains(counts), "{summary}");
+        assert!(code == 0 && out.lines().count() == ORDERS && outcomes(&summary) == counts, "{summary}");
     }
     let recovering = service(true);
     // Its first use starts the recovery scan.
@@ -156,7 +161,8 @@ async fn rescue(url: &str, store: impl Store + Clone) {
 
     // The old findings say that the unlucky orders were not charged.
     let (code, _, summary) = operator.run(apply);
-    assert!(code == 3 && summary.contains("0 applied, 1998 skipped, 2 rejected"), "{summary}");
+    assert!(code == 3 && outcomes(&summary) == [0, 1998, 2, 0, 0], "{summary}");
+    // Each command is safe to repeat.
     let start_again = async || {
         for command in [list, list, look_up, look_up, apply, apply] {
             assert!([0, 3].contains(&operator.run(command).0), "{command}");

@@ -19,6 +19,9 @@ use tower_idempotency::{
 
 pub(crate) const SCOPE: &str = "tenant 42";
 
+/// The start of each error message.
+pub(crate) const ERROR: &str = "idempotency: ";
+
 pub(crate) struct Program {
     url: String,
     options: Vec<String>,
@@ -77,14 +80,34 @@ impl Program {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Runs a command that fails with this code and one line that has these words.
+    /// Runs a command that fails with this exit code and a one-line message, and returns the message.
+    ///
+    /// The terms distinguish the message from others. They are flags, names and technical terms, which a rewording keeps.
     #[track_caller]
-    pub(crate) fn refuses(&self, arguments: &[&str], code: i32, words: &str) {
+    pub(crate) fn refuses(&self, arguments: &[&str], code: i32, terms: &[&str]) -> String {
         let ran = self.run(arguments);
-        let is_one_line = ran.error.starts_with("idempotency: ") && ran.error.matches('\n').count() == 1;
+        let is_one_line = ran.error.starts_with(ERROR) && ran.error.matches('\n').count() == 1;
         assert!(ran.code == Some(code) && ran.out.is_empty() && is_one_line, "{arguments:?}: {ran:?}");
-        assert!(ran.error.contains(words), "{arguments:?}: {}", ran.error);
+        assert!(has_all(&ran.error, terms), "{arguments:?}: {terms:?} are not all in {}", ran.error);
+        ran.error
     }
+}
+
+pub(crate) fn has_all(text: &str, terms: &[&str]) -> bool {
+    terms.iter().all(|term| text.contains(term))
+}
+
+/// Returns the numbers in a message.
+pub(crate) fn numbers(text: &str) -> Vec<i64> {
+    text.split(|character: char| !character.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
+}
+
+/// Returns how many findings were applied, skipped, rejected, invalid and failed, according to the summary of `apply`.
+#[track_caller]
+pub(crate) fn outcomes(error: &str) -> [i64; 5] {
+    let summary = error.lines().last().unwrap_or_default();
+    let count = |outcome| numbers(summary.rsplit_once(outcome)?.0).pop();
+    ["applied", "skipped", "rejected", "invalid", "failed"].map(|outcome| count(outcome).expect(summary))
 }
 
 /// A service whose first answer is lost in the middle, and its client.

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use sqlx::{SqliteConnection, SqlitePool, query, query_scalar};
 use support::{
     calls::until,
+    read,
     sockets::{Http, Version, serve},
     sqlite::{Folder, patient, run},
 };
@@ -17,7 +18,7 @@ use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, OnAbandoned, Once,
 
 use crate::cli::program::{Program, id};
 
-const RUNBOOK: &str = include_str!("../../../docs/operating.md");
+pub(super) const RUNBOOK: &str = "docs/operating.md";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Trouble {
@@ -61,11 +62,11 @@ impl Shop {
     }
 }
 
-/// Returns the arguments of the command below this comment, as a shell splits them, for this attempt.
-fn printed<'a>(comment: &str, attempt: &'a str) -> Vec<&'a str> {
-    let line = RUNBOOK.lines().skip_while(|line| !line.starts_with(comment)).nth(1).unwrap();
-    let words = line.strip_prefix("idempotency ").unwrap().split(' ');
-    words.map(|word| if word == "6" { attempt } else { word.trim_matches('\'') }).collect()
+/// Returns the arguments of the runbook's command that has this part, as a shell splits them, for this attempt.
+fn printed<'a>(runbook: &'a str, part: &str, attempt: &'a str) -> Vec<&'a str> {
+    let mut commands = runbook.lines().filter_map(|line| line.strip_prefix("idempotency "));
+    let words = commands.find(|command| command.contains(part)).expect(part).split(' ');
+    words.map(|word| if word == "6" { attempt } else { word.trim_matches('\'') }).chain(["--yes"]).collect()
 }
 
 async fn rescue(trouble: Trouble, is_charged: bool, has_recovery: bool) {
@@ -98,14 +99,15 @@ async fn rescue(trouble: Trouble, is_charged: bool, has_recovery: bool) {
     let list = async || until("it is listed", async || program.json(&["list", "--half-done"]).pop()).await;
     let listed = list().await;
     let found = shop.calls.lock().unwrap().iter().find(|(key, _)| listed["unfinished"][0]["key"] == **key).cloned();
-    let comment = match (found.expect("the gateway knows the key").1, trouble) {
-        (Some(_), _) => "# It took effect",
-        (None, Trouble::Stored500) => "# It never took effect, but",
-        (None, _) => "# It never took effect, and",
+    let part = match (found.expect("the gateway knows the key").1, trouble) {
+        (Some(_), _) => "ch_7",
+        (None, Trouble::Stored500) => "--result null",
+        (None, _) => "retract-step",
     };
+    let runbook = read(RUNBOOK);
     let is_done = async || {
         let attempt = list().await["attempt"].to_string();
-        (program.run(&[&printed(comment, &attempt)[..], &["--yes"]].concat()).code == Some(0)).then_some(())
+        (program.run(&printed(&runbook, part, &attempt)).code == Some(0)).then_some(())
     };
     until("no recovery is in the way", is_done).await;
     if has_recovery {
@@ -147,15 +149,16 @@ async fn a_commit_is_left_to_the_handler_and_a_receipt_does_not_undo_a_retractio
     };
     assert_eq!(work().await, None);
     let key = id("anna", "cart-7");
-    for (name, why) in [("book", "has committed"), ("note", "the next attempt runs it")] {
-        assert!(once.settle_step(&key, name, &()).await.unwrap_err().to_string().contains(why));
+    for (name, term) in [("book", "committed"), ("note", "no effect")] {
+        assert!(once.settle_step(&key, name, &()).await.unwrap_err().to_string().contains(term));
     }
     assert_eq!(once.retract_step(&key, "mail").await.unwrap(), Settled::Done);
     let listed = program.says(&["list", "--half-done"]);
     assert!(listed.contains("mail (retracted), book, note (not committed)"), "{listed}");
-    assert!(RUNBOOK.contains(listed.lines().next().unwrap()), "{listed}");
+    let runbook = read(RUNBOOK);
+    assert!(runbook.contains(listed.lines().next().unwrap()), "{listed}");
     run(&pool, "create table notes (text)").await;
-    program.says(&[&printed("# No step is unfinished", "2")[..], &["--yes"]].concat());
+    program.says(&printed(&runbook, "resume", "2"));
     // The work has gone on without the mail, and what followed may have replaced it, so it stays left out.
     assert_eq!(work().await, Some(false));
 }

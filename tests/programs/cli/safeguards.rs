@@ -20,7 +20,7 @@ use tower_idempotency::{
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, SCOPE, Service, claimed, id},
+    program::{Program, SCOPE, Service, claimed, has_all, id},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,8 +28,8 @@ async fn a_release_names_finished_steps_and_erases_them_only_on_request() {
     let (program, store, _folder) = on_sqlite().await;
     let service = Service::start(store).await;
     assert_eq!(service.charge("k").await.status, 504);
-    program.refuses(&["release", "k", "--scope", SCOPE, "--yes"], 3, "reserve");
-    program.refuses(&["release", "k", "--scope", SCOPE, "--erase-steps"], 2, "reserve");
+    program.refuses(&["release", "k", "--scope", SCOPE, "--yes"], 3, &["reserve"]);
+    program.refuses(&["release", "k", "--scope", SCOPE, "--erase-steps"], 2, &["reserve"]);
     assert_eq!(service.charge("k").await.problem(), "outcome-unknown");
     assert!(program.says(&["release", "k", "--scope", SCOPE, "--erase-steps", "--yes"]).contains("reserve"));
     assert_eq!(service.charge("k").await.text(), "attempt 1");
@@ -55,8 +55,8 @@ async fn a_result_that_once_cannot_read_is_not_stored() {
         let run = || work.clone().run(async |_| Err::<String, _>("timeout"));
         run().await.unwrap_err();
         for body in ["", "ch_7", "\u{feff}\"ch_7\"\r\n"] {
-            program.refuses(&["settle", key, "--status", "200", "--yes", "--body", body], 2, "not JSON");
-            program.refuses(&["settle", key, "--yes", "--result", body], 2, "not JSON");
+            program.refuses(&["settle", key, "--status", "200", "--yes", "--body", body], 2, &["JSON"]);
+            program.refuses(&["settle", key, "--yes", "--result", body], 2, &["JSON"]);
         }
         program.says(&["settle", key, "--yes", "--result", "\"ch_7\""]);
         assert_eq!(run().await.unwrap(), Ran::Earlier("ch_7".to_owned()));
@@ -68,8 +68,8 @@ async fn a_body_that_may_be_meant_for_once_gets_a_warning_unless_it_has_a_type()
     let (program, store, _folder) = on_sqlite().await;
     claimed(&store, &id("", "k"), Duration::ZERO).await;
     let settle = ["settle", "k", "--status", "200", "--body", "ch_7"];
-    program.refuses(&settle, 2, "Once");
-    program.refuses(&[&settle[..], &["--yes", "--header", "content-type: application/json"]].concat(), 2, "not JSON");
+    program.refuses(&settle, 2, &["Once"]);
+    program.refuses(&[&settle[..], &["--yes", "--header", "content-type: application/json"]].concat(), 2, &["JSON"]);
     program.says(&[&settle[..], &["--yes", "--header", "content-type: text/plain"]].concat());
 }
 
@@ -80,7 +80,7 @@ async fn a_file_name_without_its_at_sign_is_not_stored_as_the_body() {
     let file = folder.path().join("receipt");
     fs::write(&file, "paid").unwrap();
     for name in [file.to_str().unwrap(), "elsewhere.json"] {
-        program.refuses(&["settle", "k", "--status", "201", "--yes", "--body", name], 2, &format!("@{name}"));
+        program.refuses(&["settle", "k", "--status", "201", "--yes", "--body", name], 2, &[&format!("@{name}")]);
     }
     program.says(&["settle", "k", "--status", "201", "--yes", "--body", &format!("@{}", file.display())]);
     assert_eq!(program.says(&["show", "k", "--body"]), "paid");
@@ -110,18 +110,18 @@ async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_i
         assert_eq!(Service::start(with(1)).await.charge(key).await.status, 504);
     }
     let settle = ["settle", "paid", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
-    program.refuses(&settle, 2, "add --encryption-key");
+    program.refuses(&settle, 2, &["--encryption-key"]);
     for (number, key) in [(1, "a"), (2, "b")] {
         calls::completed(&with(number), key, calls::claimed(&store, key).await, "{}").await;
     }
     let file = folder.path().join("key");
     let program = program.with(&["--encryption-key", &format!("2:{}", file.display())]);
     fs::write(&file, [9; 32]).unwrap();
-    program.refuses(&settle, 1, "cannot be read");
+    program.refuses(&settle, 1, &["stored response"]);
     fs::write(&file, [2; 32]).unwrap();
     program.says(&settle);
     assert_eq!(Service::start(with(2)).await.charge("paid").await.text(), "charged");
-    program.refuses(&["release", "unpaid", "--scope", SCOPE, "--yes"], 3, "cannot be read");
+    program.refuses(&["release", "unpaid", "--scope", SCOPE, "--yes"], 3, &["--erase-steps"]);
     program.says(&["release", "unpaid", "--scope", SCOPE, "--yes", "--erase-steps"]);
     assert_eq!(store.lookup(&id(SCOPE, "unpaid")).await.unwrap(), None);
 }
@@ -150,7 +150,7 @@ async fn a_key_and_a_scope_from_the_list_can_be_pasted_into_a_shell() {
         assert!(shown.status.success(), "{line}: {shown:?}");
         let _ = store.release(&id(scope, key), token).await.unwrap();
     }
-    program.refuses(&["show", "order  7"], 3, "\"order  7\"");
+    program.refuses(&["show", "order  7"], 3, &["\"order  7\""]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,12 +192,16 @@ async fn the_addresses_of_the_service_work_and_missing_tls_is_named() {
     let server = redis_server::Server::start(&[]);
     Program::on(&format!("valkey://{}", server.address())).says(&["stats"]);
     for scheme in ["rediss", "valkeys", "rediss+cluster", "valkeys+cluster"] {
-        Program::on(&format!("{scheme}://{}", server.address())).refuses(&["stats"], 1, "this build has no TLS");
+        Program::on(&format!("{scheme}://{}", server.address())).refuses(
+            &["stats"],
+            1,
+            &["TLS", "redis/tokio-native-tls-comp"],
+        );
     }
     let database = postgres::Server::shared().database().await;
     let url = database.url().split('?').next().unwrap();
     Program::on(&format!("{url}?application_name=anna@shop")).says(&["migrate"]);
-    Program::on(&format!("{url}?sslmode=require")).refuses(&["stats"], 1, "sqlx/tls-rustls");
+    Program::on(&format!("{url}?sslmode=require")).refuses(&["stats"], 1, &["sqlx/tls-rustls"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,12 +213,12 @@ async fn the_steps_of_a_record_show_which_encryption_key_may_settle_it() {
     let program = program.with(&["--encryption-key", &format!("1:{}", file.display())]);
     let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--yes"];
     fs::write(&file, [2; 32]).unwrap();
-    program.refuses(&settle, 2, "does not decrypt");
+    program.refuses(&settle, 2, &["decrypt", "--encryption-key"]);
     fs::write(&file, [1; 32]).unwrap();
     let other = folder.path().join("other");
     fs::write(&other, [2; 32]).unwrap();
     let other = format!("--encryption-key=2:{}", other.display());
-    program.refuses(&[&settle[..], &[&other]].concat(), 2, "first --encryption-key");
+    program.refuses(&[&settle[..], &[&other]].concat(), 2, &["first", "--encryption-key"]);
     program.says(&settle);
     assert_eq!(service.charge("k").await.status, 201);
 }
@@ -223,14 +227,14 @@ async fn the_steps_of_a_record_show_which_encryption_key_may_settle_it() {
 async fn settling_warns_before_it_makes_an_error_final() {
     let (program, store, _folder) = on_sqlite().await;
     claimed(&store, &id("", "k"), Duration::ZERO).await;
-    program.refuses(&["settle", "k", "--status", "503"], 2, "this error becomes final");
+    program.refuses(&["settle", "k", "--status", "503"], 2, &["final"]);
     let ran = program.run(&["settle", "k", "--status", "503", "--yes"]);
-    assert!(ran.code == Some(0) && ran.error.contains("this error becomes final"), "{ran:?}");
+    assert!(ran.code == Some(0) && has_all(&ran.error, &["warning", "final"]), "{ran:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_of_once_is_not_settled_with_an_error() {
     let (program, store, _folder) = on_sqlite().await;
     Once::new(store).key("", "k").run(async |_| Err::<(), _>("timeout")).await.unwrap_err();
-    program.refuses(&["settle", "k", "--status", "402", "--body", "null", "--yes"], 2, "use --result");
+    program.refuses(&["settle", "k", "--status", "402", "--body", "null", "--yes"], 2, &["--result"]);
 }

@@ -18,15 +18,19 @@ use nix::{
     unistd::Pid,
 };
 use sqlx::SqlitePool;
-use support::{calls::claim, mysql, postgres, redis_server, root, sqlite};
+use support::{calls::claim, mysql, postgres, read, redis_server, sqlite};
 use tower_idempotency::{
     EncryptedStore, EncryptionKeys, Store, StoredResponse,
     store::{Claimed, Filter, Inspect},
 };
 
-use crate::cli::{
-    commands::on_sqlite,
-    program::{Program, SCOPE, Service, claimed, id},
+use crate::{
+    cli::{
+        commands::on_sqlite,
+        program::{ERROR, Program, SCOPE, Service, claimed, has_all, id, numbers},
+        runbook::RUNBOOK,
+    },
+    ports::closed_port,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -78,28 +82,28 @@ async fn the_exit_code_is_true_also_where_nobody_reads_what_went_wrong() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_address_is_told_in_one_line_without_its_password() {
-    let told = |url: &str, code: i32, words: &str| {
-        Program::on(url).refuses(&["list"], code, words);
-        assert!(!Program::on(url).run(&["list"]).error.contains("hunter2"), "{url}");
+    let told = |url: &str, code: i32, term: &str| {
+        assert!(!Program::on(url).refuses(&["list"], code, &[term]).contains("hunter2"), "{url}");
     };
-    told("", 2, "no store is set");
-    told("hunter2", 2, "not a URL");
-    told("oracle://u:hunter2@h/d", 2, "oracle: URLs are not supported");
-    told("memory:", 2, "cannot be reached from outside");
-    told("sqlite:nowhere.db", 1, "`idempotency migrate` creates it");
+    let (_socket, closed) = closed_port();
+    told("", 2, "IDEMPOTENCY_STORE");
+    told("hunter2", 2, "URL");
+    told("oracle://u:hunter2@h/d", 2, "oracle");
+    told("memory:", 2, "memory");
+    told("sqlite:nowhere.db", 1, "idempotency migrate");
     for scheme in ["postgres", "mysql", "redis", "redis+cluster"] {
-        told(&format!("{scheme}://u:hunter2@127.0.0.1:1/0"), 1, "is it running?");
-        told(&format!("{scheme}://u:hunter2@[::1/0"), 1, "cannot be read");
+        told(&format!("{scheme}://u:hunter2@{closed}/0"), 1, &closed.to_string());
+        told(&format!("{scheme}://u:hunter2@[::1/0"), 1, "USER:PASSWORD@HOST");
         // What comes before the sign would be taken for the host.
         for sign in ["/", "?", "#"] {
-            told(&format!("{scheme}://u:p@hunter2{sign}x@127.0.0.1:1/0"), 1, "cannot be read");
+            told(&format!("{scheme}://u:p@hunter2{sign}x@{closed}/0"), 1, "USER:PASSWORD@HOST");
         }
     }
-    told("sqlite:", 2, "has no file name");
-    told("sqlite:/", 2, "is a directory");
-    Program::on("sqlite://shop.db?mode=rwc").refuses(&["migrate"], 2, "without parameters");
-    told("rediss://u:hunter2@127.0.0.1:1/0", 1, "redis/tokio-native-tls-comp");
-    Program::on("sqlite:x").refuses(&["list", "--prefix", "p"], 2, "--prefix does not apply to sqlite: URLs");
+    told("sqlite:", 2, "file name");
+    told("sqlite:/", 2, "directory");
+    Program::on("sqlite://shop.db?mode=rwc").refuses(&["migrate"], 2, &["sqlite:FILE", "parameter"]);
+    told(&format!("rediss://u:hunter2@{closed}/0"), 1, "redis/tokio-native-tls-comp");
+    Program::on("sqlite:x").refuses(&["list", "--prefix", "p"], 2, &["--prefix", "sqlite"]);
 }
 
 /// A server that refuses each connection as PostgreSQL does whose password is wrong. Those of the tests believe everybody.
@@ -122,23 +126,20 @@ fn refusing_postgres() -> SocketAddr {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_refuses_the_connection_is_told_without_the_password() {
-    let told = |url: &str, words: &str| {
+    let told = |url: &str, terms: &[&str]| {
         let ran = Program::on(url).run(&["list"]);
-        assert!(ran.code != Some(0) && ran.error.contains(words) && !ran.error.contains("hunter2"), "{url}: {ran:?}");
+        assert!(ran.code != Some(0) && has_all(&ran.error, terms) && !ran.error.contains("hunter2"), "{url}: {ran:?}");
     };
-    told(
-        &format!("postgres://u:hunter2@{}/shop?sslmode=disable", refusing_postgres()),
-        "rejected the password of the user u",
-    );
+    told(&format!("postgres://anna:hunter2@{}/shop?sslmode=disable", refusing_postgres()), &["password", "anna"]);
     let database = postgres::Server::shared().database().await;
     let (server, _) = database.url().rsplit_once('/').unwrap();
-    told(&format!("{server}/nowhere"), "no database nowhere; create it with `createdb nowhere`");
+    told(&format!("{server}/nowhere"), &["createdb nowhere"]);
     let port = mysql::Server::shared().port();
-    told(&format!("mysql://root:hunter2@127.0.0.1:{port}/shop"), "rejected the password");
-    told(&format!("mysql://root@127.0.0.1:{port}/no_such"), "create it with `create database no_such`");
-    told(&format!("mysql://root@127.0.0.1:{port}"), "names no database");
+    told(&format!("mysql://root:hunter2@127.0.0.1:{port}/shop"), &["password", "root", "TLS"]);
+    told(&format!("mysql://root@127.0.0.1:{port}/no_such"), &["create database no_such"]);
+    told(&format!("mysql://root@127.0.0.1:{port}"), &["PORT/DATABASE"]);
     let server = redis_server::Server::start(&["--requirepass", "sesame"]);
-    told(&format!("redis://:hunter2@127.0.0.1:{}", server.port), "refused the connection");
+    told(&format!("redis://:hunter2@127.0.0.1:{}", server.port), &["Redis", "WRONGPASS"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,7 +156,7 @@ async fn a_response_is_settled_in_the_way_in_which_the_service_encrypts_its_own(
     fill(&folder.pool().await, 1500, 60_000).await;
 
     let settle = ["settle", "pay-1", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
-    program.refuses(&settle, 2, "add --encryption-key");
+    program.refuses(&settle, 2, &["--encryption-key"]);
     let file = folder.path().join("key");
     fs::write(&file, "07".repeat(32)).unwrap();
     let program = program.with(&["--encryption-key", &format!("3:{}", file.display())]);
@@ -176,13 +177,12 @@ async fn an_encryption_key_that_the_service_does_not_have_settles_nothing_and_is
     assert_eq!(service.charge("pay-2").await.status, 201);
     let settle = ["settle", "pay-1", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
     let digits = "07".repeat(32);
-    for (keys, says) in [
-        (&["--encryption-key", &key][..], "leave out --encryption-key"),
-        (&["--encryption-key", &key, "--encryption-key", &key], "two encryption keys"),
-        (&["--encryption-key", &format!("3:{digits}")], "the name of a file"),
+    for (keys, terms) in [
+        (&["--encryption-key", &key][..], ["--encryption-key", "not encrypt"]),
+        (&["--encryption-key", &key, "--encryption-key", &key], ["encryption", "3"]),
+        (&["--encryption-key", &format!("3:{digits}")], ["--encryption-key", "command line"]),
     ] {
-        program.refuses(&[&settle[..], keys].concat(), 2, says);
-        assert!(!program.run(&[&settle[..], keys].concat()).error.contains(&digits));
+        assert!(!program.refuses(&[&settle[..], keys].concat(), 2, &terms).contains(&digits));
     }
     program.says(&settle);
     assert_eq!(service.charge("pay-1").await.text(), "charged");
@@ -228,6 +228,7 @@ impl AtTerminal {
     }
 
     fn answer(&mut self, line: &str) {
+        self.seen.clear();
         writeln!(self.terminal, "{line}").unwrap();
     }
 
@@ -254,7 +255,7 @@ async fn what_was_said_of_one_run_is_not_done_to_a_later_one() {
 
         tokio::task::block_in_place(|| {
             asking.answer("y");
-            asking.read_until("a retry with the key k was interrupted in the meantime");
+            asking.read_until("interrupted");
             assert_eq!(asking.end(), (Some(3), String::new()));
         });
         assert_eq!(store.lookup(&id).await.unwrap().unwrap().token, retry.token);
@@ -267,16 +268,17 @@ async fn at_a_terminal_a_purge_asks_and_counts_along() {
     fill(&folder.pool().await, 3000, -1000).await;
     tokio::task::block_in_place(|| {
         let mut purge = AtTerminal::start(&program, &["purge"]);
-        purge.read_until("Remove all expired records? [y/N]");
+        purge.read_until("[y/N]");
         purge.answer("n");
-        purge.read_until("nothing was changed");
+        purge.read_until(ERROR);
         assert_eq!(purge.end(), (Some(3), String::new()));
 
         let mut purge = AtTerminal::start(&program, &["purge"]);
         purge.read_until("[y/N]");
         purge.answer("y");
-        purge.read_until("3000 removed");
-        assert_eq!(purge.end(), (Some(0), "removed 3000 records\n".to_owned()));
+        purge.read_until("3000");
+        let (code, out) = purge.end();
+        assert_eq!((code, numbers(&out)), (Some(0), vec![3000]));
     });
 }
 
@@ -292,20 +294,21 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
     sqlx::raw_sql(refill).execute(&pool).await.unwrap();
     tokio::task::block_in_place(|| {
         let mut purge = AtTerminal::start(&program, &["purge", "--yes"]);
-        purge.read_until("000 removed");
+        purge.read_until("000");
         kill(Pid::from_raw(purge.process.id().try_into().unwrap()), Signal::SIGINT).unwrap();
-        purge.read_until("the next purge removes the rest");
+        purge.read_until(ERROR);
         assert_eq!(purge.end(), (Some(130), String::new()));
     });
     sqlx::raw_sql("drop trigger refill").execute(&pool).await.unwrap();
     let left = sqlite::number(&pool, "select count(*) from idempotency_keys").await;
     assert!(left > 0 && left < 12_000, "{left}");
-    assert_eq!(program.says(&["purge", "--yes"]), format!("removed {left} records\n"));
+    assert_eq!(numbers(&program.says(&["purge", "--yes"])), [left]);
 }
 
 /// The commands of the session that settles a key, each with what it prints.
 fn session(page: &str) -> Vec<(String, String)> {
-    let text = page.split("```console\n").nth(2).and_then(|rest| rest.split("```").next()).expect("it has a session");
+    let mut sessions = page.split("```").filter_map(|block| block.strip_prefix("console\n"));
+    let text = sessions.find(|session| session.contains("$ idempotency settle ")).expect("it has a session");
     let step = |step: &str| {
         // A backslash continues a command on the next line.
         let (end, _) = step.match_indices('\n').find(|(end, _)| !step[..*end].ends_with('\\'))?;
@@ -327,8 +330,7 @@ async fn the_session_in_the_guide_is_what_happens() {
     let mut path = OsString::from(program);
     path.push(":");
     path.push(env::var_os("PATH").unwrap());
-    let page = fs::read_to_string(root().join("docs/operating.md")).unwrap();
-    let steps = session(&page);
+    let steps = session(&read(RUNBOOK));
     assert!(steps.len() > 3, "{steps:?}");
     let mut before = String::new();
     for (command, expected) in steps {

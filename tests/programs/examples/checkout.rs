@@ -25,7 +25,7 @@ use support::{
     sql::SqlPool,
 };
 
-use crate::cli::program::Program;
+use crate::{cli::program::Program, ports::closed_port};
 
 /// Each row is a difference between the gateway's ledger and the shop's tables.
 const DIFFERENCES: &str = "
@@ -254,10 +254,8 @@ async fn only_a_failed_payment_or_an_unsent_call_allows_another_card() {
     assert_eq!(shop.intent(1, 0).await["status"], "succeeded");
     shop.proxy.heal();
 
-    // A port that is bound and does not listen refuses connections.
-    let closed = tokio::net::TcpSocket::new_v4().unwrap();
-    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    shop.restart(Some(closed.local_addr().unwrap().port())).await;
+    let (_socket, closed) = closed_port();
+    shop.restart(Some(closed.port())).await;
     assert_eq!([shop.click(1, 0, "pm_card").await, shop.click(2, 0, "pm_declined").await], [500, 500]);
     assert_eq!(Vec::from_iter(shop.half_done().iter().map(|record| &record["key"])), ["1:0"]);
     shop.recover().await;

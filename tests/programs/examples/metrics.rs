@@ -2,13 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     process::Command,
 };
 
 use reqwest::{Client, StatusCode};
 use serde_json::Value;
-use support::{calls::until, example::Running, root};
+use support::{calls::until, example::Running, read};
 
 /// The example at work on a port of its own.
 struct Shop {
@@ -50,10 +49,6 @@ async fn exported() -> BTreeMap<String, String> {
     let metrics = until("the store was searched", searched).await;
     let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     types.map(|(name, kind)| (name.to_owned(), kind.to_owned())).collect()
-}
-
-fn read(file: &str) -> String {
-    fs::read_to_string(root().join(file)).unwrap()
 }
 
 /// Every metric that a text names, without what is added for the parts of a histogram.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use support::{calls::until, sql::SqlPool};
 
 use super::program::{Example, JSON, PATIENCE, charge, does_not_start, read, run};
+use crate::{cli::program::has_all, ports::closed_port};
 
 #[test]
 fn a_charge_is_made_once_and_its_response_is_repeated_to_the_byte() {
@@ -64,13 +65,13 @@ fn options_choose_a_profile_and_require_a_key() {
 
 #[test]
 fn an_invalid_value_is_a_usage_error() {
-    does_not_start(&["--lease-ms", "5"], "from 100 to 86400000");
-    does_not_start(&["--wait-ms=0"], "from 1 to 86400000");
-    does_not_start(&["--pool", "0"], "from 1 to 1000");
-    does_not_start(&["--profile", "other"], "default, ietf or stripe");
-    does_not_start(&["--plain=no"], "--plain takes no value");
+    does_not_start(&["--lease-ms", "5"], &["--lease-ms", " 100 ", "86400000"]);
+    does_not_start(&["--wait-ms=0"], &["--wait-ms", " 1 ", "86400000"]);
+    does_not_start(&["--pool", "0"], &["--pool", " 1 ", "1000"]);
+    does_not_start(&["--profile", "other"], &["--profile", "default", "ietf", "stripe"]);
+    does_not_start(&["--plain=no"], &["--plain", "value"]);
     let help = run(&["-h"]);
-    assert!(help.status.success() && String::from_utf8(help.stdout).unwrap().contains("--pool N"));
+    assert!(help.status.success() && String::from_utf8(help.stdout).unwrap().contains("--pool"));
 }
 
 #[tokio::test]
@@ -119,7 +120,7 @@ fn bad_input_is_refused_in_plain_words_and_does_not_use_the_key_up() {
     ] {
         let answer = example.send("POST /v1/charges", &format!("idempotency-key: a\r\n{JSON}"), &body);
         assert_eq!((answer.status, answer.header("content-type")), (400, Some("application/problem+json")));
-        assert!(answer.json()["detail"].as_str().unwrap().starts_with("Send JSON with an amount in cents"), "{body}");
+        assert!(has_all(answer.json()["detail"].as_str().unwrap(), &["amount", "currency", "customer_id"]), "{body}");
     }
     assert_eq!(example.ledger(), [] as [Value; 0]);
     assert!(example.charge(Some("a"), 1).is_first());
@@ -147,7 +148,7 @@ fn the_page_runs_its_own_scripts_only_and_asks_nobody_else() {
 #[test]
 fn only_the_page_can_crash_the_server_which_starts_again_at_its_address_with_nothing_in_memory() {
     assert_eq!(Example::start(&[]).send("POST /crash", "demo-crash: yes\r\n", "").status, 404);
-    does_not_start(&["--allow-crash", "--listen", "0.0.0.0:0"], "only this machine can reach");
+    does_not_start(&["--allow-crash", "--listen", "0.0.0.0:0"], &["--allow-crash", "0.0.0.0"]);
 
     let example = Example::start(&["--allow-crash"]);
     assert_eq!(example.charge(Some("a"), 1).status, 201);
@@ -161,15 +162,15 @@ fn only_the_page_can_crash_the_server_which_starts_again_at_its_address_with_not
 #[test]
 fn what_cannot_be_started_is_an_error_without_a_password() {
     let example = Example::start(&[]);
-    let nowhere = "127.0.0.1:1";
-    does_not_start(&["--listen", &example.address], "try `--listen 127.0.0.1:0`");
-    does_not_start(&["--store", &format!("carrier-pigeon://u:secret@{nowhere}")], "`--store` takes memory:");
-    does_not_start(&["--ledger", &format!("redis://u:secret@{nowhere}")], "`--ledger` takes memory:");
-    does_not_start(&["--lease-ms", "soon"], "--lease-ms takes a number of milliseconds");
-    does_not_start(&["--colour"], "there is no option --colour");
+    let (_socket, nowhere) = closed_port();
+    does_not_start(&["--listen", &example.address], &["--listen 127.0.0.1:0"]);
+    does_not_start(&["--store", &format!("carrier-pigeon://u:secret@{nowhere}")], &["--store", "memory:"]);
+    does_not_start(&["--ledger", &format!("redis://u:secret@{nowhere}")], &["--ledger", "memory:"]);
+    does_not_start(&["--lease-ms", "soon"], &["--lease-ms", "milliseconds"]);
+    does_not_start(&["--colour"], &["--colour"]);
     for scheme in ["mysql", "postgres", "redis", "redis+cluster"] {
-        does_not_start(&["--store", &format!("{scheme}://u:secret@{nowhere}/0")], "");
-        does_not_start(&["--store", &format!("{scheme}://u:secret@[::/0")], "");
+        does_not_start(&["--store", &format!("{scheme}://u:secret@{nowhere}/0")], &[]);
+        does_not_start(&["--store", &format!("{scheme}://u:secret@[::/0")], &[]);
     }
 }
 
@@ -249,7 +250,7 @@ fn on_a_redis_cluster_keys_survive_a_kill_and_are_shared_by_two_processes() {
     let nodes: Vec<_> = cluster.primaries.iter().map(|node| format!("127.0.0.1:{}", node.port)).collect();
     let url = format!("redis+cluster://{}", nodes.join(","));
     survives_and_is_shared(&url, false);
-    does_not_start(&["--store", &cluster.primaries[0].url()], "belongs to a cluster");
+    does_not_start(&["--store", &cluster.primaries[0].url()], &["connect_cluster"]);
 
     cluster.primaries.iter().for_each(|node| node.command(&["config", "set", "requirepass", "sesame"]));
     for separator in [",", ",:sesame@"] {

@@ -11,6 +11,8 @@ use std::{
 use serde_json::{Value, json};
 use support::example::Running;
 
+use crate::cli::program::has_all;
+
 /// The header line of a charge.
 pub(super) const JSON: &str = "content-type: application/json\r\n";
 
@@ -27,13 +29,15 @@ pub(super) fn run(arguments: &[&str]) -> Output {
     command(arguments).output().unwrap()
 }
 
-/// Checks that the example ends with code 2 and says why, without a password.
+/// Checks that the example ends with code 2 and a message that has these terms, and prints no password.
 #[track_caller]
-pub(super) fn does_not_start(arguments: &[&str], says: &str) {
+pub(super) fn does_not_start(arguments: &[&str], terms: &[&str]) {
     let output = run(arguments);
     let message = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {message}");
-    assert!(message.contains(says), "{arguments:?}: {message}");
+    // The help may follow, and it names every option.
+    let problem = message.split("\n\n").next().unwrap();
+    assert!(has_all(problem, terms), "{arguments:?}: {message}");
     assert!(!message.contains("secret"), "{message}");
 }
 

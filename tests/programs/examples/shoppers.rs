@@ -24,7 +24,7 @@ const SCENES: usize = 6;
 /// How many shoppers arrive in each scene.
 const ARRIVALS: usize = 3;
 
-/// An example on a database of its own. Each shopper is known by a number, and has one order.
+/// An example with tables of its own. Each shopper is known by a number, and has one order.
 ///
 /// A page is the JSON that the shop returns for an order. It has a `round`, and a `status` that is `open` while the order
 /// can be paid and `paid` at the end.
@@ -34,7 +34,7 @@ pub(super) trait Shop {
     /// The tables that a payment writes to. The shop is killed while a payment waits for each of them.
     const TABLES: &[&str];
 
-    /// Creates the database, and starts the shop.
+    /// Creates the tables, and starts the shop.
     async fn open() -> Self;
 
     /// Has at least two connections to the database, which also holds `idempotency_keys`.
@@ -165,7 +165,7 @@ impl<S: Shop> Town<S> {
                 self.scene(if scene % 3 == 1 { tables.next() } else { None }).await;
             }
             self.recover().await;
-            self.check().await;
+            self.check(|_| true).await;
             // The last payments come before the night, because an order must not stay locked until its key expires.
             let has_failed_payment = |it: &Shopper| it.order["status"] == "open" && it.order["round"] != 0;
             let is_complete = self.tally.missing::<S>().is_empty() && self.shoppers.iter().any(has_failed_payment);
@@ -194,6 +194,7 @@ impl<S: Shop> Town<S> {
             Some(table) => Some(self.shop.pool().hold(&format!("lock table {table} in exclusive mode")).await),
             None => None,
         };
+        let is_active = Vec::from_iter(plans.iter().map(|requests| !requests.is_empty()));
         let spawn = |requests: Vec<_>| tokio::spawn(join_all(requests.into_iter().map(send)));
         let sent = Vec::from_iter(plans.into_iter().map(spawn));
         if let Some(table) = table {
@@ -216,7 +217,8 @@ impl<S: Shop> Town<S> {
         for (shopper, replies) in self.shoppers.iter_mut().zip(sent) {
             shopper.receive(&self.shop, replies.await.unwrap(), table.is_some(), &mut self.tally).await;
         }
-        self.check().await;
+        // A paid order without a new request is checked at the end of the day.
+        self.check(|shopper| is_active[shopper.number] || shopper.order["status"] != "paid").await;
     }
 
     /// Lets hours pass without a click, until the recoveries have finished all partially completed payments.
@@ -249,8 +251,9 @@ impl<S: Shop> Town<S> {
         self.shoppers.iter_mut().for_each(Shopper::sleep);
     }
 
-    async fn check(&mut self) {
-        let ledgers = join_all(self.shoppers.iter_mut().map(|shopper| shopper.check(&self.shop))).await;
+    async fn check(&mut self, is_wanted: impl Fn(&Shopper) -> bool) {
+        let wanted = self.shoppers.iter_mut().filter(|shopper| is_wanted(shopper));
+        let ledgers = join_all(wanted.map(|shopper| shopper.check(&self.shop))).await;
         let refunds = ledgers.iter().map(|ledger| ledger.refunds).sum::<i64>();
         if refunds > 0 {
             self.tally.0.insert(Ingredient::Refund, refunds.try_into().unwrap());

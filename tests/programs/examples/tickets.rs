@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use support::{
     calls::until,
     example::Running,
-    postgres::{Database, Server},
+    postgres::{self, Database},
     sql::SqlPool,
 };
 
 /// The body of the example's documented request.
 const CLICK: &str = r#"{"id": "cart-1", "show": 7}"#;
 
-/// The example, on a database with its schema.
+/// The example, with its tables in a schema of its own.
 pub(super) struct Tickets {
     running: Running,
     url: String,
@@ -28,7 +28,7 @@ type Reply = (u16, bool, String);
 
 impl Tickets {
     pub(super) async fn new() -> Self {
-        let database = Server::shared().database().await;
+        let database = postgres::schema().await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(3).await);
         pool.run(include_str!("../../../examples/tickets/schema.sql")).await;
         let running = start(&database);

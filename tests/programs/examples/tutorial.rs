@@ -9,7 +9,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use support::{example::Running, postgres::Server, root, sql::SqlPool, sqlite::Folder};
+use support::{example::Running, postgres::Server, read, root, sql::SqlPool, sqlite::Folder};
 
 const ADDRESS: &str = "127.0.0.1:3000";
 const SOURCE: &str = "--path ../tower-idempotency";
@@ -104,7 +104,7 @@ fn dora_pays(round: u8, response: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds a project of its own; `scripts/check package` runs it"]
 async fn the_tutorial_works_as_it_is_printed() {
-    let (mut page, parent) = (fs::read_to_string(root().join("docs/tutorial.md")).unwrap(), Folder::new());
+    let (mut page, parent) = (read("docs/tutorial.md"), Folder::new());
     match env::var("TOWER_IDEMPOTENCY_SOURCE") {
         Ok(source) => page = page.replace(SOURCE, &source),
         Err(_) => symlink(root(), parent.path().join("tower-idempotency")).unwrap(),
@@ -114,13 +114,15 @@ async fn the_tutorial_works_as_it_is_printed() {
     let parts = Vec::from_iter(page.split("```"));
     for part in parts.chunks_exact(2) {
         let (prose, (kind, block)) = (part[0].replace('\n', " "), part[1].split_once('\n').unwrap());
-        if prose.contains("the shop logs that") {
-            reader.wait_for(prose.split('"').nth(1).unwrap());
+        // This paragraph lets the reader wait for a warning, which it quotes.
+        if let Some(warning) = prose.split_once(" logs ").and_then(|(_, rest)| rest.split('"').nth(1)) {
+            reader.wait_for(warning);
         }
         match kind {
             "rust" => reader.write(block),
             "console" => reader.type_in(block),
-            "diff" if prose.contains("To see it fail") => {
+            // This change to the step of the payment has to fail the crash test.
+            "diff" if block.contains("attempt.step(") => {
                 reader.patch("src/shop.rs", block, ['-', '+']);
                 let failed = text(&reader.shell("cargo test").output().unwrap());
                 assert!(failed.contains("1 failed") && failed.contains("(2, 1)"), "{failed}");

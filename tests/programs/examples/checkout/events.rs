@@ -4,6 +4,9 @@ use serde_json::json;
 
 use super::{Shop, count};
 
+/// The log field with the other payments of an order that is paid twice.
+const OTHERS: &str = "others=";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_of_another_shop_changes_no_order() {
     let (shop, other) = tokio::join!(Shop::without_events(), Shop::without_events());
@@ -37,7 +40,7 @@ async fn an_event_with_another_amount_or_currency_is_reported_and_ships_nothing(
         }
     }
     assert_eq!(shop.pool.number("select count(*) from shipments").await, 0);
-    assert_eq!(count(&shop.log(), &["ERROR", "does not match", "pi_"]), 6);
+    assert_eq!(count(&shop.log(), &["ERROR", "amount", "currency", "pi_"]), 6);
 
     // The price that counts is that of the click, whether or not the handler has booked it.
     shop.pool.run("update orders set cents = 1").await;
@@ -58,7 +61,7 @@ async fn a_second_success_for_one_order_is_reported_with_both_payments() {
         if code == 202 {
             assert_eq!(shop.event("succeeded", &next, json!({})).await, 200);
         }
-        let parts = ["ERROR", "paid twice", "refund", late["id"].as_str().unwrap(), next["id"].as_str().unwrap()];
+        let parts = ["ERROR", OTHERS, late["id"].as_str().unwrap(), next["id"].as_str().unwrap()];
         assert_eq!(count(&shop.log(), &parts), 1);
     }
 
@@ -69,7 +72,7 @@ async fn a_second_success_for_one_order_is_reported_with_both_payments() {
         assert_eq!(shop.event("succeeded", &intent, changes).await, 200);
     }
     let log = shop.log();
-    assert_eq!([count(&log, &["paid twice"]), count(&log, &["paid twice", "pi_second"])], [1, 1]);
+    assert_eq!([count(&log, &[OTHERS]), count(&log, &[OTHERS, "pi_second"])], [1, 1]);
     assert_eq!(shop.pool.number("select count(*) from shipments").await, 3);
 }
 

@@ -52,7 +52,7 @@ async fn a_replayed_rejection_proves_that_the_lost_call_has_failed() {
     assert_eq!(shop.click(0, 0, "pm_unknown").await, 500);
     shop.proxy.heal();
     assert_eq!([shop.click(0, 0, "pm_card").await, shop.click(0, 1, "pm_card").await], [402, 201]);
-    assert_eq!(count(&shop.log(), &["ERROR", "no such payment method"]), 1);
+    assert_eq!(count(&shop.log(), &["ERROR", "payment method"]), 1);
     assert_eq!(shop.assert_balanced().await, 1);
 }
 
@@ -62,10 +62,6 @@ async fn the_reason_of_the_gateway_is_logged_and_cannot_forge_a_line() {
     assert_eq!(shop.click(0, 0, "pm_declined").await, 402);
     assert_eq!(shop.click(1, 0, "pm_x\r\nforged \u{1b}[2K\u{85}\u{2028}").await, 500);
     let log = shop.log();
-    assert_eq!(
-        [count(&log, &["card_declined"]), count(&log, &["no such payment method", "forged"])],
-        [1, 1],
-        "{log:#?}"
-    );
+    assert_eq!([count(&log, &["card_declined"]), count(&log, &["payment method", "forged"])], [1, 1], "{log:#?}");
     assert!(log.concat().chars().all(|letter| matches!(letter, ' '..='~')), "{log:#?}");
 }

@@ -10,7 +10,7 @@ use support::calls::until;
 use super::{Card, Ingredient, Kind, Ledger, Shop, Tally};
 
 pub(super) struct Shopper {
-    number: usize,
+    pub(super) number: usize,
     random: Rng,
     tabs: [Tab; 2],
     /// The order as the server showed it at the last check. The shopper sees only the tabs.
