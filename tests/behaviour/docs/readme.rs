@@ -187,3 +187,13 @@ fn every_file_that_is_linked_exists() {
         }
     }
 }
+
+#[test]
+fn whatever_advises_the_outcome_done_says_that_it_commits() {
+    let others = ["README.md", "src/observe/messages.rs"].map(|name| (name.to_owned(), read(name)));
+    for (name, text) in pages().into_iter().chain(others) {
+        for paragraph in text.split("\n\n").filter(|paragraph| paragraph.contains("Outcome::Done")) {
+            assert!(paragraph.contains("commit"), "{name}: {paragraph}");
+        }
+    }
+}
