@@ -86,7 +86,7 @@ impl Write {
     }
 
     /// Returns the token of the owner.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", shuttle))]
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", shuttle, test))]
     pub(crate) fn token(&self) -> Token {
         match self {
             Self::Claim(claim) => claim.token,
