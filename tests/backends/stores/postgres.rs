@@ -362,6 +362,33 @@ async fn a_batch_of_a_purge_does_not_read_what_the_ones_before_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn batches_that_were_planned_for_a_new_table_do_not_scan_it_after_it_has_grown() {
+    let database = Server::shared().database().await;
+    let (store, pool) = migrated(&database, 1).await;
+    store.migrate_receipts().await.unwrap();
+    pool.run("alter table idempotency_keys set (autovacuum_enabled = off)").await;
+    let write = async |number: u32| {
+        let key = number.to_string();
+        let token = claimed(&store, &key).await;
+        assert_eq!(store.renew(&id(&key), token, LONG, None).await.unwrap(), Fenced::Applied);
+        match number % 2 {
+            0 => completed(&store, &key, token, "x").await,
+            _ => assert_eq!(store.release(&id(&key), token).await.unwrap(), Fenced::Applied),
+        }
+    };
+    // A connection keeps the plan of a statement after its fifth execution.
+    for round in 0..40 {
+        join_all((round * 6..round * 6 + 6).map(write)).await;
+    }
+    fill(&pool, 50_000, "now() + interval '1 day'").await;
+    join_all((1000..1006).map(write)).await;
+    let admin = database.pool(1).await;
+    end_idle_sessions(&admin).await;
+    let scanned = admin.number("select seq_tup_read from pg_stat_user_tables where relname = 'idempotency_keys'").await;
+    assert!(scanned < 50_000, "sequential scans have read {scanned} rows");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_completion_changes_no_index_also_if_interrupted_runs_are_kept_for_ever() {
     let database = Server::shared().database().await;
     let ((store, _), admin) = (migrated(&database, 1).await, database.pool(1).await);

@@ -100,21 +100,24 @@ select (select count(*) from replaced) from owned";
 ///
 /// The condition on `ord`, here and below, is always true, and makes the planner expect one call even if it knows the
 /// arrays. It prices a look-up as one in every partition, so for several calls it would read all partitions instead.
+///
+/// `is true` keeps the token out of the index condition. The planner charges twice for a lookup that an index decides
+/// alone, so on a new table it would choose a sequential scan, and keep that plan while the table grows.
 pub(super) const RENEW: &str = r"
 update {table} t set
     lease_until = case when m.term = 0 then statement_timestamp() else {m.term} end,
     expires_at = {m.life}, updated_at = clock_timestamp(),
-    purge_at = case when t.purge_at between {m.purge} - interval '1 year' and {m.purge}
-        then t.purge_at else {m.purge} end,
+    purge_at = case when t.purge_at between m.purge_at - interval '1 year' and m.purge_at
+        then t.purge_at else m.purge_at end,
     response_body = case when m.body = '' then t.response_body when {is_late} then t.response_body else m.body end
 from (
-    select m.* from {settings ($8::int8[])[2]},
+    select m.*, {m.purge} as purge_at from {settings ($8::int8[])[2]},
         unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[], $5::int8[], $6::int8[], $7::int8[])
         with ordinality as m(scope, key, token, body, term, life, purge, ord)
     where m.ord + 0 = m.ord
     limit ($8::int8[])[1]
 ) m
-where t.scope = m.scope and t.idempotency_key = m.key and t.token = m.token
+where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is true
     and t.status = 'STARTED' and t.expires_at > clock_timestamp()
 returning m.ord";
 
@@ -135,7 +138,7 @@ from (
     where m.ord + 0 = m.ord
     limit ($7::int8[])[1]
 ) m
-where t.scope = m.scope and t.idempotency_key = m.key and t.token = m.token
+where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is true
     and t.status = 'STARTED' and t.expires_at > clock_timestamp()
 returning m.ord";
 
@@ -161,7 +164,7 @@ using (
     where m.ord + 0 = m.ord
     limit ($4::int8[])[1]
 ) m
-where t.scope = m.scope and t.idempotency_key = m.key and t.token = m.token
+where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is true
     and t.status = 'STARTED' and t.expires_at > clock_timestamp()
 returning m.ord";
 
