@@ -25,6 +25,7 @@ use tokio::runtime::Builder;
 
 use charge::{PADDING, WITHOUT_PADDING};
 use database::{Database, Kind};
+use payment::GATEWAY_MS;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -53,6 +54,9 @@ struct Options {
     /// Milliseconds added to each round trip to a database server. Each value gets a table, as in `0,1`.
     #[arg(long, value_delimiter = ',', default_value = "0", value_parser = milliseconds)]
     delay: Vec<Duration>,
+    /// Milliseconds that the gateway of `payment` takes to respond.
+    #[arg(long, default_value_t = 0)]
+    gateway: u64,
     /// Measure only the rows of `payment`, `first` or `replay` with these letters, as in `d,e`.
     #[arg(long, value_delimiter = ',')]
     only: Vec<char>,
@@ -108,15 +112,20 @@ fn main() -> Outcome<()> {
     // As in an application, because the stores have to keep their values out of the log of sqlx.
     tracing_subscriber::fmt().with_writer(std::io::sink).init();
     let arguments: Vec<String> = env::args().collect();
-    if let [_, mode, url, pool, number, padding] = &arguments[..]
+    if let [_, mode, url, pool, number, padding, gateway] = &arguments[..]
         && mode.starts_with("serve")
     {
         PADDING.store(padding.parse()?, Relaxed);
+        GATEWAY_MS.store(gateway.parse()?, Relaxed);
         let served = server::run(mode == server::PAYMENT, url, pool.parse()?, number.parse()?);
         return Builder::new_multi_thread().enable_all().build()?.block_on(served);
     }
     let mut options = Options::parse();
     PADDING.store(if options.small { 0 } else { options.response.saturating_sub(WITHOUT_PADDING) }, Relaxed);
+    GATEWAY_MS.store(options.gateway, Relaxed);
+    if options.gateway > 0 && (options.question != Question::Payment || payment::has_peers()) {
+        return Err("--gateway needs `payment` without --peers".into());
+    }
     if options.default_pool {
         options.pool = Some(sql::DEFAULT_POOL);
     }

@@ -66,3 +66,15 @@ pub fn print(cases: &[(&str, Vec<Measured>)]) {
         "Each number is the median of the rounds, each ratio that of the ratios within a round, with their range."
     );
 }
+
+/// Prints by how much the latency of a case exceeds that of the same flow without protection, if both were measured.
+pub fn print_added_latency((name, rounds): &(&str, Vec<Measured>), unprotected: &[Measured]) {
+    if rounds.is_empty() || unprotected.is_empty() {
+        return;
+    }
+    let added_ms = |field: fn(&Measured) -> f64| {
+        median(rounds.iter().zip(unprotected).map(|(own, other)| field(own) - field(other))) / 1e3
+    };
+    let (p50, p99) = (added_ms(|it| it.p50_us), added_ms(|it| it.p99_us));
+    println!("{name:50} adds {p50:.1} ms to the median latency, and {p99:.1} ms to the 99th percentile");
+}

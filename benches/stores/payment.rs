@@ -1,14 +1,15 @@
 //! A whole payment on a database server: with the layer, carefully by hand, and without protection.
 //!
 //! Each flow authenticates, charges and books. The ticket shop has the successful path of the README's handler, so it
-//! also reads a price and takes a seat. The gateway answers at once. A handler that only writes is measured too, beside
-//! one that saves its key in the same transaction.
+//! also reads a price and takes a seat. The gateway takes as long as `--gateway` says. A handler that only writes is
+//! measured too, beside one that saves its key in the same transaction.
 
 use std::{
     env, io,
     os::unix::process::CommandExt,
     process::Command,
-    sync::atomic::{AtomicI64, Ordering::Relaxed},
+    sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use axum::{
@@ -44,8 +45,15 @@ const NAMES: [&str; 11] = [
 pub const README: usize = 6;
 const FIRST_PEER: usize = 9;
 
+/// The numbers of the ticket shop's baseline, and of that shop without protection.
+pub const SHOP_BY_HAND: usize = 4;
+pub const SHOP_UNPROTECTED: usize = 5;
+
+/// The gateway's latency in milliseconds.
+pub static GATEWAY_MS: AtomicU64 = AtomicU64::new(0);
+
 /// The numbers of the servers that have neither the layer nor a peer.
-const BASELINES: [usize; 5] = [0, 1, 4, 5, 7];
+const BASELINES: [usize; 5] = [0, 1, SHOP_BY_HAND, SHOP_UNPROTECTED, 7];
 
 /// Names that program, if `scripts/bench` has built it.
 const PEERS: &str = "BENCH_PEERS";
@@ -70,8 +78,16 @@ type Order = (i64, i64, i64);
 #[derive(Clone, Copy)]
 struct User(i64);
 
+pub fn has_peers() -> bool {
+    env::var_os(PEERS).is_some()
+}
+
+pub fn gateway_latency() -> Duration {
+    Duration::from_millis(GATEWAY_MS.load(Relaxed))
+}
+
 pub fn names() -> Vec<&'static str> {
-    NAMES[..if env::var_os(PEERS).is_some() { NAMES.len() } else { FIRST_PEER }].to_vec()
+    NAMES[..if has_peers() { NAMES.len() } else { FIRST_PEER }].to_vec()
 }
 
 /// Makes an empty database at this address, and returns the server with this number among the [`names`].
@@ -93,6 +109,9 @@ fn next_show() -> i64 {
 }
 
 async fn charge_card(key: String) -> io::Result<String> {
+    if !gateway_latency().is_zero() {
+        tokio::time::sleep(gateway_latency()).await;
+    }
     Ok(format!("ch_{key}"))
 }
 

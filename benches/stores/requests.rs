@@ -13,7 +13,8 @@ use crate::{
     Options, Outcome, Question,
     charge::order,
     database::{Database, Kind},
-    measured::{Measured, print},
+    measured::{Measured, print, print_added_latency},
+    payment::{README, SHOP_BY_HAND, SHOP_UNPROTECTED, gateway_latency},
     server::Server,
     sql::{DEFAULT_POOL, UNPROTECTED},
     written::Written,
@@ -74,6 +75,9 @@ async fn compare_payments(
         }
     }
     print(cases);
+    for number in [SHOP_BY_HAND, README] {
+        print_added_latency(&cases[number], &cases[SHOP_UNPROTECTED].1);
+    }
     for (number, _, _, written) in shops {
         if let Some(written) = written {
             println!("{:50} {}", cases[number].0, written.describe().await?);
@@ -112,7 +116,14 @@ impl Clients {
     }
 
     pub async fn measure(&mut self, server: &Server, time: Duration) -> Outcome<Measured> {
-        let running = try_join_all(self.0.iter_mut().map(|client| client.run(time)));
+        // Clients that start together would return from a slow gateway together, and queue for the pool in bursts.
+        let gap = gateway_latency() / u32::try_from(self.0.len())?;
+        let running = try_join_all(self.0.iter_mut().zip(0..).map(async |(client, number)| {
+            if !gap.is_zero() {
+                tokio::time::sleep(gap * number).await;
+            }
+            client.run(time).await
+        }));
         Measured::of(server.pid(), async { Ok(running.await?.concat()) }).await
     }
 }

@@ -44,6 +44,7 @@ impl Server {
         let mut process = Command::new(env::current_exe()?)
             .arg(if is_payment { PAYMENT } else { "serve" })
             .args([url, &pool.to_string(), &number.to_string(), &PADDING.load(Relaxed).to_string()])
+            .arg(payment::GATEWAY_MS.load(Relaxed).to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
