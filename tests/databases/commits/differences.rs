@@ -78,7 +78,7 @@ async fn run_both(shop: &Shop, script: &[Do]) -> (Seen, Seen) {
 
 /// Returns whether one paragraph, table row or list item has all these terms.
 fn is_in_guide(terms: &[&str]) -> bool {
-    let guide = support::read("docs/receipts.md").replace("\n|", "\n\n").replace("\n* ", "\n\n");
+    let guide = support::read("docs/handlers.md").replace("\n|", "\n\n").replace("\n* ", "\n\n");
     let mut parts = guide.split("\n\n").map(|part| Vec::from_iter(part.split_whitespace()).join(" "));
     parts.any(|part| terms.iter().all(|term| part.contains(term)))
 }

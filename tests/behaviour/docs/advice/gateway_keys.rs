@@ -1,4 +1,4 @@
-//! Choosing a gateway's key, late retries and loops, as `docs/gateways.md` and `stable_key` advise.
+//! Choosing a gateway's key, late retries and loops, as `docs/handlers.md` and `stable_key` advise.
 
 use std::{
     collections::BTreeSet,

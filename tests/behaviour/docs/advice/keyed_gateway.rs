@@ -1,4 +1,4 @@
-//! Calling a gateway in a step, as `docs/gateways.md` advises.
+//! Calling a gateway in a step, as `docs/handlers.md` advises.
 
 use std::{
     collections::HashMap,

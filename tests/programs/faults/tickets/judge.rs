@@ -122,7 +122,7 @@ impl Case<'_> {
     fn open(&self, is_late: bool) -> Option<&'static str> {
         let Order { charges, refunds, kills, passed, client, .. } = self.order;
         let half_done = self.books.half_done(self.number);
-        // The limit that `docs/gateways.md` names for a gateway without keys. A commit is no such call. A crash before the
+        // The limit that `docs/handlers.md` names for a gateway without keys. A commit is no such call. A crash before the
         // first call blocks the key too, and the list must show that.
         let needs_a_person = self.refuses
             && half_done.is_some_and(|begun| {
