@@ -1,4 +1,4 @@
-//! The customer's handlers: pay an order, cancel its challenge, and show it.
+//! The customer's handlers: pay for an order, cancel a challenge, and show an order.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -14,7 +14,7 @@ use crate::{AnyError, Shop, User};
 
 type Reply = Result<(StatusCode, Json<Value>), AnyError>;
 
-/// The page has read the order's ID and its round from the server.
+/// A click on "Pay". The page has read the order's ID and round from the server.
 #[derive(Deserialize)]
 pub(crate) struct Click {
     pub(crate) order: String,
@@ -38,7 +38,7 @@ pub(crate) async fn pay(
 ) -> Reply {
     let purchase = attempt.decide("purchase", async || {
         let found = find_order(&shop.pool, user, &click.order).await?;
-        // Any other round would be a second payment beside one that has not failed.
+        // Another round would start a second payment before the first has failed.
         let open = found.filter(|it| it.status == "open" && it.round == click.round);
         let purchase =
             open.map(|it| Purchase::new(click, it.cents, &shop.id, &headers));
@@ -54,7 +54,7 @@ pub(crate) async fn fulfil(attempt: Attempt, shop: Shop, it: Purchase) -> Reply 
     let charge = attempt.step("charge", async |key| {
         let result = shop.gateway.charge(&key, &it, attempt.is_rerun()).await;
         if let Err(CallError::NotExecuted(_)) = result {
-            // This frees the key, unless an earlier call may have arrived.
+            // This releases the key, unless an earlier call may have arrived.
             attempt.retract_step("charge");
         }
         result
@@ -63,7 +63,7 @@ pub(crate) async fn fulfil(attempt: Attempt, shop: Shop, it: Purchase) -> Reply 
     let status = attempt.commit("book", &shop.pool, async |tx| {
         book(tx, &it.order, it.round, &intent).await
     });
-    // The row decides, because a webhook may have newer facts than the step.
+    // Use the row's status, because the webhook may have a newer one than the step.
     let (code, body) = match &*status.await? {
         "succeeded" => (StatusCode::CREATED, json!({ "status": "paid" })),
         "processing" => (StatusCode::ACCEPTED, json!({ "status": "processing" })),
@@ -79,7 +79,7 @@ pub(crate) async fn fulfil(attempt: Attempt, shop: Shop, it: Purchase) -> Reply 
     Ok((code, Json(body)))
 }
 
-/// Gives up a challenge, and shows the order. This is idempotent without the layer.
+/// Cancels a challenge, and returns the order. This is idempotent without the layer.
 pub(crate) async fn cancel(
     User(user): User,
     State(shop): State<Shop>,
@@ -96,7 +96,8 @@ pub(crate) async fn cancel(
     order_status(User(user), State(shop), Path(order)).await
 }
 
-/// Tells a client what has become of an order, because a replayed 202 stays a 202.
+/// Returns an order's current status. Clients poll this, because a retry of the
+/// payment only replays the stored 202.
 pub(crate) async fn order_status(
     User(user): User,
     State(shop): State<Shop>,

@@ -1,13 +1,15 @@
-//! Stands for the gateway, so you need no copy of it. It keeps its ledger in the schema
-//! `gateway`, where it survives a crash, and follows these rules of Stripe's API v1:
+//! A fake payment gateway, which your own shop does not need. It keeps its ledger in
+//! the schema `gateway`, so the ledger survives a crash. It follows these rules of
+//! Stripe's API v1:
 //!
-//! * It checks the API key and the form first, and does not store such a rejection.
+//! * It validates the API key and the form first, and does not store those rejections.
 //! * It stores any other reply to a key for 24 hours, even a 400 or 500, and marks its
 //!   replays. A key with other fields gets 400, and one that is in use gets 409.
 //! * A debit needs a mandate, and a payment that may redirect needs a `return_url`.
 //! * Without `Stripe-Version`, it uses the account's version, which here is very old.
-//! * A client secret can pay its intent, even after a failure, until that is canceled.
-//! * It signs its events, and sends them in any order, twice, and again until a 2xx.
+//! * A client secret can pay its intent, even after a failure, until cancellation.
+//! * It signs its events, and delivers each twice, in any order. It retries a delivery
+//!   until the webhook responds with a 2xx.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -38,7 +40,7 @@ const METHODS: [(&str, u16, &[&str]); 9] = [
     ("pm_bank", 200, &["processing", "succeeded"]),
     ("pm_bank_empty", 200, &["processing", DECLINED]),
     ("pm_bank_closed", 400, &[DECLINED]),
-    // Its first reply takes a minute.
+    // The first reply for this method takes a minute.
     ("pm_slow", 200, &["succeeded"]),
     ("pm_error", 500, &["succeeded"]),
     ("pm_error_unpaid", 500, &[]),
@@ -201,7 +203,7 @@ async fn cancel(
     })
 }
 
-/// Stands for the browser, which has a `client_secret`, and has `passed` or not.
+/// Simulates the browser, which sends its `client_secret` and whether it has `passed`.
 async fn challenge(
     State(pool): State<PgPool>,
     Form(fields): Form<Fields>,
@@ -264,8 +266,8 @@ async fn publish(
     query(twice).bind(event.to_string()).execute(tx).await.map(drop)
 }
 
-/// Delivers one event, and returns whether one was due. A payment stops processing when
-/// the event that says so is first due.
+/// Delivers one event, and returns whether any was due. A payment leaves the status
+/// `processing` when the event with its outcome first becomes due.
 async fn deliver(pool: &PgPool, http: &reqwest::Client, webhook: &str) -> Result<bool> {
     let take = "
         with event as (

@@ -1,4 +1,4 @@
-//! Calls the gateway over HTTP, and says what its replies mean.
+//! The gateway's HTTP client, which classifies each reply.
 
 use std::{error::Error, fmt, time::Duration};
 
@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use crate::purchase::Purchase;
 
-/// That of the fake gateway. Read yours from wherever you keep secrets.
+/// The fake gateway's API key. Read yours from your secret storage.
 pub(crate) const API_KEY: &str = "sk_example";
-/// Without it, the account's settings decide what a call and its reply look like.
+/// Pins the API version. Otherwise the account's default version applies.
 const API_VERSION: &str = "2026-08-26.dahlia";
 
 #[derive(Clone)]
@@ -19,7 +19,7 @@ pub(crate) struct Gateway {
     url: String,
 }
 
-/// What is known of a payment. One that has failed outright may have no ID.
+/// A PaymentIntent. A payment that failed immediately may have no ID.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Intent {
     pub(crate) id: Option<String>,
@@ -43,15 +43,15 @@ pub(crate) enum Status {
 /// Why a call has no result.
 #[derive(Debug)]
 pub(crate) enum CallError {
-    /// This call has had no side effect. An earlier one may have had.
+    /// This call had no side effect, but an earlier call may have had one.
     NotExecuted(String),
-    /// It may have taken effect.
+    /// The gateway may have executed this call.
     Unknown(String),
 }
 
 struct Reply {
     status: u16,
-    /// Whether this is what the gateway has stored for the key.
+    /// Whether the gateway has replayed its stored reply for the idempotency key.
     is_replay: bool,
     body: Value,
 }
@@ -61,7 +61,7 @@ impl Gateway {
         let http = Client::builder()
             .connect_timeout(Duration::from_secs(2))
             .timeout(Duration::from_secs(10))
-            // After a redirect, a failure to connect would not mean "never sent".
+            // After a redirect, a connect error would not prove that nothing was sent.
             .redirect(redirect::Policy::none());
         Ok(Self { http: http.build()?, url: format!("{url}/v1/payment_intents") })
     }
@@ -83,19 +83,20 @@ impl Gateway {
         let kind = error["type"].as_str();
         let is_rejected = matches!(kind, Some("card_error" | "invalid_request_error"));
         match reply.status {
-            // The gateway has tried the payment. A decline is a result, and no error.
+            // A decline is a business error, so it is returned as `Ok`.
             400 | 402 if is_rejected && (reply.status == 402 || intent.is_object()) => {
                 tracing::info!(order = ?it.order, "declined: {reason}");
                 Ok(Intent::read(intent).unwrap_or(failed))
             }
-            // Only the stored reply proves that an earlier call was invalid too.
+            // Only a replayed reply proves that the earlier call was invalid too.
             400..=404 if is_rejected && is_rerun && reply.is_replay => {
                 tracing::error!(order = ?it.order, "the charge was invalid: {reason}");
                 Ok(failed)
             }
             400 if is_rejected => Err(CallError::NotExecuted(reason)),
             401 | 403 | 404 | 429 => Err(CallError::NotExecuted(reason)),
-            // A 409 and an `idempotency_error` are unknown: they show an earlier call.
+            // A 409 or an `idempotency_error` means that an earlier call has arrived,
+            // so the outcome is unknown.
             _ => reply.into_intent(),
         }
     }
@@ -149,7 +150,7 @@ impl Reply {
 impl Intent {
     pub(crate) fn read(object: &Value) -> Option<Self> {
         let mut intent = Self::deserialize(object).ok()?;
-        // A step's result is stored, so it keeps the secret only for a challenge.
+        // The step's result is stored, so keep the secret only if a challenge needs it.
         intent.client_secret.take_if(|_| intent.status != Status::RequiresAction);
         Some(intent)
     }

@@ -1,9 +1,9 @@
-//! A whole payment on PostgreSQL, in the shape of Stripe's PaymentIntents: a call
+//! A complete payment flow on PostgreSQL, modelled on Stripe's PaymentIntents: a call
 //! over HTTP, 3-D Secure, a payment that is still processing, and its webhook.
 //!
-//! Begin with the handlers in `checkout.rs`. The example starts the gateway in
-//! `fake_gateway.rs`, unless `GATEWAY_URL` names another. The guide `docs/payments.md`
-//! explains it, and has commands to try.
+//! Start reading at the handlers in `checkout.rs`. The example runs the gateway in
+//! `fake_gateway.rs`, unless you set `GATEWAY_URL`. The guide `docs/payments.md`
+//! explains the example, and has commands to try.
 //!
 //! ```sh
 //! createdb checkout && export DATABASE_URL=postgres:///checkout
@@ -52,7 +52,7 @@ async fn main() -> Result<()> {
     raw_sql(include_str!("schema.sql")).execute(&pool).await?;
     let store = PostgresStore::new(pool.clone());
     store.migrate_receipts().await?;
-    store.check().await?; // Names a missing table or privilege.
+    store.check().await?; // Reports a missing table or privilege.
 
     let address = env::args().nth(1).unwrap_or_else(|| "127.0.0.1:3000".to_owned());
     let listener = TcpListener::bind(address).await?;
@@ -69,16 +69,16 @@ async fn main() -> Result<()> {
 }
 
 fn app(store: PostgresStore, shop: Shop) -> (Router, Layer) {
-    // A retry waits 5 s longer than the lease, which fits into the route's timeout.
+    // A retry waits for up to the lease plus 5 s, which is within the route's timeout.
     let layer = IdempotencyLayer::new(store).lease(Duration::from_secs(10));
     let own = shop.clone();
     let payments = layer
         .clone()
         .resumable()
         .require_key()
-        // Each click for one order has the same key, until a payment has failed.
+        // Every click for an order has the same key, until a payment has failed.
         .key_source(KeySource::json_fields(["/order", "/round"]))
-        // Each click has a new card token, so the key alone identifies a payment.
+        // Each click has a new card token, so do not compare the requests.
         .fingerprint(Fingerprinter::custom(|_, _| Fingerprint::from_bytes([0; 32])))
         .scope_from(shop.clone(), |User(id)| id)
         .recover_from("purchase", |attempt, purchase| fulfil(attempt, own, purchase));
@@ -88,7 +88,7 @@ fn app(store: PostgresStore, shop: Shop) -> (Router, Layer) {
             webhook::verify(&head.headers, body) == Some(true)
         })
         .resumable();
-    // Outside of the layer, a timeout ends only the wait, and the handler goes on.
+    // This timeout is outside of the layer, so the handler keeps running after a 504.
     let limit = Duration::from_secs(20);
     let timeout = TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, limit);
     let app = Router::new()
@@ -143,7 +143,7 @@ impl FromRequestParts<Shop> for User {
         head: &mut Parts,
         shop: &Shop,
     ) -> Result<Self, StatusCode> {
-        // The layer asks first, so the handler finds the user here.
+        // The layer runs this extractor first, so the handler gets the cached user.
         if let Some(user) = head.extensions.get() {
             return Ok(*user);
         }

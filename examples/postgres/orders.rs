@@ -1,4 +1,4 @@
-//! The shop's tables: what an order looks like, and how news of a payment is booked.
+//! The shop's tables: reads an order, and saves updates to the status of its payments.
 
 use serde::Serialize;
 use sqlx::{PgConnection, PgPool, query, query_as, query_scalar};
@@ -12,7 +12,7 @@ pub(crate) struct Order {
     pub(crate) status: String,
     /// How many payments of this order have definitely failed.
     pub(crate) round: i64,
-    /// The intent that waits for the customer.
+    /// The ID of the intent whose challenge is waiting for the customer.
     #[serde(skip)]
     pub(crate) challenge: Option<String>,
 }
@@ -38,15 +38,15 @@ pub(crate) async fn find_order(
     }))
 }
 
-/// Books news of a payment, ships if it has succeeded, and returns the round's status.
-/// The handlers and each event call this, in any order and any number of times.
+/// Saves a payment's status, ships the order on success, and returns the status of the
+/// round. The handlers and the webhook call this in any order, any number of times.
 pub(crate) async fn book(
     tx: &mut PgConnection,
     order: &str,
     round: i64,
     news: &Intent,
 ) -> sqlx::Result<String> {
-    // Without this lock, two successes at the same time would not see each other.
+    // Without this lock, two concurrent successes would not see each other.
     let lock = query("select from orders where id = $1 for update");
     lock.bind(order).execute(&mut *tx).await?;
     let find = "
@@ -61,7 +61,7 @@ pub(crate) async fn book(
         ship.bind(order).execute(&mut *tx).await?;
     }
     if let Some((status, is_same_intent, is_challenged)) = old {
-        // A status only moves forward, so old news changes nothing.
+        // A status only moves forward, so a stale update changes nothing.
         let is_newer = match (&*status, news.status) {
             ("succeeded", _) => false,
             (_, Status::Succeeded) => true,
@@ -97,7 +97,8 @@ pub(crate) async fn book(
     Ok(status.to_owned())
 }
 
-/// A payment that was booked as failed can succeed after all, as after a gateway's 500.
+/// Logs an error if the order is already paid. A payment that was saved as failed can
+/// still succeed, for example after the gateway has responded with 500.
 async fn report_second_payment(
     tx: &mut PgConnection,
     order: &str,

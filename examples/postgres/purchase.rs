@@ -1,4 +1,4 @@
-//! The decision of a payment, which fixes the key and every field of its charge.
+//! A payment's decision, which holds the gateway key's suffix and the charge's fields.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -15,8 +15,8 @@ const RETURN_URL: &str = "https://shop.example/checkout";
 
 type Fields = Vec<(String, String)>;
 
-/// All that a recovery needs to know, because requests are not stored. It also keeps
-/// a second click or a deployment from changing a call that has to be repeated.
+/// Everything that a recovery needs, because requests are not stored. Saving it also
+/// keeps a second click or a deployment from changing the fields of a repeated call.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Purchase {
     pub(crate) order: String,
@@ -42,7 +42,7 @@ impl Purchase {
             ("mandate_data[customer_acceptance][type]", "online"),
             ("mandate_data[customer_acceptance][online][ip_address]", &address),
             ("mandate_data[customer_acceptance][online][user_agent]", agent),
-            // The webhook checks these two.
+            // The webhook checks these two fields.
             ("metadata[shop]", shop),
             ("metadata[cents]", &cents.to_string()),
         ]);
@@ -51,8 +51,9 @@ impl Purchase {
         Self { order, round, method, cents, options, key_suffix }
     }
 
-    /// Returns the key for the gateway. After a rejected call, the next click decides
-    /// anew under the same step key, and the gateway may remember the old fields.
+    /// Returns the idempotency key for the gateway. After a rejected call, the next
+    /// click has new fields but the same step key, which the gateway may remember with
+    /// the old fields. The suffix gives those new fields their own key.
     pub(crate) fn gateway_key(&self, step_key: &str) -> String {
         format!("{step_key}{}", self.key_suffix)
     }
@@ -63,7 +64,7 @@ impl Purchase {
             ("currency", CURRENCY),
             ("payment_method", &self.method),
             ("confirm", "true"),
-            // By these, an event finds its order, and an operator finds the payment.
+            // These let the webhook find the order, and an operator find the payment.
             ("metadata[order]", &self.order),
             ("metadata[round]", &self.round.to_string()),
             ("metadata[key]", step_key),
@@ -75,14 +76,15 @@ impl Purchase {
 /// Returns the IP address and the user agent with which a mandate was accepted.
 fn browser(head: &HeaderMap) -> (String, &str) {
     let last = |name| head.get_all(name).iter().next_back()?.to_str().ok();
-    // Your proxy appends the address that it saw. Without one, the caller is local.
+    // Your proxy appends the client's address. Without a proxy, the caller is local.
     let address = last("x-forwarded-for")
         .and_then(|list| list.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
     let agent = last("user-agent").filter(|it| !it.is_empty()).unwrap_or("unknown");
     (address.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(), agent)
 }
 
-/// What this example sent before it had `options`. A new shop does not need this.
+/// The fields for decisions that were saved before `Purchase` had `options`. A new shop
+/// does not need this.
 fn options_of_older_purchases() -> Fields {
     owned(&[
         ("error_on_requires_action", "true"),

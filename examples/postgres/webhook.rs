@@ -1,4 +1,4 @@
-//! Takes the gateway's events: checks who has sent them and what they are about.
+//! The webhook, which verifies the gateway's events and applies them to orders.
 
 use std::time::UNIX_EPOCH;
 
@@ -14,10 +14,11 @@ use crate::orders::book;
 use crate::purchase::CURRENCY;
 use crate::{AnyError, Shop};
 
-/// That of the fake gateway. Read yours from wherever you keep secrets.
+/// The fake gateway's signing secret. Read yours from your secret storage.
 const WEBHOOK_SECRET: &str = "whsec_example";
 
-/// The events that count. `created` does not, although it looks like a decline.
+/// The events that update a payment. `payment_intent.created` is ignored, although its
+/// status is the same as that of a decline.
 const NEWS: [(&str, Status); 5] = [
     ("payment_intent.requires_action", Status::RequiresAction),
     ("payment_intent.processing", Status::Processing),
@@ -26,7 +27,7 @@ const NEWS: [(&str, Status); 5] = [
     ("payment_intent.succeeded", Status::Succeeded),
 ];
 
-/// Takes an event of the gateway, whose signature the layer has checked.
+/// Handles an event from the gateway. The layer has already verified its signature.
 pub(crate) async fn notice(
     attempt: Attempt,
     State(shop): State<Shop>,
@@ -51,7 +52,7 @@ pub(crate) async fn notice(
     Ok(())
 }
 
-/// Returns the order, the round and the payment, if the event is news about one.
+/// Returns the order, the round and the payment, if the event updates a payment.
 fn read(event: &Value) -> Option<(&str, i64, Intent)> {
     let object = &event["data"]["object"];
     let intent = Intent::read(object)?;

@@ -36,7 +36,7 @@ impl From<StepError<ApiError>> for ApiError {
     fn from(error: StepError<ApiError>) -> Self {
         match error {
             StepError::Failed(own) => own,
-            // The store has failed, for example. Any variant that gives a 5xx will do.
+            // For example, the store has failed. Use any variant that maps to a 5xx.
             other => sqlx::Error::Protocol(format!("{other:?}")).into(),
         }
     }
@@ -97,7 +97,7 @@ async fn charge(
     order: &Order,
 ) -> Result<Result<Charge, String>, ApiError> {
     let charge = match gateway.charge(&reference, order).await {
-        // The 400 is about this call. An earlier one may have charged.
+        // The 400 rejects only this call. An earlier call may have charged.
         Err(ApiError::Gateway(400, reason)) => match gateway.find(&reference).await {
             Err(ApiError::Gateway(_, text))
                 if text.contains("not found") && !reason.contains("Duplicate") =>
@@ -137,7 +137,7 @@ async fn no_crash_charges_twice_or_loses_a_payment(pool: PgPool) {
         let (gateway, key) = (Gateway::default(), Uuid::new_v4().to_string());
         let (ledger, pool, url) = (gateway.clone(), pool.clone(), url.clone());
         let send = async move || {
-            // Connections end with the crashed process, so open all of them here.
+            // A crash closes the process's connections, so open all of them here.
             let store = process.watch(PostgresStore::connect(&url).await.unwrap());
             let pool = PgPool::connect_lazy(&url).unwrap();
             let app = app(AppState { pool, gateway }, store);
