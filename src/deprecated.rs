@@ -1,12 +1,12 @@
-//! What programs for an earlier release still use. All of it is hidden from the documentation.
+//! Deprecated items that keep older programs compiling, all hidden from the documentation.
 //!
-//! Two names have to stand beside their replacements: `Verdict::Answer` and `store::NewClaim`.
+//! Two more have to be defined next to their replacements: `Verdict::Answer` and `store::NewClaim`.
 
 mod layer;
 pub(crate) mod names;
 mod sql;
 
-/// These traits were automatic in an earlier release. The batches of the store survive a panic.
+/// An earlier release implemented these auto traits. They still hold, because the store's batches survive a panic.
 #[cfg(feature = "redis")]
 mod redis {
     use std::panic::{RefUnwindSafe, UnwindSafe};

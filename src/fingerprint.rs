@@ -1,16 +1,17 @@
-//! The fingerprint of a request: a SHA-256 over everything that has to be equal in a retry.
+//! Request fingerprints, and the SHA-256 digests that logs show instead of secrets.
 //!
-//! Its computation never changes, because stored records and the keys of steps depend on it.
+//! The way a fingerprint is computed must never change, because stored records and the keys of steps depend on it.
 
 use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-/// A SHA-256 over everything that has to be equal in a retry.
+/// A SHA-256 hash of the parts of a request that a retry must repeat exactly.
 ///
-/// A retry must have the same fingerprint as the first request. Otherwise it is refused as a mismatch. A
-/// [`Fingerprinter`](crate::Fingerprinter) decides what the hash includes. Stores save the 32 bytes and never
-/// compare them.
+/// If a request reuses a key but has a different fingerprint, it is rejected as a mismatch. A
+/// [`Fingerprinter`](crate::Fingerprinter) selects the parts that are hashed. A store only saves the 32 bytes, and
+/// never compares them.
+#[doc(alias = "request_hash", alias = "payload_hash")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint([u8; 32]);
 

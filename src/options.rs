@@ -1,4 +1,4 @@
-//! The options that the layer and `Once` have in common, and the rules for the engine that follow from them.
+//! The options shared by the layer and `Once`, and their resolution into a `Policy`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,11 +6,11 @@ use tokio::sync::Semaphore;
 
 use crate::run::{Mode, OnAbandoned, OnOutage, Policy, Recovery};
 
-/// How much longer than the lease a retry waits in the recommended set-up, and how many wait at the same time.
+/// With `recommended`: how much longer than the lease a retry waits, and how many retries may wait at once.
 const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
 const RECOMMENDED_WAITERS: usize = 1000;
 
-/// How long a resumable run may take. Its retry continues the work, so the limit only has to end a run that hangs.
+/// The default timeout of a resumable run. A retry resumes the work, so the timeout only has to stop a run that hangs.
 const RESUMABLE_TIME: Duration = Duration::from_secs(30 * 60);
 
 /// A set of defaults. Each includes those before it.
@@ -22,7 +22,7 @@ pub(crate) enum SetUp {
     Resumable,
 }
 
-/// What the user has said about runs. Each field has the name of its setter.
+/// The run options that the user has set. Each field has the name of its setter.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RunOptions {
     pub(crate) set_up: SetUp,
@@ -33,7 +33,7 @@ pub(crate) struct RunOptions {
     pub(crate) max_waiters: Option<usize>,
     pub(crate) on_outage: Option<OnOutage>,
     pub(crate) store_timeout: Option<Duration>,
-    /// The turns, which clones share.
+    /// The permits, which clones share.
     pub(crate) max_runs: Option<Arc<Semaphore>>,
     pub(crate) response_limit: Option<usize>,
     pub(crate) max_steps: Option<usize>,
@@ -45,7 +45,7 @@ pub(crate) struct RunOptions {
     pub(crate) without_search: bool,
 }
 
-/// Decides each rule of the engine: by the user, then by the set-up, then by the default.
+/// Resolves each rule of the engine. The user's option takes precedence, then the mode's default, then the general one.
 pub(crate) fn resolve(options: &RunOptions) -> Policy {
     let default = Policy::default();
     let (is_recommended, is_resumable) = (options.set_up >= SetUp::Recommended, options.set_up >= SetUp::Resumable);
@@ -82,7 +82,7 @@ pub(crate) fn resolve(options: &RunOptions) -> Policy {
     }
 }
 
-/// The limits of the options. Each function panics at the call of the setter if a value is beyond them.
+/// Range checks for the options. Each function panics at the setter's call site if a value is out of range.
 pub(crate) mod checked {
     use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 

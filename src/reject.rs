@@ -1,4 +1,4 @@
-//! The reasons why the layer refuses a request, and the problem document (RFC 9457) for each.
+//! `Rejection`, and the problem document (RFC 9457) for each of its variants.
 
 use std::{borrow::Cow, fmt};
 
@@ -14,11 +14,12 @@ pub(crate) const STRIPE_SHOULD_RETRY: HeaderName = HeaderName::from_static("stri
 /// The common prefix of our problem types.
 const PROBLEM_TYPES: &str = "urn:tower-idempotency:problem:";
 
-/// The reason why the layer sent a response of its own instead of one from the handler.
+/// The reason why the layer sent its own error response instead of the handler's response.
 ///
-/// The description of each reason ends with the status of its response. With most rejections, the handler did not run
-/// for this request. It did run with [`NotCommitted`](Self::NotCommitted) and [`TimedOut`](Self::TimedOut), and in two
-/// rare cases: another run took over the key in the meantime, or the result of a commit arrived late.
+/// The description of each variant ends with the HTTP status of its response. Most rejections mean that the handler did
+/// not run for this request. The handler did run in the case of [`NotCommitted`](Self::NotCommitted) and
+/// [`TimedOut`](Self::TimedOut). Rarely, another rejection also follows a run: if a different run took over the key in
+/// the meantime, or if the result of a commit arrived late.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -33,6 +34,7 @@ const PROBLEM_TYPES: &str = "urn:tower-idempotency:problem:";
 /// # let _ = layer;
 /// # }
 /// ```
+#[doc(alias = "problem_details")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rejection {
@@ -42,16 +44,18 @@ pub enum Rejection {
     KeyMalformed(KeyError),
     /// The scope function did not recognize the caller. 401.
     UnknownCaller,
-    /// The request body is longer than the limit. 413.
+    /// The request body exceeds the [`request_limit`](crate::IdempotencyLayer::request_limit). 413.
     BodyTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
     /// The request body ended early. 400.
     BodyIncomplete,
-    /// The key was used for another request, which may still complete. 400, or 422 in the IETF profile.
+    /// The key was already used for a different request, which may still complete. 400, or 422 in the IETF profile.
+    #[doc(alias = "key_reused")]
     Mismatch,
     /// The first request with this key is still running. 409.
+    #[doc(alias = "in_progress", alias = "conflict")]
     InFlight,
     /// The first request with this key was completed, but its response cannot be replayed. This includes a stream that
     /// was [cut off](crate::IdempotencyLayer::stream_grace_period). 409.
@@ -59,17 +63,19 @@ pub enum Rejection {
         /// The status of the first response.
         status: StatusCode,
     },
-    /// An earlier run was interrupted, and it is not yet known whether it took effect. 409.
+    /// An earlier run was interrupted and may have taken effect, so the retry is blocked; see
+    /// [`on_abandoned`](crate::IdempotencyLayer::on_abandoned). 409.
     OutcomeUnknown,
     /// The store did not respond, so the handler did not run. 503.
     StoreUnavailable,
     /// The store has no room for another key, so the handler did not run. 503.
     StoreFull,
-    /// The maximum number of runs is reached, or actix-web is shutting down, so the handler did not run. 503.
+    /// The layer has reached [`max_runs`](crate::IdempotencyLayer::max_runs), or actix-web is shutting down, so the
+    /// handler did not run. 503.
     TooManyRuns,
-    /// The handler ran, but its response is not final: it is not known whether a transaction was committed, or the
-    /// handler responded with an error after the layer could not save a step. A retry finds out what happened, and
-    /// continues the work. 503.
+    /// The handler ran, but the layer could not store its response as the result of the request. For example, a step is
+    /// unresolved or could not be saved, or it is unknown whether a transaction committed. A retry with the same key
+    /// finds out what happened, and resumes the work. 503.
     NotCommitted,
     /// The record of this key cannot be read, so the handler did not run. 500.
     RecordDamaged,
@@ -78,15 +84,16 @@ pub enum Rejection {
     TimedOut,
     /// The signature of a [webhook](crate::IdempotencyLayer::webhook) is missing or wrong. 400.
     BadSignature,
-    /// Your [key function](crate::KeySource::custom) refused the request, or the layer did for a reason without a variant.
+    /// Your [key function](crate::KeySource::custom) rejected the request, or the layer rejected it for a reason that
+    /// has no variant of its own.
     Custom {
-        /// The status of the response. Any that is not 4xx or 5xx becomes 500, because the request did not run.
+        /// The status of the response. A status other than 4xx or 5xx is sent as 500, because the request did not run.
         status: StatusCode,
         /// Tells the client what is wrong.
         detail: &'static str,
     },
-    /// The store can never keep this key, for example because its encoding lacks a character of the scope. The handler
-    /// did not run, also with [`OnOutage::Proceed`](crate::OnOutage::Proceed). 500.
+    /// The store can never save this key, for example because the database's encoding lacks a character in the scope.
+    /// The handler did not run, even with [`OnOutage::Proceed`](crate::OnOutage::Proceed). 500.
     StoreRejected,
 }
 
@@ -180,8 +187,9 @@ impl Rejection {
 
     /// Returns the detail of the problem document, which tells the client what to do. It never contains the key.
     ///
-    /// Within [`rejection_response`](crate::IdempotencyLayer::rejection_response), it is the detail that the layer would
-    /// send, so it names the configured length of a key and the place where the key belongs.
+    /// When called inside a [`rejection_response`](crate::IdempotencyLayer::rejection_response) function, this method
+    /// returns the exact detail that the layer would send. That text reflects the layer's configuration, such as the
+    /// maximum key length and where the client should send the key.
     #[must_use]
     pub fn detail(&self) -> Cow<'static, str> {
         if let Ok(Some(detail)) = EXPLAINED.try_with(|(own, detail)| (own == self).then(|| detail.clone())) {
@@ -231,14 +239,14 @@ impl Rejection {
             Self::TimedOut => "The request may have taken effect. Retry with the same key.",
             Self::BadSignature => "The delivery could not be verified, so it was not executed.",
             Self::Custom { detail, .. } => detail,
-            Self::StoreRejected => "The request was not executed, and a retry will be refused too.",
+            Self::StoreRejected => "The request was not executed, and a retry will be rejected too.",
             Self::RecordDamaged => "The request may have been executed before, so it was not executed again.",
         })
     }
 }
 
 tokio::task_local! {
-    /// The rejection whose response a function of the user is changing, and its detail.
+    /// The rejection whose response a user's function is customizing, and its detail.
     static EXPLAINED: (Rejection, Cow<'static, str>);
 }
 
@@ -257,8 +265,8 @@ impl Rejection {
         caller. That first request may still complete, so repeat it exactly, with the same credentials and cookies, to \
         learn its outcome. Use a new key only for a new operation, or after the first request has definitely failed.";
 
-    /// Calls a function of the user, for which [`detail`](Self::detail) returns this text. The variants are public and
-    /// have no room for the options of a layer.
+    /// Calls a user's function, during which [`detail`](Self::detail) returns this text. A task-local is needed because
+    /// the variants are public, so they cannot gain fields for the layer's options.
     pub(crate) fn with_detail(&self, detail: Cow<'static, str>, function: impl FnOnce()) {
         EXPLAINED.sync_scope((self.clone(), detail), function);
     }
@@ -269,7 +277,7 @@ impl Rejection {
         self.response_with(profile, &self.detail())
     }
 
-    /// The same with another detail.
+    /// Creates the response in the given profile, with a custom detail.
     pub(crate) fn response_with(&self, profile: Profile, detail: &str) -> Response<Bytes> {
         let status = match (self, profile) {
             (Self::Mismatch, Profile::Ietf) => StatusCode::UNPROCESSABLE_ENTITY,

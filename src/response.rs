@@ -10,10 +10,10 @@ pub(crate) mod version;
 
 pub(crate) use encoding::Encoder;
 
-/// A response in the form that a store saves: opaque bytes with a version and a checksum.
+/// A response encoded for a store, as opaque bytes with a format version and a checksum.
 ///
-/// It contains a whole response (status, headers, body, trailers), or only the status of a response that cannot be
-/// replayed. A wrapper around the store may have encrypted it. Clones share the bytes.
+/// It contains either a whole response (status, headers, body and trailers), or only the status of a response that
+/// cannot be replayed. A store wrapper may have encrypted the content. Clones share the bytes.
 ///
 /// ```
 /// use http::{Response, StatusCode};
@@ -32,6 +32,7 @@ pub(crate) use encoding::Encoder;
 /// assert_eq!(read.to_response().unwrap().headers()["location"], "/v1/charges/7");
 /// # Ok::<(), tower_idempotency::DamagedResponse>(())
 /// ```
+#[doc(alias = "cached_response")]
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredResponse {
     /// Checked when it was created or read.
@@ -55,9 +56,10 @@ impl StoredResponse {
         Encoder::other(encoding::NOT_REPLAYABLE, status, &[])
     }
 
-    /// Encodes the output of a wrapper around a store, for example an encrypted response. The status stays readable.
+    /// Encodes content that a store wrapper has transformed, such as an encrypted response. The status stays readable.
     ///
-    /// The layer never replays it. Without the wrapper, the record counts as unreadable.
+    /// The layer never replays a sealed response. The wrapper has to decode it first, and without the wrapper the
+    /// record counts as unreadable.
     ///
     /// # Panics
     ///
@@ -108,7 +110,7 @@ impl StoredResponse {
         encoding::kind(&self.encoded) == encoding::REPLAYABLE
     }
 
-    /// Returns whether a wrapper around the store has to decode this first.
+    /// Returns whether a store wrapper has to decode this response before it can be replayed.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
         encoding::kind(&self.encoded) == encoding::SEALED

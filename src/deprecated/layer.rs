@@ -1,4 +1,4 @@
-//! Earlier options of the layer.
+//! Deprecated options of the layer.
 
 use std::{ops::Deref, sync::Arc};
 
@@ -29,14 +29,14 @@ impl<S> IdempotencyLayer<S> {
     }
 
     #[deprecated(
-        note = "add `Outcome::Done` to an error that commits, and call `rollback` for a success that does not"
+        note = "add `Outcome::Done` to an error that should commit, and call `rollback` for a success that should not"
     )]
     #[must_use]
     pub fn commit_when(self, predicate: impl Fn(&response::Parts) -> bool + Send + Sync + 'static) -> Self {
         self.change(|options| options.deprecated.commit_when = Some(Function(Arc::new(predicate))))
     }
 
-    #[deprecated(note = "use `never_replay` with a list that lacks `Set-Cookie`")]
+    #[deprecated(note = "use `never_replay` with a list that does not contain `Set-Cookie`")]
     #[must_use]
     pub fn replay_set_cookie(self) -> Self {
         self.change(|options| options.own.never_replay.push(NeverReplay::ExceptCookies))
@@ -115,13 +115,13 @@ pub trait Transactional<S> {
 impl<S: TransactionalStore> Transactional<S> for IdempotencyLayer<S> {
     fn transactional(&self) -> Self {
         let mut layer = self.clone();
-        // Without it, the layer was created transactional.
+        // `typed_store` is `None` if the layer was created in transactional mode.
         if let Some(store) = self.shared.options.typed_store.clone() {
             let store = store.downcast::<S>().expect("`S` is the type of the store");
             let coordinator = &mut Arc::make_mut(&mut Arc::make_mut(&mut layer.shared).engine).coordinator;
             *coordinator = coordinator.with_engine(|engine| engine.transactions = Some(store));
         }
-        // The copy of the engine needs its own place in the search.
+        // The copied engine has to be registered with the recovery scan separately.
         layer.change(|_| ())
     }
 }

@@ -1,4 +1,4 @@
-//! Earlier names of types.
+//! Deprecated names of types.
 
 #![expect(deprecated, reason = "this file defines them")]
 
@@ -9,12 +9,12 @@ use crate::layer::outcome::Outcome;
 #[doc(hidden)]
 pub use crate::run::OnOutage as StoreOutage;
 
-/// In the extensions of a response, says that nothing was done.
+/// A response extension that says that the run had no side effects.
 #[deprecated(note = "use `Outcome::NothingDone`")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NothingExecuted;
 
-/// In the extensions of a response, says that the run was interrupted.
+/// A response extension that says that the run was interrupted.
 #[deprecated(note = "use `Outcome::Interrupted`")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CutShort;

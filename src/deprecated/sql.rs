@@ -1,11 +1,11 @@
-//! Setters of the SQL stores.
+//! Deprecated setters of the SQL stores.
 
 #[cfg(feature = "mysql")]
 impl crate::store::mysql::MySqlStore {
-    /// Takes the connections of handlers' transactions from another pool of the same database. Default: the pool of the
-    /// store.
+    /// Takes the connections for handlers' transactions from another pool on the same database. Default: the store's
+    /// pool.
     #[doc(hidden)]
-    #[deprecated(note = "give the pool of your handlers to `new`; the store has `own_connections` beside it")]
+    #[deprecated(note = "pass your handlers' pool to `new`; the store has separate connections (`own_connections`)")]
     #[must_use]
     pub fn transaction_pool(self, pool: sqlx::MySqlPool) -> Self {
         self.with_transaction_pool(&pool)
@@ -14,10 +14,10 @@ impl crate::store::mysql::MySqlStore {
 
 #[cfg(feature = "postgres")]
 impl crate::store::postgres::PostgresStore {
-    /// Takes the connections of handlers' transactions from another pool of the same database. Default: the pool of the
-    /// store.
+    /// Takes the connections for handlers' transactions from another pool on the same database. Default: the store's
+    /// pool.
     #[doc(hidden)]
-    #[deprecated(note = "give the pool of your handlers to `new`; the store has `own_connections` beside it")]
+    #[deprecated(note = "pass your handlers' pool to `new`; the store has separate connections (`own_connections`)")]
     #[must_use]
     pub fn transaction_pool(self, pool: sqlx::PgPool) -> Self {
         self.with_transaction_pool(&pool)

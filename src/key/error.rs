@@ -1,8 +1,8 @@
-//! Why a key is refused.
+//! `KeyError`, the reasons why a key is invalid.
 
 use std::{error::Error, fmt};
 
-/// The reason why a key is refused.
+/// The reason why an idempotency key is rejected as invalid.
 ///
 /// The messages are written for the developer of the client. They never contain any part of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,14 +42,15 @@ pub enum KeyError {
     NotJson,
     /// A JSON object that contains the key has two members with the same name.
     RepeatedMember,
-    /// A field of the key is neither a string nor an integer, or a value on the way to it has the wrong type.
+    /// A key field is neither a string nor an integer, or a JSON value on the path to that field has the wrong type.
     WrongType,
     /// The key consists of [several fields](crate::KeySource::json_fields), and only some are present.
     MissingField,
-    /// A [webhook](crate::IdempotencyLayer::webhook) has its ID in the first element of an array, and further elements
-    /// have IDs too. One key cannot stand for several events.
+    /// A [webhook](crate::IdempotencyLayer::webhook) delivery contains a batch of events: the ID is read from the first
+    /// element of an array, and other elements have IDs too. One key cannot identify several events.
     Batch,
-    /// The key is [read from a form](crate::KeySource::form) that is compressed, has no boundary or does not end.
+    /// The key is [read from a form](crate::KeySource::form) that is compressed, has no multipart boundary, or lacks
+    /// its closing delimiter.
     NotForm,
 }
 

@@ -1,4 +1,4 @@
-//! RFC 9651 strings and parameters, read in place.
+//! A parser for the strings and parameters of RFC 9651 structured fields.
 
 use std::borrow::Cow;
 

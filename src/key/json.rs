@@ -52,7 +52,7 @@ pub(crate) fn texts(pointers: &[Pointer], document: &[u8]) -> Result<Vec<Option<
     let Some(document) = parse(&document)? else { return Ok(Vec::new()) };
     let text = |value: &RawValue| match value.get() {
         text if text.starts_with(['{', '[']) => Err(KeyError::WrongType),
-        // Alone, it would be the same for half of all events.
+        // A boolean alone would give half of all events the same key.
         "true" | "false" if pointers.len() == 1 => Err(KeyError::WrongType),
         text => Ok(serde_json::from_str(text).unwrap_or_else(|_| text.to_owned())),
     };
@@ -71,8 +71,8 @@ pub(crate) fn is_batch(pointers: &[Pointer], document: &[u8]) -> bool {
     pointers.iter().any(|pointer| (0..pointer.0.len() - 1).any(|at| pointer.0[at] == "0" && has_second(pointer, at)))
 }
 
-/// Leaves out a byte order mark, and reads what is not UTF-8 as Latin-1, which keeps different bytes apart. The sender of a
-/// webhook cannot correct its encoding.
+/// Strips a byte order mark, and decodes invalid UTF-8 as Latin-1, which keeps different bytes distinct. Parsing is
+/// lenient because a webhook's sender cannot correct its encoding.
 fn as_utf8(document: &[u8]) -> Cow<'_, str> {
     let document = document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(document);
     str::from_utf8(document).map_or_else(|_| document.iter().copied().map(char::from).collect(), Cow::Borrowed)
@@ -122,7 +122,7 @@ impl Pointer {
     }
 }
 
-/// Reads the members of an object. It refuses a repeated name, because the handler's parser may pick the other value.
+/// Reads the members of an object. Rejects a repeated name, because the handler's parser may pick the other value.
 struct Members;
 
 impl<'de> Visitor<'de> for Members {

@@ -1,8 +1,8 @@
-//! The profiles, and their names.
+//! `Profile`, which selects the default, IETF or Stripe conventions.
 
 use std::{error::Error, fmt, str::FromStr};
 
-/// The conventions for keys and for the layer's own responses.
+/// A set of API conventions for the syntax of keys and the format of rejections.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -14,11 +14,11 @@ use std::{error::Error, fmt, str::FromStr};
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Profile {
-    /// A key sent with different content gets 400. Keys can be bare or quoted.
+    /// Reusing a key for a different request gets 400. Keys can be bare or quoted.
     #[default]
     Default,
-    /// The IETF draft "The Idempotency-Key HTTP Header Field". A key sent with different content gets 422, and keys
-    /// must be in double quotes (a String of RFC 9651).
+    /// Follows the IETF draft "The Idempotency-Key HTTP Header Field". Reusing a key for a different request gets 422,
+    /// and keys must be in double quotes (a String of RFC 9651).
     Ietf,
     /// Stripe's conventions, for clients such as Stripe's own libraries. This profile is like the default, except that:
     ///
@@ -27,7 +27,7 @@ pub enum Profile {
     /// * Each rejection says in `Stripe-Should-Retry` whether a retry with the same key can succeed later. Without this
     ///   header, Stripe's libraries retry every 409 and every 5xx.
     /// * A bare key can contain any printable ASCII character, such as a space or a comma. So if a proxy joins two keys
-    ///   into one line, `a, b`, they count as one key and are not refused.
+    ///   into the line `a, b`, that line is accepted as one key.
     /// * Parameters after a quoted key are not checked. If they contain a comma, the whole line is the key.
     Stripe,
 }
@@ -55,13 +55,13 @@ impl FromStr for Profile {
     }
 }
 
-/// The error of parsing a [`Profile`]: there is none with this name.
+/// The error returned when a string is not the name of a [`Profile`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnknownProfile(());
 
 impl fmt::Display for UnknownProfile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a profile is `default`, `ietf` or `stripe`")
+        f.write_str("unknown profile; expected `default`, `ietf` or `stripe`")
     }
 }
 

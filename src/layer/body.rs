@@ -91,7 +91,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> HttpBody for Body<B> {
 impl<B: HttpBody + UnwindSafe> UnwindSafe for Body<B> {}
 impl<B: HttpBody + RefUnwindSafe> RefUnwindSafe for Body<B> {}
 
-/// An empty body. Layers of tower-http with their own responses need it, such as `CorsLayer` and `TimeoutLayer`.
+/// Returns an empty body. tower-http layers that create responses, such as `CorsLayer` and `TimeoutLayer`, need this.
 impl<B: HttpBody<Data = Bytes>> Default for Body<B> {
     fn default() -> Self {
         Self::own(OwnBody::buffered(Bytes::new(), None))
@@ -204,7 +204,8 @@ impl OwnBody {
 pub(crate) struct Piece {
     /// A frame, or `None` if the body is complete, or why it ends early.
     pub(crate) frame: Result<Option<Frame<Bytes>>, BoxError>,
-    /// Whoever produces the body sees that the client has accepted this piece when the permit is released.
+    /// The producer learns that the client has accepted this piece when the permit is released, which gives
+    /// backpressure.
     pub(crate) unread: Option<OwnedSemaphorePermit>,
 }
 

@@ -101,7 +101,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
         }
     };
 
-    // Finish the run: store the response, free the key, or leave it to the next attempt.
+    // Finish the run: store the response, release the key, or leave it to the next attempt.
     let drop_stream = || handled.iter_mut().for_each(|handled| handled.drop_stream(exchange.as_mut()));
     let ended = match run.end_with(report, drop_stream).await {
         Ok(ended) => ended,
@@ -151,8 +151,8 @@ async fn claim(
     })
 }
 
-/// Passes on a request for which this layer has no record of its own. `has_record` says whether its store has the claim of
-/// a layer around it.
+/// Forwards a request for which this layer has no record of its own. `has_record` says whether an outer layer's claim
+/// is in this layer's store.
 async fn pass<X: Exchange + ?Sized>(
     shared: &Shared,
     mut exchange: Pin<&mut X>,

@@ -10,7 +10,7 @@ mod axum;
 mod keys;
 mod times;
 
-// For particular needs.
+// For less common needs.
 #[cfg(feature = "actix-web")]
 mod actix;
 mod requests;
@@ -20,6 +20,6 @@ mod presets;
 mod operations;
 mod runs;
 
-// The methods for older configurations come last: `outcome`, which ends `responses`, and `transactional`.
+// `outcome`, which ends `responses`, and `transactional` come last, because resumable handlers need neither.
 mod responses;
 mod transactional;

@@ -1,14 +1,15 @@
-//! The marks with which a handler says what its response means.
+//! `Outcome` and `StatusOnly`, with which a handler controls how its response is stored.
 
 use http::{Extensions, StatusCode, response};
 
 use crate::{deprecated::names::deprecated_outcome, run::FinalWrite};
 
-/// Says whether a response is final, and so decides what a retry gets.
+/// The result of a run, which decides whether its response is stored and what a retry gets.
 ///
-/// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response. If a
-/// response has none, the function that you passed to [`IdempotencyLayer::outcome`](crate::IdempotencyLayer::outcome)
-/// decides, or else [`Outcome::of`].
+/// To set the outcome of one response, add an `Outcome` to its extensions. With the feature `axum`, you can also return
+/// it as a part of the response. If a response has no `Outcome`, the layer calls the function that you passed to
+/// [`IdempotencyLayer::outcome`](crate::IdempotencyLayer::outcome), or else uses [`Outcome::of`]. See [which responses
+/// are stored](crate::guide::behaviour#which-responses-are-stored).
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {
@@ -29,22 +30,28 @@ use crate::{deprecated::names::deprecated_outcome, run::FinalWrite};
 pub enum Outcome {
     /// The request was completed, successfully or not. The response is stored, and retries get it.
     ///
-    /// In [transactional mode](crate::IdempotencyLayer::transactional), a response that carries this mark also commits the
-    /// handler's writes, even if it is an error.
+    /// In [transactional mode](crate::IdempotencyLayer::transactional), a response that carries this mark also commits
+    /// the handler's writes, even if it is an error.
     Done,
-    /// Nothing was done. The key is free, also for a corrected request, and a retry runs as attempt 1.
+    /// The run had no side effects. The response is not stored and the key is released, so a retry or a corrected
+    /// request runs as attempt 1.
     ///
-    /// Use it only if nothing happened, because the retry does not learn of this run. If a [step](crate::Attempt::step)
-    /// has finished or an earlier run was interrupted, this run counts as interrupted instead. In a
-    /// [resumable](crate::IdempotencyLayer::resumable) layer, only the steps and commits count, and a step counts as soon
-    /// as it has begun. If its call has sent nothing, say so with [`retract_step`](crate::Attempt::retract_step).
+    /// Use this outcome only if nothing happened, because the retry cannot detect that this run took place. If a
+    /// [step](crate::Attempt::step) has finished or an earlier run was interrupted, the layer treats this run as
+    /// interrupted instead.
+    ///
+    /// A [resumable](crate::IdempotencyLayer::resumable) layer decides by the steps and commits alone, and assumes that
+    /// a step may have had a side effect as soon as it has started. If a step failed before it sent anything, call
+    /// [`retract_step`](crate::Attempt::retract_step).
     ///
     /// In [transactional mode](crate::IdempotencyLayer::transactional) the handler's writes are rolled back.
+    #[doc(alias = "release")]
     NothingDone,
-    /// The run was interrupted and may have taken effect. By default a retry runs and sees that it is attempt 2; see
-    /// [`on_abandoned`](crate::IdempotencyLayer::on_abandoned).
+    /// The run was interrupted and may have had side effects. The response is not stored. By default, a retry runs the
+    /// handler again as the next attempt; see [`on_abandoned`](crate::IdempotencyLayer::on_abandoned).
     ///
     /// In [transactional mode](crate::IdempotencyLayer::transactional) the handler's writes are rolled back.
+    #[doc(alias = "retryable")]
     Interrupted,
 }
 
@@ -52,9 +59,9 @@ impl Outcome {
     /// Returns the default outcome of a response: [`NothingDone`](Self::NothingDone) for the statuses 307, 308, 425,
     /// 429 and 503, which say that the server has not carried out the request, and [`Done`](Self::Done) for all others.
     ///
-    /// Within the [`outcome`](crate::IdempotencyLayer::outcome) function of a layer, it returns the default of that
-    /// layer. So your function keeps the rules of [`recommended`](crate::IdempotencyLayer::recommended) and of a preset
-    /// for the responses that it passes on.
+    /// When you call this method inside a layer's [`outcome`](crate::IdempotencyLayer::outcome) function, it returns
+    /// that layer's default instead. That default includes the rules of
+    /// [`recommended`](crate::IdempotencyLayer::recommended) and of a preset, so your function can fall back on it.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -97,11 +104,11 @@ impl Outcome {
     }
 }
 
-/// Marks a response that must not be stored, such as one with a new API key. Only its status is stored.
+/// Marks a response whose headers and body must not be stored, such as one that contains a new API key.
 ///
-/// The client gets the whole response. A retry does not run, and gets
-/// [`NotReplayable`](crate::Rejection::NotReplayable). The mark does not change the [`Outcome`], and the results of
-/// steps and receipts are stored as usual.
+/// The first client gets the whole response, but the layer stores only the status. A retry gets
+/// [`NotReplayable`](crate::Rejection::NotReplayable), and the handler does not run again. This marker does not change
+/// the [`Outcome`], and the results of steps and commits are stored as usual.
 ///
 /// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response.
 ///
@@ -116,6 +123,7 @@ impl Outcome {
 /// # let _ = created(String::new());
 /// # }
 /// ```
+#[doc(alias = "no_store", alias = "sensitive")]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StatusOnly;
 
@@ -125,7 +133,7 @@ impl StatusOnly {
     }
 }
 
-/// In the extensions of a response while the user's outcome function looks at it.
+/// Passes the layer's default outcome to `Outcome::of`, in a response's extensions, while an outcome function runs.
 #[derive(Clone)]
 pub(super) struct LayerDefault(pub(super) Outcome);
 

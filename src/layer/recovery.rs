@@ -1,4 +1,4 @@
-//! Turns the application's recovery functions into work for the engine, and classifies their responses.
+//! Adapts the application's recovery functions to the engine, and classifies their responses.
 
 #[cfg(any(feature = "actix-web", feature = "axum"))]
 pub(super) mod decision;
@@ -37,7 +37,7 @@ where
     }))
 }
 
-/// Returns the record for the response of `recover`, or an error if that response asks for a retry.
+/// Encodes the response of a `recover` function for the store. Fails if the response is retryable.
 fn stored(
     rules: Arc<Rules>,
     response: BoxFuture<'static, Result<Response<Bytes>, BoxError>>,
@@ -53,5 +53,5 @@ fn stored(
 }
 
 fn not_final(status: StatusCode) -> BoxError {
-    format!("its response with the status {status} is not final").into()
+    format!("its response with the status {status} was not stored").into()
 }

@@ -1,4 +1,4 @@
-//! Keeps the layers outside of `IdempotencyLayer` running when the client of a guarded request disconnects.
+//! `RunToEndLayer`, which keeps outer middleware running after a client disconnects.
 
 use std::task::{Context, Poll};
 
@@ -8,12 +8,12 @@ use tower_layer::Layer;
 
 use crate::task::{MustFinish, RunToEndFuture};
 
-/// Runs a whole stack of layers to its end when a client disconnects, and not only the part inside of
-/// [`IdempotencyLayer`].
+/// A layer that keeps the middleware outside of [`IdempotencyLayer`] running when a client disconnects.
 ///
-/// After a client disconnects, its guarded request continues. But the layers outside of `IdempotencyLayer` are dropped,
-/// and with them anything they hold for the handler, such as a lock, a transaction or a task-local. If you have such a
-/// layer, put it inside. If it has to stay outside, add this layer as the outermost one:
+/// When a client disconnects, `IdempotencyLayer` keeps the handler of a guarded request running. But the futures of
+/// outer layers are dropped, together with anything that they hold for the handler, such as a lock, a transaction or a
+/// task-local. If you have such a layer, move it inside `IdempotencyLayer`. If it has to stay outside, add
+/// `RunToEndLayer` as the outermost layer:
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -48,9 +48,10 @@ use crate::task::{MustFinish, RunToEndFuture};
 ///
 /// In actix-web, pass it to the last call of `wrap`.
 ///
-/// Requests that are not guarded still end when their client disconnects.
+/// Unguarded requests are still cancelled when their client disconnects.
 ///
 /// [`IdempotencyLayer`]: crate::IdempotencyLayer
+#[doc(alias = "cancellation", alias = "disconnect")]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RunToEndLayer;
 

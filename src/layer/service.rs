@@ -1,5 +1,7 @@
-//! The service decides for each request whether it is guarded. Its future is that of the inner service, or a boxed one
-//! that continues after being dropped.
+//! The Tower service, which decides for each request whether it is guarded.
+//!
+//! An unguarded request uses the inner service's future. A guarded request gets a boxed future that keeps running after
+//! it is dropped.
 
 mod erased;
 
@@ -31,10 +33,10 @@ use crate::{
     task::{MustFinish, RunToEndFuture},
 };
 
-/// Runs each unsafe request with a key once, and replays its response to retries.
+/// A service that runs each guarded request once, and replays its response to retries.
 ///
-/// Created by [`IdempotencyLayer`](crate::IdempotencyLayer). Requests with other methods pass through to the inner
-/// service unchanged. So do requests without a key, unless a key is required or
+/// [`IdempotencyLayer`](crate::IdempotencyLayer) creates this service. Requests whose method is not guarded pass
+/// through to the inner service unchanged. Requests without a key also pass through, unless a key is required or
 /// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless) is set.
 ///
 /// # Panics
@@ -123,9 +125,9 @@ pin_project! {
     ///
     /// # Cancel safety
     ///
-    /// If it is dropped before the claim, it leaves nothing behind. If it is dropped later, it continues on the Tokio
-    /// runtime on which it was created, so the response is still stored. Task-locals of outer layers are not available
-    /// there.
+    /// If the future is dropped before it has claimed the key, it leaves no record. If it is dropped later, the request
+    /// keeps running on the Tokio runtime on which the future was created, so the response is still stored. The
+    /// task-locals of outer layers are no longer available then.
     pub struct ResponseFuture<F, R, E>
     where
         R: HttpBody,

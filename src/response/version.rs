@@ -1,7 +1,7 @@
-//! The version of a list of steps, by which a store recognizes a write that arrives late.
+//! The version number of a list of steps, which lets a store detect stale writes.
 //!
-//! It is the first header of the encoded steps, and has a fixed width. So a store finds it at a fixed position and needs
-//! no column for it, it disappears together with its steps, and releases that do not know it skip it.
+//! The version is the first header of the encoded steps, and has a fixed width. A store can therefore read it at a
+//! fixed offset without an extra column. It is deleted together with the steps, and older releases ignore it.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -27,7 +27,7 @@ pub(crate) fn header(version: u32) -> (HeaderName, HeaderValue) {
 }
 
 impl StoredResponse {
-    /// Sets the version of steps. A renewal keeps stored steps with a higher one.
+    /// Sets the version of a list of steps. A renewal does not overwrite stored steps that have a higher version.
     #[allow(dead_code, reason = "not every set of features writes one")]
     pub(crate) fn with_version(self, version: u32) -> Self {
         if self.version() == Some(version) {

@@ -44,13 +44,13 @@ pub(crate) struct Changes {
     pub(crate) request_limit: Option<usize>,
     pub(crate) set_up: SetUp,
     pub(crate) require_key: bool,
-    /// Whether no mode may free the key of a rejected request.
+    /// Whether a validation error must never release the key, in any mode.
     pub(crate) forbids_corrections: bool,
     pub(crate) protocol: Protocol,
 }
 
-/// The options for which it matters whether they come before or after a preset. Stored keys depend on that order, because
-/// the scope, the key and the fingerprint do.
+/// The options whose effect depends on whether they are set before or after a preset. That precedence must not change,
+/// because it determines the scope, the key and the fingerprint of stored records.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Replaceable {
     pub(crate) methods: Option<Vec<Method>>,
@@ -107,8 +107,8 @@ impl Preset {
                 drops_outcome: true,
                 least_retention: Some(DAY),
                 require_key: true,
-                // Sections 6.2 to 6.5 of its RFC on checkouts: whatever the headers are, an equal body must get the first
-                // response and another body a permanent 422. Only a 5xx is exempt.
+                // Sections 6.2 to 6.5 of its RFC on checkouts: whatever the headers are, an equal body must get the
+                // first response and another body a permanent 422. Only a 5xx is exempt.
                 forbids_corrections: true,
                 protocol: Protocol {
                     scope_has_path: true,

@@ -1,4 +1,4 @@
-//! Resolves the options into rules: the user's value first, then the preset's, the mode's and the default.
+//! Resolves options into rules. Precedence: the user, the preset, the mode, the default.
 
 use std::time::Duration;
 
@@ -24,18 +24,18 @@ const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
 /// The default limit of axum, so that adding the layer rejects no request that worked without it.
 const REQUEST_LIMIT: usize = 2 * 1024 * 1024;
 
-/// Returns the rules for HTTP, those for the engine, and the function for half-done work.
+/// Returns the HTTP rules, the engine's policy, and the recovery function for partially completed work.
 pub(crate) fn resolve(options: &Options) -> (Rules, Policy, Option<Recovery>) {
     let mut run = run_options(options);
     let rules = rules(options, run.set_up, options::resolve(&run).lease);
     run.recover = options.recover.iter().map(|recover| (recover.0)(rules.clone())).reduce(Recovery::and);
     let mut policy = options::resolve(&run);
-    // A layer that is never applied is only a pattern for its clones, unless it has work to recover.
+    // A layer that is never applied is only a template for its clones, so it scans only if it has a recovery function.
     policy.searches_unused &= run.recover.is_some();
     (rules, policy, run.recover)
 }
 
-/// Returns what the user and the preset have said about runs, apart from the recovery.
+/// Returns the run options of the user and the preset, except for the recovery.
 pub(crate) fn run_options(options: &Options) -> RunOptions {
     let preset = changes(options);
     RunOptions {
@@ -54,7 +54,8 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
 
     let mut fingerprint = preset.replaced.fingerprints.last().or(earlier.fingerprints.last());
     for next in &own.fingerprints {
-        // Code that asks for equal retries, such as the recipe for Lambda, must not make a preset reject them.
+        // Generic code that turns on `semantic`, such as the Lambda recipe, must not make a preset's fingerprint
+        // stricter.
         if options.preset.is_none() || !fingerprint.is_some_and(|current| next.adds_no_leniency_to(current)) {
             fingerprint = Some(next);
         }

@@ -44,13 +44,14 @@ pub(crate) struct Rules {
     pub(crate) stream_patience: Duration,
     pub(crate) stream_grace_period: Duration,
     pub(crate) outcome: Option<Function<OutcomeOf>>,
-    /// Whether every effect is in a step or a commit, so the outcome of an error depends on those alone.
+    /// Whether every side effect is in a step or a commit, so the outcome of an error depends on those alone.
     pub(crate) is_resumable: bool,
-    /// Whether a 5xx or 408 interrupts the run once its key has begun a step, a receipt or its transaction.
+    /// Whether a 5xx or 408 interrupts the run once any attempt has started a step, a commit or its transaction.
     pub(crate) resumes_after_failure: bool,
-    /// Whether the rejection of an extractor frees the key until the run has begun one of the three.
+    /// Whether an extractor's rejection releases the key if this run has not started a step, a commit or its
+    /// transaction.
     pub(crate) allows_corrections: bool,
-    /// Whether the error of inner middleware counts as the response that actix-web makes of it.
+    /// Whether an `Err` from inner middleware is classified as the response that actix-web turns it into.
     #[cfg_attr(not(feature = "actix-web"), expect(dead_code, reason = "only actix-web has such errors"))]
     pub(crate) stores_service_errors: bool,
     pub(crate) never_replay: Vec<HeaderName>,
@@ -64,7 +65,7 @@ pub(crate) struct Rules {
     pub(crate) deprecated: DeprecatedRules,
 }
 
-/// What the senders of the requests expect. No setter changes it, so none can remove the check of a signature.
+/// The rules of a preset's protocol. No setter changes them, so no setter can disable the signature check.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Protocol {
     pub(crate) deliveries: Option<WebhookRules>,
@@ -77,14 +78,14 @@ pub(crate) struct Protocol {
     pub(crate) final_statuses: FinalStatuses,
     /// Whether the code in `grpc-status` counts in place of the HTTP status.
     pub(crate) reads_grpc_status: bool,
-    /// Whether a 503 may come from a call that has arrived, so that it cannot free the key.
+    /// Whether a 503 may come from a downstream call that took effect, in which case it must not release the key.
     pub(crate) distrusts_503: bool,
-    /// Whether a request may be a second click, or come after Back.
+    /// Whether a request may be a double click, or a resubmission after the Back button.
     pub(crate) serves_browsers: bool,
     pub(crate) rejection_format: RejectionFormat,
 }
 
-/// Says that each request is a signed delivery, whose key is the ID of an event.
+/// The rules for webhooks: each request is a signed delivery, and its key is the event's ID.
 #[derive(Debug, Clone)]
 pub(crate) struct WebhookRules {
     pub(crate) verify: Verifier,
@@ -92,7 +93,7 @@ pub(crate) struct WebhookRules {
     pub(crate) endpoint: Scope,
 }
 
-/// The statuses at which a sender stops. After any other, its retry has to run.
+/// The statuses after which a sender stops retrying. After any other status, the retry has to run the handler.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) enum FinalStatuses {
     #[default]

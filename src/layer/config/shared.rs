@@ -46,12 +46,12 @@ impl Shared {
         })
     }
 
-    /// Is `Arc::make_mut`. The generic setters call it here, so applications do not compile the code that clones.
+    /// Calls `Arc::make_mut` from non-generic code, so applications do not compile the cloning code themselves.
     pub(crate) fn make_mut(this: &mut Arc<Self>) -> &mut Self {
         Arc::make_mut(this)
     }
 
-    /// Decides the rules again, after a change of the options.
+    /// Resolves the rules again after the options have changed.
     pub(crate) fn resolve(&mut self) {
         self.has_met_outer.take();
         let (rules, policy, recovery) = resolve(&self.options);
@@ -63,10 +63,9 @@ impl Shared {
     pub(crate) fn apply(&self) {
         assert!(
             self.rules.scope.is_some() || !self.rules.needs_scope,
-            "`IdempotencyLayer::recommended` needs a scope, as `resumable` does, which keeps the keys of your callers apart. Set it with \
-             `scope_from` (axum), `actix_scope_from`, `scope_async` or `scope`, and for a `form` with `scope_cookie`. \
-             If all callers share their keys, say so \
-             with `.scope(|_| Some(\"everyone\".into()))`"
+            "an `IdempotencyLayer` that is `recommended` or `resumable` needs a scope to keep callers' keys separate. \
+             Set one with `scope_from` (axum), `actix_scope_from`, `scope_async`, `scope` or, for a `form`, \
+             `scope_cookie`; if all callers share their keys, use `.scope(|_| Some(\"everyone\".into()))`"
         );
         // If the subscriber is installed later, the first request warns.
         if self.rules.warns_of_cookies && observe::is_heard() {
@@ -85,8 +84,8 @@ impl Shared {
                 (&self.rules.scope, self.rules.needs_scope),
                 (Some(ActixExtractor(_)), _) | (Some(ActixRequest(_)), true)
             ),
-            "the scope of this layer needs a request of actix-web, so it would refuse every request here. Use \
-             `scope_from` (axum), `scope_async` or `scope`"
+            "this layer's scope function works only in actix-web, so the layer would reject every request here. Use \
+             `scope_from` (axum), `scope_async` or `scope` instead"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! A layer's warnings about its configuration and its handlers. Each is logged once, or rate-limited.
+//! Decides when a layer logs configuration and handler warnings, once or rate-limited.
 
 use std::{
     error::Error,
@@ -26,7 +26,7 @@ use crate::{
 /// The methods to which clients add a key.
 const UNSAFE_METHODS: [&str; 4] = ["POST", "PUT", "PATCH", "DELETE"];
 
-/// Is called only for a warning, because a request that is not guarded allocates nothing.
+/// Finds the route lazily, only for a warning, because an unguarded request must not allocate.
 type FindRoute<'a> = &'a dyn Fn() -> Route;
 
 /// What a layer and its clones have logged.
@@ -46,7 +46,7 @@ pub(crate) struct Warnings {
     failure: Throttle,
     denial: Throttle,
     rejected_delivery: Throttle,
-    /// Anyone can cause these two warnings, so they must not hide the others.
+    /// Any unauthenticated client can trigger the next two warnings, so they have their own rate limits.
     large_delivery: Throttle,
     bad_signature: Throttle,
     unchecked_signature: Throttle,
@@ -57,7 +57,8 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
-    /// Warns of the mistakes in the set-up that a request shows, or that no subscriber has heard of at start-up.
+    /// Warns of configuration mistakes that a request reveals, or that were not logged at startup for lack of a
+    /// subscriber.
     pub(crate) fn of_set_up(&self, rules: &Rules, credentials: Option<&Credentials<'_>>) {
         self.of_replaced_scope(rules);
         self.of_cookies(rules);
@@ -72,12 +73,12 @@ impl Warnings {
         once_if(rules.warns_of_cookies, &self.cookies, &Event::CookiesReplayed);
     }
 
-    /// Says why an equal retry can be a mismatch, if it can with this fingerprint.
+    /// Warns that an equivalent retry can be rejected as a mismatch, if the fingerprint compares raw bytes.
     pub(crate) fn of_mismatch(&self, rules: &Rules) {
         once_if(rules.fingerprint.compares_bytes(), &self.mismatch, &Event::Mismatch);
     }
 
-    /// Warns of a request that passes unread, although its sender may count on the guard.
+    /// Warns of a request that bypasses the layer, although its client may rely on deduplication.
     pub(crate) fn of_bypassed<'a>(
         &self,
         rules: &Rules,
@@ -110,7 +111,7 @@ impl Warnings {
         }
     }
 
-    /// Warns of a key that would be another one in a header.
+    /// Warns of a key with surrounding spaces, which a header would have trimmed to a different key.
     pub(crate) fn of_spaces(&self, id: &RecordId) {
         let key = id.key().as_str();
         once_if(key.trim().len() < key.len(), &self.spaces, &Event::Sent(Sent::SpacesAroundKey));
@@ -128,15 +129,14 @@ impl Warnings {
         }
     }
 
-    /// Warns of a duplicate that gets 409, unless none is meant to wait.
+    /// Warns of a duplicate that gets 409, unless waiting is turned off.
     pub(crate) fn of_in_flight(&self, rules: &Rules, policy: &Policy, id: &RecordId) {
         if rules.warns_of_risks && policy.max_waiters != Some(0) {
             self.in_flight.emit(&Event::WaitedInVain(id));
         }
     }
 
-    /// Warns of a response that no retry can get. Nobody expects a replay of switched protocols, or of a marked
-    /// response.
+    /// Warns of a response that cannot be replayed, unless that is expected: for a protocol switch or `StatusOnly`.
     pub(crate) fn of_only_status(&self, rules: &Rules, id: &RecordId, head: &response::Parts) {
         let is_expected = head.status == StatusCode::SWITCHING_PROTOCOLS || StatusOnly::is_in(&head.extensions);
         if rules.warns_of_risks && !is_expected {
@@ -144,13 +144,13 @@ impl Warnings {
         }
     }
 
-    /// Warns of a stored response that its handler probably did not mean to be final.
+    /// Warns of a stored error that its handler probably meant to be retryable.
     pub(crate) fn of_stored(&self, rules: &Rules, id: &RecordId, head: &response::Parts, progress: Progress) {
         let status = rules.status(head);
         if status.as_u16() < 400 || stated(head).is_some() {
             return;
         }
-        // In a resumable layer, an error over finished steps is how a declined card ends.
+        // In a resumable layer, an error after finished steps is normal, for example for a declined card.
         if progress.has_finished_steps && !rules.is_resumable {
             self.error_over_steps.emit(&Event::ErrorStoredOverSteps(id));
         } else if rules.warns_of_risks && is_failure(status) {
@@ -161,7 +161,7 @@ impl Warnings {
         }
     }
 
-    /// Warns if a verified delivery suggests a mistake in the set-up.
+    /// Warns if a verified delivery suggests a configuration mistake.
     pub(crate) fn of_delivery(&self, rules: &Rules, head: &request::Parts, id: Option<&RecordId>) {
         let Some(deliveries) = &rules.protocol.deliveries else { return };
         let Some(id) = id else { return self.without_id.emit(&Event::DeliveryWithoutId) };
@@ -181,7 +181,7 @@ impl Warnings {
         self.unchecked_signature.emit(&Event::Sent(Sent::UncheckedSignature(error)));
     }
 
-    /// Warns if a delivery is rejected for a reason that its redeliveries will meet too.
+    /// Warns if a delivery is rejected for a reason that will also apply to its redeliveries.
     pub(crate) fn of_rejected_delivery(&self, rules: &Rules, rejection: &Rejection) {
         let throttle = match rejection {
             _ if rules.protocol.deliveries.is_none() => return,
@@ -201,7 +201,7 @@ impl Warnings {
     }
 }
 
-/// Returns whether a header is a usual one for keys or one of the layer, with any separators between its words.
+/// Returns whether a header is a default or configured key header, ignoring the separators between its words.
 fn may_carry_key(rules: &Rules, name: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         name.bytes().filter(u8::is_ascii_alphanumeric)

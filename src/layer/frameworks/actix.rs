@@ -1,4 +1,4 @@
-//! The layer as middleware for actix-web. It translates requests and responses, and leaves the protocol to `guard`.
+//! The layer as actix-web middleware, which converts requests and responses for `guard`.
 
 mod body;
 mod convert;

@@ -17,13 +17,14 @@ use crate::{
     run::{Attempt, StepError},
 };
 
-/// Refuses a request that no [`IdempotencyLayer`](crate::IdempotencyLayer) guards: with 400 if it has no key, and with
-/// 500 if it has one. A 500 means that the client did its part, but the layer is missing on this route or does not
-/// guard this method.
+/// Extracts the attempt, or rejects a request that no [`IdempotencyLayer`](crate::IdempotencyLayer) guards.
 ///
-/// A missing layer has no settings. So these responses ignore options such as `profile` and `rejection_response`, and
-/// only the headers `Idempotency-Key` and `X-Idempotency-Key` count as keys. If every request must have a key, set
-/// [`require_key`](crate::IdempotencyLayer::require_key), because its responses do follow the settings of the layer.
+/// The status is 400 if the request has no key. It is 500 if the request has a key, because the server is then
+/// misconfigured: the route lacks the layer, or the layer does not guard this method.
+///
+/// The extractor has no access to a layer's options. Its responses therefore ignore `profile` and `rejection_response`,
+/// and it looks for a key only in `Idempotency-Key` and `X-Idempotency-Key`. If every request must have a key, set
+/// [`require_key`](crate::IdempotencyLayer::require_key), whose rejections do follow the layer's options.
 impl<State: Sync> FromRequestParts<State> for Attempt {
     type Rejection = Unguarded;
 
@@ -57,7 +58,7 @@ impl IntoResponseParts for Outcome {
     }
 }
 
-/// Adds the mark to the extensions of the response.
+/// Adds the marker to the extensions of the response.
 impl IntoResponseParts for StatusOnly {
     type Error = Infallible;
 
@@ -74,9 +75,8 @@ impl IntoResponse for Outcome {
     }
 }
 
-/// If the step itself failed, this is the response of your own error, and it decides what a retry gets as any other
-/// response does. All other errors mark the run as interrupted. Their status is 503 if a retry can help, and 500
-/// otherwise.
+/// Responds with your own error if the step's closure failed. The layer classifies that response like any other. Every
+/// other variant marks the run as interrupted, and responds with 503 if it is retryable and with 500 otherwise.
 impl<E: IntoResponse> IntoResponse for StepError<E> {
     fn into_response(self) -> Response {
         match self {
@@ -86,12 +86,13 @@ impl<E: IntoResponse> IntoResponse for StepError<E> {
     }
 }
 
-/// Frees the key if the inner extractor refuses the request, so the client can send a corrected request with the same
-/// key.
+/// An extractor wrapper that releases the key if the inner extractor rejects the request.
 ///
-/// A [`recommended`](crate::IdempotencyLayer::recommended) layer does not need it. In any other layer, the 400, 415 or 422 of
-/// `Json<T>` is stored as the response for the key, and the corrected request is refused because its content is
-/// different. Freeing the key is safe, because the handler has not run when an extractor refuses.
+/// The client can then send a corrected request with the same key. Releasing the key is safe, because the handler has
+/// not run when an extractor rejects a request.
+///
+/// A [`recommended`](crate::IdempotencyLayer::recommended) layer does not need this wrapper. Any other layer stores the
+/// error response of an extractor such as `Json<T>`, and then rejects the corrected request as a mismatch.
 ///
 /// ```
 /// use axum::{Json, Router, routing::post};
@@ -139,9 +140,11 @@ pub(crate) mod sql {
         store::sql::{SqlTransaction, TransactionError},
     };
 
-    /// Refuses a request that has no transaction with 500. This happens if the request has no key, if no layer in
-    /// transactional mode guards the route, or if the store was down and the layer is set to
-    /// [`Proceed`](crate::OnOutage::Proceed). With `Option<SqlTransaction<_>>` the handler gets `None` instead.
+    /// Extracts the transaction, or rejects the request with 500 if it has none.
+    ///
+    /// A request has no transaction if it has no key, if no layer in transactional mode guards the route, or if the
+    /// store is down and the layer [fails open](crate::OnOutage::Proceed). To handle these cases yourself, extract
+    /// `Option<SqlTransaction<_>>`.
     impl<State: Sync, DB: Database> FromRequestParts<State> for SqlTransaction<DB> {
         type Rejection = NoTransaction;
 

@@ -1,4 +1,4 @@
-//! The responses for the errors of extractors, steps and transactions, which all frameworks share.
+//! Error responses for extractors, steps and transactions, shared by all frameworks.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use crate::{
     run::{Attempt, StepError},
 };
 
-/// The rejection of [`Attempt`] as an extractor: the request is not guarded.
+/// The error with which the [`Attempt`] extractor rejects a request that no layer guards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unguarded {
     /// The request has no key. The status is 400.
     NoKey,
-    /// The request has a key, but no layer has read it, so the server is set up wrongly. The status is 500.
+    /// The request has a key, but no layer has read it, so the server is misconfigured. The status is 500.
     NoLayer,
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for Unguarded {
 }
 
 impl<E> StepError<E> {
-    /// Returns the response for an error that is not the application's own: 503 if a retry can help, and else 500.
+    /// Returns the response for an error that is not the application's own: 503 if it is retryable, and otherwise 500.
     pub(crate) fn interruption(&self) -> Response<Bytes> {
         let mut response = Response::default();
         *response.status_mut() = match self {
@@ -120,7 +120,7 @@ mod sql {
             }
             let mut response = problem(StatusCode::SERVICE_UNAVAILABLE, TRANSIENT);
             response.headers_mut().insert(header::RETRY_AFTER, 1.into());
-            // The handler may have called a gateway before, and only it can say that it has not.
+            // The handler may already have called a gateway, so only the handler itself can declare `NothingDone`.
             with_outcome(Outcome::Interrupted, response)
         }
     }

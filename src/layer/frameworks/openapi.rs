@@ -34,17 +34,17 @@ const PROBLEM_TYPE: &str = "application/problem+json";
 /// The start of the description of our responses. It marks an operation that is already documented.
 const MARK: &str = "Idempotency:\n";
 
-/// Documents what this layer adds to each operation that it guards, by default those of POST and PATCH:
+/// Adds the layer to an OpenAPI document. Each guarded operation, by default each POST and PATCH, gets:
 ///
 /// * The header that carries the key, with its syntax, and whether it is required.
-/// * Each response that the layer can send by itself, with an example of each problem. The examples are what clients
-///   get, because the function set by [`rejection_response`](Self::rejection_response) is applied to them.
+/// * Each rejection that the layer can send, with an example. The examples match what clients receive, because your
+///   [`rejection_response`](Self::rejection_response) function is applied to them.
 /// * The header `Idempotent-Replayed` on the operation's own responses.
 ///
-/// Nothing that the document already says is changed. Missing parts are added, even if an operation already describes
-/// the same status. A response that refers to a component of this document is copied first, and one that refers to
-/// another document stays as it is. If the document has a schema `IdempotencyProblem`, that schema is used. You can
-/// call this twice, because an operation is documented only once.
+/// Existing content is preserved, and missing parts are added, even if an operation already describes the same status.
+/// A response that refers to a component of this document is copied before it is extended. A response that refers to
+/// another document is not changed. If the document already has a schema named `IdempotencyProblem`, that schema is
+/// used. Calling `modify` twice is harmless, because each operation is documented only once.
 ///
 /// An OpenAPI document does not show which router serves an operation. If the layer guards only some routers, modify
 /// the documents of those routers before you merge or nest them.
@@ -251,8 +251,8 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
         | Rejection::Mismatch
         | Rejection::InFlight
         | Rejection::NotReplayable { .. }
-        // Also with `OnOutage::Proceed`: if the store has reported another run and then fails, nothing runs beside that
-        // run.
+        // This can happen even when failing open: if the store has reported another run and then fails, the request
+        // must not run concurrently with that run.
         | Rejection::StoreUnavailable
         | Rejection::RecordDamaged => true,
     }

@@ -1,4 +1,4 @@
-//! What `guard` needs from the inner service, whatever the framework and the application's types are.
+//! `Exchange`, the framework-independent interface through which `guard` calls the inner service.
 
 use std::{
     future::poll_fn,
@@ -52,7 +52,7 @@ pub(crate) fn call<X: Exchange + ?Sized>(
     }
 }
 
-/// Stands in for the owner of what an exchange holds, so a timeout or a panic drops that before the run ends.
+/// Clears an exchange when dropped, so a timeout or a panic drops its future or body before the run ends.
 pub(crate) struct ClearOnDrop<'a, X: Exchange + ?Sized>(pub(crate) Pin<&'a mut X>);
 
 impl<X: Exchange + ?Sized> ClearOnDrop<'_, X> {

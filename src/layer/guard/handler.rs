@@ -22,7 +22,7 @@ use crate::{
     run::{Attempt, Progress, Run, WorkReport},
 };
 
-/// The response of the handler, and what its key had begun if that matters.
+/// The handler's response, and the key's progress if the outcome depends on it.
 pub(super) struct HandlerResponse {
     pub(super) head: response::Parts,
     pub(super) body: HandlerBody,
@@ -50,7 +50,7 @@ impl HandlerResponse {
     }
 }
 
-/// Calls the handler and reads its response. Returns how it wants its run to end.
+/// Calls the handler and reads its response. Also returns the report that says how the run should end.
 pub(super) async fn handle<X: Exchange + ?Sized>(
     shared: &Arc<Shared>,
     mut exchange: Pin<&mut X>,

@@ -30,7 +30,7 @@ pub(super) fn identify(rules: &Rules, head: &request::Parts) -> Result<Option<Re
     rules.scoped(head, key).inspect(observe::identified).map(Some)
 }
 
-/// Returns an engine whose records expire soon, unless they may be half done. It shares everything else.
+/// Returns an engine whose records expire soon, unless they may be partially completed. It shares all other state.
 pub(super) fn coordinator(keyed: &Coordinator) -> Arc<Coordinator> {
     keyed.without_retries(|policy| {
         (policy.retention, policy.is_keyless) = (policy.retention.min(RETENTION), true);

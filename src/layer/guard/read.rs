@@ -1,4 +1,4 @@
-//! Reads a guarded request: authenticates its caller, buffers its body, and finds its key and its fingerprint.
+//! Authenticates and buffers a guarded request, and computes its key and fingerprint.
 
 use std::pin::Pin;
 
@@ -64,7 +64,7 @@ pub(super) async fn authenticate<X: Exchange + ?Sized>(
     Err(Response::from_parts(rejection, data))
 }
 
-/// Buffers a request, and drops its original body. Also returns its claimant, if it has a key.
+/// Buffers a request, and drops its original body. Also returns its pending claim, if it has a key.
 pub(super) async fn read<X: Exchange + ?Sized>(
     shared: &Shared,
     head: request::Parts,

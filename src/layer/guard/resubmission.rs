@@ -1,4 +1,4 @@
-//! Handles a form that a browser sends again with other values: after a second click, or after Back.
+//! Handles a form that is resubmitted with different values, after a double click or Back.
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
@@ -15,10 +15,10 @@ use crate::{
     store::State,
 };
 
-/// Handles a form whose key was sent with other values. Each click may bring a new card token, or other coordinates on an
-/// image button, and the browser shows only the response to the last one.
+/// Handles a form whose key was sent with other values. Each click may bring a new card token, or other coordinates on
+/// an image button, and the browser shows only the response to the last one.
 ///
-/// Fails with the headers of the first response if the visitor has meant the change.
+/// Fails with the headers of the first response if the visitor changed the values on purpose.
 pub(super) async fn with_other_values(
     shared: &Shared,
     pending_claim: &mut PendingClaim,

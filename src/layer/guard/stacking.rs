@@ -1,4 +1,4 @@
-//! A layer inside another layer that owns the request's record, and whose attempt the handler gets.
+//! Stacked layers: an inner layer adds its rules to the outer layer's run.
 
 use std::{
     any::Any,
@@ -30,26 +30,29 @@ impl Shared {
         Arc::<Self>::downgrade(self)
     }
 
-    /// Returns whether a request in which this layer finds no key still needs its rules, because an outer layer has one.
+    /// Returns whether a request in which this layer finds no key still needs its rules, because an outer layer has
+    /// one.
     pub(crate) fn tightens_without_key(&self, method: &str, path: &str, outer: &Attempt) -> bool {
         let is_guarded = self.rules.methods.iter().any(|guarded| guarded == method) && !self.rules.exempts(path);
         is_guarded && OuterRun::weaker_than(&self.engine, outer).is_some()
     }
 
-    /// Returns whether a request is here only for that reason, so this layer neither reads nor authenticates it.
+    /// Returns whether this layer handles a request only to add its rules to an outer run. In that case, it neither
+    /// reads nor authenticates the request.
     #[inline]
     pub(crate) fn only_tightens(&self, head: &request::Parts) -> bool {
         head.extensions.get::<Attempt>().is_some()
             && !self.rules.guards(head.method.as_str(), head.uri.path(), |name| has(&head.headers, name))
     }
 
-    /// Returns the run of an outer layer that needs the rules of this one, and logs the options that cannot apply to it.
+    /// Returns the run of an outer layer that needs the rules of this one, and logs the options that cannot apply to
+    /// it.
     pub(crate) fn outer_run(&self, attempt: Option<&Attempt>, has_record: bool) -> Option<OuterRun> {
         self.warn_of_ignored_options(attempt?, has_record);
         OuterRun::weaker_than(&self.engine, attempt?)
     }
 
-    /// Adds the rules of this layer to that run. Returns a response if the handler must not be called.
+    /// Adds the rules of this layer to the outer run. Returns a response if the handler must not be called.
     pub(crate) async fn tighten(&self, outer: &OuterRun, info: RequestInfo) -> Option<Response<Bytes>> {
         let (mut head, data) = match outer.tighten(&self.engine).await {
             Ok(asked) => asked?.into_parts(),
@@ -65,7 +68,7 @@ impl Shared {
         Some(Response::from_parts(head, data))
     }
 
-    /// Tells the run itself, because middleware between the layers may replace the response.
+    /// Reports the result directly to the outer run, because middleware between the layers may replace the response.
     pub(crate) async fn report_to(&self, outer: &OuterRun, head: &mut response::Parts) {
         if self.rules.unstored_by_head(head, outer.progress().await).is_none() {
             outer.accept(response_kind(head, None));

@@ -1,4 +1,4 @@
-//! The methods for actix-web: the scope from its requests, the recovery with its responses, and its shutdown.
+//! The layer's methods for actix-web: scopes, recovery and shutdown.
 
 use std::{
     fmt::Display,
@@ -20,17 +20,17 @@ use crate::{
     store::Store,
 };
 
-/// The scope in [actix-web](crate::guide::actix).
+/// Scopes in [actix-web](crate::guide::actix).
 impl<S: Store> IdempotencyLayer<S> {
-    /// Takes the [scope](Self::scope) from the extractor with which your handlers authenticate.
+    /// Takes the [scope](Self::scope) from the actix-web extractor that authenticates your callers.
     ///
-    /// `scope` turns the extracted value into an ID of any type that implements `Display`, so user 7 has
-    /// `Scope::new("7")`. If the extractor fails, the client gets its error, and no record is read or written. Use a
-    /// tuple of extractors to check a permission too.
+    /// The function `scope` turns the extracted value into an ID of any type that implements `Display`. For example,
+    /// the user ID 7 becomes `Scope::new("7")`. If the extractor fails, the client gets the extractor's error, and no
+    /// record is read or written. To check a permission too, use a tuple of extractors.
     ///
-    /// The extractor runs before every run and every replay, like the function of [`scope_async`](Self::scope_async).
-    /// It runs a second time if the handler takes it too. The first call sees no body, and only the application data
-    /// and path parameters that exist where you call `wrap`.
+    /// The layer calls the extractor before every run and every replay, as with [`scope_async`](Self::scope_async). If
+    /// your handler also takes the extractor, it runs twice. When the layer calls it, the extractor sees no request
+    /// body, and only the application data and path parameters that exist at the place where you call `wrap`.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -47,7 +47,7 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// # Panics
     ///
-    /// The layer panics if you use it outside of actix-web.
+    /// The layer panics if you apply it to a service outside of actix-web.
     #[must_use]
     pub fn actix_scope_from<E, Id>(self, scope: impl Fn(E) -> Id + Send + Sync + 'static) -> Self
     where
@@ -61,28 +61,33 @@ impl<S: Store> IdempotencyLayer<S> {
         }))))
     }
 
-    /// Sets the owner of a key as [`scope`](Self::scope) does, from actix-web's own request and its extensions.
+    /// Sets the [scope](Self::scope) with a function that reads actix-web's `HttpRequest`, including its extensions.
     ///
-    /// Other frameworks have no such request. If you use the layer with one of them, it refuses each guarded request
-    /// with 401.
+    /// The function works only in actix-web. With any other framework, the layer rejects every guarded request with
+    /// 401. A [`recommended`](Self::recommended) or [`resumable`](Self::resumable) layer panics instead when you apply
+    /// it.
     #[must_use]
     pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
         self.scope_source(ScopeSource::ActixRequest(Function(Arc::new(scope))))
     }
 }
 
-/// The recovery in [actix-web](crate::guide::actix).
+/// Recovery in [actix-web](crate::guide::actix).
 impl<S> IdempotencyLayer<S> {
-    /// Finishes a half-done request from the value of its [decision](Attempt::decide) with this name, if its client does
-    /// not retry. Pass the function that your handler calls after `decide`. Its future need not be `Send`.
+    /// Sets a function that finishes a partially completed request in the background if the client does not retry.
     ///
-    /// The function follows the rules of a retry. Its response is judged as that of the handler, and is stored for late
-    /// retries if it is final. Otherwise the function is called again later. It repeats an unfinished step only if
-    /// [`on_abandoned`](Self::on_abandoned) allows that. The [guide](crate::guide::recovery) has the rules for the name,
-    /// and says when it runs.
+    /// `decision` is the name that your handler passes to [`decide`](Attempt::decide). `function` is the function that
+    /// your handler calls after `decide`, and it receives the saved value of that decision. Its future need not be
+    /// `Send`.
     ///
-    /// There is no request, so no middleware and no extractor runs for it. Take a lock or set a task-local within the
-    /// function, and put what it needs for that, such as the tenant, into the decision.
+    /// A recovery follows the same rules as a retry. The function's response is classified like a handler's response.
+    /// If it is stored, late retries get it. Otherwise the function is called again later. The function repeats an
+    /// unfinished step only if [`on_abandoned`](Self::on_abandoned) allows a rerun. [Recovery](crate::guide::recovery)
+    /// explains how to choose the name, and when the function runs.
+    ///
+    /// A recovery has no HTTP request, so no middleware or extractor runs. If your code relies on middleware to take a
+    /// lock or set a task-local, do that inside the function. Save the data that it needs, such as the tenant, in the
+    /// decision.
     ///
     /// # Panics
     ///
@@ -107,18 +112,21 @@ impl<S> IdempotencyLayer<S> {
     }
 }
 
-/// Shutting down [actix-web](crate::guide::actix).
+/// Graceful shutdown in [actix-web](crate::guide::actix).
 impl<S: Store> IdempotencyLayer<S> {
-    /// Refuses all further guarded requests of actix-web with 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)), and
-    /// then waits as [`drain`](Self::drain) does. Returns how many runs are left.
+    /// Stops accepting guarded requests in actix-web, and waits for active runs as [`drain`](Self::drain) does. Returns
+    /// the number of runs that have not finished by the deadline.
     ///
-    /// Await it **before** you stop the server, because a worker ends with its last connection, and drops the runs
-    /// whose client has disconnected.
+    /// From this call on, new guarded requests are rejected with 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)).
+    ///
+    /// Await the future **before** you stop the server. An actix-web worker exits when its last connection closes, and
+    /// drops any run whose client has already disconnected.
     ///
     /// # Cancel safety
     ///
-    /// The layer and its clones keep refusing requests, even if the future is dropped.
-    #[must_use = "what is left is lost when the server stops"]
+    /// The layer and its clones keep rejecting requests even if the future is dropped.
+    #[doc(alias = "graceful_shutdown")]
+    #[must_use = "await this future and check its count: unfinished runs are interrupted when the server stops"]
     pub fn actix_shutdown(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
         self.shared.is_stopping.store(true, Ordering::SeqCst);
         self.drain(deadline)

@@ -1,4 +1,4 @@
-//! The setters that take an extractor or a response type of axum.
+//! The layer's setters that take axum extractors or response types.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -20,17 +20,18 @@ use crate::{
     run::{Attempt, Function},
 };
 
-/// The scope and the recovery in axum.
+/// Scopes and recovery in axum.
 impl<S> IdempotencyLayer<S> {
-    /// Takes the [scope](Self::scope) from the extractor with which your handlers authenticate.
+    /// Takes the [scope](Self::scope) from the axum extractor that authenticates your callers.
     ///
-    /// `state` is the state of your router, or `()`. `scope` turns the extracted value into an ID of any type that
-    /// implements `Display`, so user 7 has `Scope::new("7")`. If the extractor rejects a request, the client gets its
-    /// rejection, and no record is read or written. Use a tuple of extractors to check a permission too.
+    /// `state` is your router's state, or `()`. The function `scope` turns the extracted value into an ID of any type
+    /// that implements `Display`. For example, the user ID 7 becomes `Scope::new("7")`. If the extractor rejects a
+    /// request, the client gets the extractor's rejection, and no record is read or written. To check a permission too,
+    /// use a tuple of extractors.
     ///
-    /// The extractor runs before every run and every replay, like the function of [`scope_async`](Self::scope_async).
-    /// It runs a second time if the handler takes it too. The handler sees what the first call has added to the
-    /// extensions, so the extractor can cache its result there.
+    /// The layer calls the extractor before every run and every replay, as with [`scope_async`](Self::scope_async). If
+    /// your handler also takes the extractor, it runs twice. To avoid a second lookup, the extractor can cache its
+    /// result in the request's extensions, which are passed on to the handler.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -71,6 +72,7 @@ impl<S> IdempotencyLayer<S> {
     ///     .with_state(sessions);
     /// # }
     /// ```
+    #[doc(alias = "tenant")]
     #[must_use]
     pub fn scope_from<State, E, Id>(self, state: State, scope: impl Fn(E) -> Id + Send + Sync + 'static) -> Self
     where
@@ -91,15 +93,19 @@ impl<S> IdempotencyLayer<S> {
         }))))
     }
 
-    /// Finishes a half-done request from the value of its [decision](Attempt::decide) with this name, if its client does
-    /// not retry. Pass the function that your handler calls after `decide`.
+    /// Sets a function that finishes a partially completed request in the background if the client does not retry.
     ///
-    /// The function follows the rules of a retry. Its response is judged as that of the handler, and is stored for late
-    /// retries if it is final. Otherwise the function is called again later. It repeats an unfinished step only if
-    /// [`on_abandoned`](Self::on_abandoned) allows that. The [guide](crate::guide::recovery) says when it runs.
+    /// `decision` is the name that your handler passes to [`decide`](Attempt::decide). `function` is the function that
+    /// your handler calls after `decide`, and it receives the saved value of that decision.
     ///
-    /// There is no request, so no middleware and no extractor runs for it. Take a lock or set a task-local within the
-    /// function, and put what it needs for that, such as the tenant, into the decision.
+    /// A recovery follows the same rules as a retry. The function's response is classified like a handler's response.
+    /// If it is stored, late retries get it. Otherwise the function is called again later. The function repeats an
+    /// unfinished step only if [`on_abandoned`](Self::on_abandoned) allows a rerun. [Recovery](crate::guide::recovery)
+    /// explains when the function runs.
+    ///
+    /// A recovery has no HTTP request, so no middleware or extractor runs. If your code relies on middleware to take a
+    /// lock or set a task-local, do that inside the function. Save the data that it needs, such as the tenant, in the
+    /// decision.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -124,15 +130,17 @@ impl<S> IdempotencyLayer<S> {
     /// # }
     /// ```
     ///
-    /// Call this once for each kind of request. The name marks the records that the function gets, so keep it the same
-    /// in all versions of your service, and give each kind of request in the store its own.
+    /// Call this method once for each kind of request. The layer uses the decision's name to match records to
+    /// functions. So give each kind of request in the store its own name, and keep that name in all versions of your
+    /// service.
     ///
-    /// A request [without a key](Self::guard_keyless) is reported but never finished in this way, because its client has
-    /// probably sent it again.
+    /// If a request [had no key](Self::guard_keyless), its partially completed work is reported, but this function does
+    /// not finish it. The client has probably sent the request again, so finishing the first one could charge twice.
     ///
     /// # Panics
     ///
     /// Panics if the name is blank.
+    #[doc(alias = "completer")]
     #[must_use]
     #[track_caller]
     pub fn recover_from<D, F>(

@@ -1,4 +1,4 @@
-//! The setters for whose key a request carries, where that key is, and whether it is required.
+//! The setters for the scope, the key's location, and requiring a key.
 
 use std::sync::Arc;
 
@@ -13,31 +13,35 @@ use crate::{
     run::Function,
 };
 
-/// The options for keys that most services set.
+/// The key options that most services set.
 impl<S> IdempotencyLayer<S> {
-    /// Sets the owner of a key, such as a tenant, an account or a user. If the function returns `None` or an empty
-    /// scope, the request is refused with 401. Default: all requests share one scope, and the credentials are part of
-    /// the fingerprint.
+    /// Sets the function that returns a request's [`Scope`]: the tenant, account or user that its key belongs to.
+    /// Default: all requests share one scope, and the caller's credentials are part of the fingerprint.
     ///
-    /// Without a scope, no caller gets the response of a caller with other credentials. But if two callers use the same
-    /// key, the second one is refused as a mismatch. So is a retry after a token or cookie has changed; see
-    /// [`Fingerprinter`](crate::Fingerprinter). If your callers may share their keys, return the same scope for every
-    /// request.
+    /// If the function returns `None` or an empty scope, the request is rejected with 401.
     ///
-    /// Use only what your authentication has verified in a layer outside of this one, never what the client merely
-    /// claims. If you authenticate in an extractor or a handler, use `scope_from` (axum), `actix_scope_from` or
-    /// [`scope_async`](Self::scope_async).
+    /// Even without a scope, no caller gets a response that was stored for other credentials. But if two callers use
+    /// the same key, the second request is rejected as a mismatch. A retry is also rejected if a token or cookie has
+    /// changed since the first request; see [`Fingerprinter`](crate::Fingerprinter). If all your callers may share keys
+    /// and responses, return the same scope for every request.
+    ///
+    /// Derive the scope only from data that your authentication middleware has verified, never from a value that the
+    /// client can choose. That middleware has to run before this layer. If you authenticate in an extractor or a
+    /// handler, use `scope_from` (axum), `actix_scope_from` or [`scope_async`](Self::scope_async).
+    #[doc(alias = "tenant", alias = "namespace")]
     #[must_use]
     pub fn scope(self, scope: impl Fn(&Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
         self.scope_source(ScopeSource::Head(Function(Arc::new(scope))))
     }
 
-    /// Requires a key on each request with a guarded method, and refuses the others with 400. Default: a request
-    /// without a key passes through. In axum, a handler that takes an [`Attempt`](crate::Attempt) still refuses it,
+    /// Requires a key on every request with a guarded method, and rejects requests without a key with 400. Default: a
+    /// request without a key passes through unguarded.
+    ///
+    /// Even without this option, a handler that takes an [`Attempt`](crate::Attempt) rejects a request without a key,
     /// unless you set [`guard_keyless`](Self::guard_keyless).
     ///
-    /// The layer does not know which methods a route supports. So in axum, add it to the method instead of the route.
-    /// Then the router still responds to other methods with 405:
+    /// The layer does not know which methods a route supports. In axum, add the layer to the method router instead of
+    /// the whole route, so that unsupported methods still get 405 instead of 400:
     ///
     /// ```
     /// # #[cfg(all(feature = "axum", feature = "memory"))] {
@@ -55,16 +59,16 @@ impl<S> IdempotencyLayer<S> {
         self.change(|options| options.require_key = true)
     }
 
-    /// Sets where the layer finds the key, for example in a field of a JSON body. Default: none, so the key is in the
-    /// [`key_headers`](Self::key_headers). If you call both setters, the last one applies.
+    /// Sets where the layer finds the key, for example in a field of a JSON body. Default: none, so the key is read
+    /// from the [`key_headers`](Self::key_headers). If you call both setters, the last call wins.
     ///
-    /// Unless the source is a header, the layer reads the body of every request with a guarded method, so the
-    /// [`request_limit`](Self::request_limit) also applies to those without a key. The length and UUID rules of
+    /// Unless the source is a header, the layer has to read the body of every request with a guarded method. The
+    /// [`request_limit`](Self::request_limit) then also applies to requests without a key. The length and UUID rules of
     /// [`key_syntax`](Self::key_syntax) apply to every source.
     ///
     /// # Panics
     ///
-    /// Panics if the source is a header that `key_headers` would refuse.
+    /// Panics if the source is a header that `key_headers` does not allow, such as `Authorization`.
     #[must_use]
     #[track_caller]
     pub fn key_source(self, source: KeySource) -> Self {

@@ -1,4 +1,4 @@
-//! The methods that look up and change the keys of a running layer, and their steps.
+//! The layer's methods that inspect and reconcile keys and their steps.
 
 use bytes::Bytes;
 use http::Response;
@@ -12,7 +12,7 @@ use crate::{
     store::{Record, RecordId, Store, StoreError},
 };
 
-/// Operating a running layer.
+/// Inspecting and reconciling keys at runtime.
 ///
 /// ```
 /// use std::{error::Error, time::Duration};
@@ -36,16 +36,18 @@ use crate::{
 /// }
 /// ```
 impl<S: Store> IdempotencyLayer<S> {
-    /// Returns what became of a key, without running anything. If the key has a response, you get it without its
-    /// trailers. The [guide](crate::guide::clients#ask-what-became-of-a-key) shows how to offer this to clients as a
-    /// route.
+    /// Returns the status of a key, without running a handler.
     ///
-    /// No fingerprint is compared, so **only the scope in `id` keeps callers apart**. Take it from your authentication.
-    /// If the layer has no scope, do not show the result to callers.
+    /// If the key has a stored response, the result contains it, without trailers. The [HTTP
+    /// reference](crate::guide::clients#ask-what-became-of-a-key) shows how to offer clients a status endpoint.
+    ///
+    /// No fingerprint is compared, so **only the scope in `id` keeps one caller from reading another's response**. Take
+    /// the scope from your authentication. If the layer has no scope, do not show the result to callers.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the record cannot be read.
+    /// Fails if the store fails, or if the record cannot be read.
+    #[doc(alias = "lookup")]
     pub async fn status(&self, id: &RecordId) -> Result<KeyStatus<Response<Bytes>>, StoreError> {
         let decode = |stored: StoredResponse| {
             let (mut head, data) = stored.decode().0.into_parts();
@@ -55,16 +57,21 @@ impl<S: Store> IdempotencyLayer<S> {
         self.shared.engine.started().status(id, decode).await
     }
 
-    /// Returns a layer whose commands for an abandoned key are based on the attempt in this record. Read the record with
-    /// [`Store::lookup`] *before* you ask the gateway what happened.
+    /// Returns a clone of the layer whose commands fail if the key's work has progressed since `record` was read.
     ///
-    /// [`settle_step`](Self::settle_step) and [`retract_step`](Self::retract_step) then fail with a
-    /// [rejection](StoreError::is_rejected) if their step may have been called since. So do [`resume`](Self::resume),
-    /// [`settle`](Self::settle) and [`release`](Self::release) if a later attempt may have had any side effect. The check is
-    /// atomic with the change, so these commands are safe to repeat.
+    /// Use this method when you reconcile an abandoned key, because a retry or a recovery may run while you
+    /// investigate. First read the record with [`Store::lookup`], *then* ask the gateway what happened, and then call
+    /// the command on the returned layer. The command fails with a [rejection](StoreError::is_rejected) in these cases:
     ///
-    /// Your own commands and retries that were blocked leave a lookup valid. An attempt that crashed counts as a call of
-    /// every step, and a record that was in flight is outdated from the start.
+    /// * [`settle_step`](Self::settle_step) and [`retract_step`](Self::retract_step) fail if their step may have been
+    ///   called since the lookup.
+    /// * [`resume`](Self::resume), [`settle`](Self::settle) and [`release`](Self::release) fail if a later attempt may
+    ///   have had any side effect.
+    ///
+    /// The check and the change are one atomic operation, so these commands are safe to repeat.
+    ///
+    /// Your own commands and blocked retries do not invalidate a lookup. An attempt that crashed is assumed to have
+    /// called every step. A record that was in flight when you read it always counts as outdated.
     ///
     /// ```
     /// use tower_idempotency::store::{RecordId, StoreError};
@@ -83,17 +90,21 @@ impl<S: Store> IdempotencyLayer<S> {
     /// }
     /// # async fn find_charge_at_gateway(_: &RecordId) -> Option<String> { None }
     /// ```
-    #[must_use = "only the commands of the returned layer are checked"]
+    #[doc(alias = "compare_and_swap", alias = "optimistic_locking")]
+    #[must_use = "`as_of` returns a new layer: call the command on that layer, or the record is not checked"]
     pub fn as_of(&self, record: &Record) -> Self {
         Self { as_of: Some(LookedUp::of(record)), ..self.clone() }
     }
 
-    /// Gives an unfinished step of an abandoned key its result, after you have found out what the step did, and
-    /// [resumes](Self::resume) the key. The next attempt gets this result, and runs the rest of your handler. Use
-    /// [`as_of`](Self::as_of) to rule out that the step was called after your lookup.
+    /// Records the result of an unfinished step of an abandoned key, and [resumes](Self::resume) the key.
     ///
-    /// `result` is the value within the step's `Ok`. If its JSON does not fit the step's type, that attempt fails and logs
-    /// the type, and you can call this again. Once an attempt has read the result, the step is finished.
+    /// Call this method after you have found out what the step did, for example by finding the charge at the gateway.
+    /// The next attempt gets `result` instead of calling the step, and runs the rest of your handler. Use
+    /// [`as_of`](Self::as_of) to make sure that the step has not been called again since your lookup.
+    ///
+    /// `result` is the value inside the step's `Ok`. If its JSON does not deserialize into the step's type, the next
+    /// attempt fails and logs the expected type, and you can call this method again. Once an attempt has read the
+    /// result, the step is finished and can no longer be changed.
     ///
     /// ```
     /// use tower_idempotency::store::{RecordId, StoreError};
@@ -114,9 +125,13 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// # Errors
     ///
-    /// Fails as [`resume`](Self::resume) does. The error [is a rejection](StoreError::is_rejected), and says why, if the
-    /// key has no step of this name, if the step has finished or is a commit or a decision, or if the result is too large
-    /// or cannot be written as JSON.
+    /// Fails in the same cases as [`resume`](Self::resume). Also fails with a [rejection](StoreError::is_rejected),
+    /// whose message gives the reason, if:
+    ///
+    /// * the key has no step with this name,
+    /// * the step has already finished, or the name belongs to a commit or a decision, or
+    /// * the result is too large or cannot be serialized as JSON.
+    #[doc(alias = "reconcile")]
     pub async fn settle_step<T: Serialize + ?Sized>(
         &self,
         id: &RecordId,
@@ -127,107 +142,134 @@ impl<S: Store> IdempotencyLayer<S> {
     }
 
     /// Declares that an unfinished step of an abandoned key never took effect and no longer can, and
-    /// [resumes](Self::resume) the key. The next attempt **calls the step again**, however old it is, so a wrong lookup
-    /// can make it take effect twice. Use [`as_of`](Self::as_of) to rule out that the step was called after your lookup.
+    /// [resumes](Self::resume) the key.
     ///
-    /// That call has the same key for the gateway. A gateway that has stored an error for it will repeat that error, so
-    /// use [`settle_step`](Self::settle_step) then. If the call fails, [`repeat_steps_for`](Self::repeat_steps_for) still
-    /// counts from the first call, unless that limit had been exceeded by a tenth. If the work has [done without the
-    /// step](crate::Attempt::skip_step) and gone on to others, it is not called again.
+    /// The next attempt **calls the step again**, however old the step is. If the first call did take effect after all,
+    /// the side effect can happen twice. Use [`as_of`](Self::as_of) to make sure that the step has not been called
+    /// again since your lookup.
+    ///
+    /// The new call sends the same idempotency key to the gateway. A gateway that has stored an error for that key
+    /// returns the error again, so use [`settle_step`](Self::settle_step) in that case.
+    ///
+    /// If the new call fails, [`repeat_steps_for`](Self::repeat_steps_for) still counts from the step's first call.
+    /// That period restarts only if the step had already exceeded it by a tenth.
+    ///
+    /// The step is not called again if the handler has [skipped it](crate::Attempt::skip_step) and continued with later
+    /// steps.
     ///
     /// # Errors
     ///
-    /// Fails as [`settle_step`](Self::settle_step) does.
+    /// Fails in the same cases as [`settle_step`](Self::settle_step).
     pub async fn retract_step(&self, id: &RecordId, name: &str) -> Result<Settled, StoreError> {
         self.shared.engine.resume(id, Some(StepChange::retraction(name)), self.as_of).await
     }
 
-    /// Lets the work of an abandoned key go on. Its recovery begins with the next search, however long its pause has become.
+    /// Allows the work of an abandoned key to resume. The next recovery scan starts its recovery, regardless of any
+    /// backoff.
     ///
-    /// This runs nothing itself. If no recovery function has the key, only a retry continues it. A request without a key has
-    /// no retry, so make its missing writes yourself, and [`settle`](Self::settle) it.
+    /// This method does not run the work itself. If no recovery function matches the key, only a client's retry can
+    /// resume the work. A request that had no key cannot be retried, so make its missing writes manually, and then
+    /// [`settle`](Self::settle) it.
     ///
-    /// If no step is unfinished, one more attempt may run whatever [`on_abandoned`](Self::on_abandoned) says. It **repeats
-    /// all that the handler does outside of steps and commits**. The record is kept until such an attempt comes.
+    /// If the key has no unfinished step, one more attempt may run even if [`on_abandoned`](Self::on_abandoned) blocks
+    /// retries. That attempt **repeats everything that the handler does outside of steps and commits**. The record is
+    /// kept until the attempt takes place.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the steps cannot be read. You can repeat the call.
+    /// Fails if the store fails, or if the steps cannot be read. The call is safe to repeat.
+    #[doc(alias = "unblock")]
     pub async fn resume(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.resume(id, None, self.as_of).await
     }
 
-    /// Stores a response for an abandoned key, after you have found out what its request did. From now on, retries get
-    /// this response, and the rest of the handler never runs. To let it run, use [`settle_step`](Self::settle_step).
+    /// Completes an abandoned key with a response that you provide.
+    ///
+    /// Call this method after you have found out what the interrupted request did. From then on, retries get
+    /// `response`, and the rest of the handler never runs. If the rest of the handler should run, use
+    /// [`settle_step`](Self::settle_step) instead.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. The key then either has this response, or is still abandoned. In the second case, its
-    /// record is kept until you settle it or a retry takes it over.
+    /// Fails if the store fails. The key then either has this response or is still abandoned. If it is still abandoned,
+    /// its record is kept until you settle it or a retry takes it over.
+    #[doc(alias = "reconcile")]
     pub async fn settle(&self, id: &RecordId, response: &Response<Bytes>) -> Result<Settled, StoreError> {
         self.shared.engine.started().settle(id, encode_whole(&self.shared.rules, response), self.as_of).await
     }
 
-    /// Frees an abandoned key, after you have found out that its request did nothing. The next retry runs as attempt 1.
-    /// This erases the results of its steps too, and logs a warning that names the finished ones. To keep them, use
-    /// [`retract_step`](Self::retract_step).
+    /// Releases an abandoned key, so that its next retry runs as attempt 1.
     ///
-    /// This releases the key whichever run was the last one. If retries run automatically
-    /// ([`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun)), another run may have been interrupted since you checked. To
-    /// rule that out, use [`as_of`](Self::as_of). A key that has a [receipt](Settled::HasReceipt) is not released.
+    /// Call this method only after you have confirmed that the interrupted request had no side effects. It also erases
+    /// the results of the key's steps, and logs a warning that names the finished ones. To keep those results, use
+    /// [`retract_step`](Self::retract_step). A key that has a [receipt](Settled::HasReceipt) is not released.
+    ///
+    /// By default, this method does not check which run was the last one. With
+    /// [`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun), a retry may have run and been interrupted since you
+    /// investigated. Use [`as_of`](Self::as_of) to rule that out.
     ///
     /// # Errors
     ///
-    /// Fails if the store does.
+    /// Fails if the store fails.
+    #[doc(alias = "unlock")]
     pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.started().release_as_of(id, self.as_of).await
     }
 
-    /// Deletes the response and the receipts of a completed key, and keeps only the status code. The record expires at
-    /// the same time as before. Until then, a retry does not run, and gets
-    /// [`NotReplayable`](crate::Rejection::NotReplayable).
+    /// Deletes the stored response and the receipts of a completed key, and keeps only the status code.
     ///
-    /// A key that is in flight or abandoned stays as it is. The [guide](crate::guide::operating#erase-a-customers-data)
-    /// says what else remains, such as the copies of a `CachedStore` in other processes.
+    /// The record's expiry time does not change. Until the record expires, a retry gets
+    /// [`NotReplayable`](crate::Rejection::NotReplayable), and the handler does not run.
+    ///
+    /// A key that is in flight or abandoned is not changed. The
+    /// [runbook](crate::guide::operating#erase-a-customers-data) lists the data that remains elsewhere, such as the
+    /// copies in the `CachedStore` of another process.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the record cannot be read. You can repeat the call. The error [is a
+    /// Fails if the store fails, or if the record cannot be read. The call is safe to repeat. The error [is a
     /// rejection](StoreError::is_rejected) if the store does not implement [`Store::erase`].
+    #[doc(alias = "redact", alias = "gdpr")]
     pub async fn erase(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.started().erase(id).await
     }
 
-    /// [Erases](Self::erase) each completed key of a scope, one after the other, and counts the records that it leaves.
-    /// If it meets expired records, it purges the store.
+    /// [Erases](Self::erase) every completed key of a scope, one at a time.
     ///
-    /// A key that is claimed meanwhile may be missed, so stop the requests of this scope first.
+    /// The result also counts the records that were not erased. If this method finds expired records, it purges the
+    /// store.
+    ///
+    /// A key that is claimed during the call may be missed, so stop the scope's requests first.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the store cannot erase or
-    /// [list](Store::as_inspect) its records.
+    /// Fails if the store fails. The error [is a rejection](StoreError::is_rejected) if the store does not support
+    /// erasing or [listing](Store::as_inspect) records.
     ///
     /// # Cancel safety
     ///
-    /// A call that fails or is dropped has erased some of the responses. You can repeat it.
+    /// If the call fails or is dropped, some of the responses may already be erased. The call is safe to repeat.
+    #[doc(alias = "gdpr")]
     pub async fn erase_scope(&self, scope: &Scope) -> Result<Erased, StoreError> {
         self.shared.engine.started().erase_scope(scope).await
     }
 
-    /// Removes a completed key, so **its next request runs again**, as attempt 1 and with all its steps.
+    /// Deletes the record of a completed key, so **the next request with that key runs again**, as attempt 1 and with
+    /// all its steps.
     ///
-    /// If that request has the same content, its steps get the same keys as before, so a gateway may recognize them and
-    /// not charge again. See the [guide](crate::guide::operating#run-a-completed-key-again).
+    /// If that request has the same content as the first, its steps get the same idempotency keys as before. A gateway
+    /// may then deduplicate the calls and not charge again. See the
+    /// [runbook](crate::guide::operating#run-a-completed-key-again).
     ///
-    /// A key that is in flight or abandoned stays as it is. [`Settled::Completed`] means that the key was forgotten and
-    /// has run again in the meantime.
+    /// A key that is in flight or abandoned is not changed. The result [`Settled::Completed`] means that the record was
+    /// deleted, and that a new request has completed the key since.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the record cannot be read. The key may be forgotten all the same, so check that
-    /// it has not run again before you repeat the call. The error [is a rejection](StoreError::is_rejected) if the
-    /// store does not implement [`Store::forget`].
+    /// Fails if the store fails, or if the record cannot be read. The record may have been deleted despite the error,
+    /// so check that the key has not run again before you repeat the call. The error [is a
+    /// rejection](StoreError::is_rejected) if the store does not implement [`Store::forget`].
+    #[doc(alias = "delete", alias = "invalidate")]
     pub async fn forget(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.shared.engine.started().forget(id).await
     }

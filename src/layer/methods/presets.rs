@@ -18,15 +18,18 @@ use crate::{
     run::Function,
 };
 
-/// Presets for senders with rules of their own. The guide has pages on
+/// Presets, which configure the layer for a particular protocol. The guide has pages on
 /// [webhooks](crate::guide::webhooks), [forms](crate::guide::forms) and [gRPC](crate::guide::grpc).
 impl<S> IdempotencyLayer<S> {
-    /// Sets the layer up to receive webhooks. Default: no preset.
+    /// Configures the layer to verify and deduplicate webhooks. Default: no preset.
     ///
-    /// `scope` names the sender and the endpoint, and `id` says where the ID of an event is. `verify` gets the
-    /// request's head and its raw body, and returns whether the signature is valid. It runs first, so a forged delivery
-    /// gets [400](crate::Rejection::BadSignature) and can neither use up an ID nor read a response. If the check
-    /// needs the network, use [`webhook_async`](Self::webhook_async).
+    /// * `scope` names the sender and the endpoint.
+    /// * `id` says where to find the event's ID, which serves as the idempotency key.
+    /// * `verify` gets the request's head and raw body, and returns whether the signature is valid.
+    ///
+    /// The signature is verified before the store is accessed. A forged delivery therefore gets
+    /// [400](crate::Rejection::BadSignature), and can neither use up an event ID nor read a stored response. If
+    /// verification needs a network call, use [`webhook_async`](Self::webhook_async).
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -49,27 +52,29 @@ impl<S> IdempotencyLayer<S> {
     /// The preset applies these rules:
     ///
     /// * POST, PUT, PATCH and DELETE are guarded. **Other methods pass unverified.**
-    /// * Deliveries with the same scope and ID are the same event, whatever their path, headers and body. So the ID has
-    ///   to name the event, not its object, and no other layer on the store may use this scope. If one route serves
-    ///   several tenants, set a [`scope`](Self::scope) afterwards. For a batch of events, use [`Once`](crate::Once).
-    /// * An ID may have any length and any characters. A verified delivery without one, such as a handshake, reaches
+    /// * Deliveries with the same scope and ID count as the same event, whatever their path, headers and body. So the
+    ///   ID has to identify the event, and not the object that the event is about. No other layer on the same store may
+    ///   use this scope. If one route serves several tenants, set a [`scope`](Self::scope) after this call. If a
+    ///   delivery contains a batch of events, use [`Once`](crate::Once).
+    /// * An ID may have any length and any characters. A verified delivery without an ID, such as a handshake, reaches
     ///   the handler unguarded, unless you set [`require_key`](Self::require_key) or
     ///   [`guard_keyless`](Self::guard_keyless).
     /// * Only a 2xx response is stored. After any other response, the next delivery runs the handler again.
-    /// * A duplicate of a finished event gets 2xx. While the event is running, a duplicate waits for up to 10 s, unless
-    ///   you have set a [`wait`](Self::wait). If the event has not finished by then, the duplicate gets 503, because
-    ///   the run may still fail and some senders repeat no 4xx. So does an event whose outcome is unknown.
-    /// * The [`retention`](Self::retention) is raised to 35 days, and the default
-    ///   [`request_limit`](Self::request_limit) to 2 MiB.
+    /// * A duplicate of a completed event gets 2xx. While the event is still being handled, a duplicate waits for up to
+    ///   10 s, or for the [`wait`](Self::wait) that you have set. After that, the duplicate gets 503 instead of 409,
+    ///   because the first run may still fail and some senders never retry a 4xx. An event whose outcome is unknown
+    ///   also gets 503.
+    /// * The [`retention`](Self::retention) (TTL) is raised to 35 days. The [`request_limit`](Self::request_limit)
+    ///   keeps its default of 2 MiB.
     ///
-    /// Options that you set afterwards take precedence. The exception is a fingerprinter that sets only
-    /// [`semantic`](crate::Fingerprinter::semantic), which is ignored, because it would refuse redeliveries that the preset
-    /// accepts.
+    /// Options that you set after this call override the preset. The exception is a fingerprinter that sets only
+    /// [`semantic`](crate::Fingerprinter::semantic). The layer ignores it, because it would reject redeliveries that
+    /// the preset accepts.
     ///
     /// # Panics
     ///
     /// Panics if the scope is empty, if the layer already has a preset, or if `id` is a header that
-    /// [`key_source`](Self::key_source) refuses.
+    /// [`key_source`](Self::key_source) does not allow.
     #[must_use]
     #[track_caller]
     pub fn webhook(
@@ -81,12 +86,13 @@ impl<S> IdempotencyLayer<S> {
         self.deliveries(scope.into(), id, Verifier::Sync(Function(Arc::new(verify))))
     }
 
-    /// Sets the layer up as [`webhook`](Self::webhook) does, with a signature check that needs the network, for example
-    /// to download the sender's certificate. Default: no preset.
+    /// Configures the layer like [`webhook`](Self::webhook), but with an async signature check, for example one that
+    /// downloads the sender's certificate. Default: no preset.
     ///
-    /// `verify` returns `Ok(false)` for a forgery, and `Err` if it cannot tell right now. The error is logged, and the
-    /// delivery gets 503, so its sender tries again. Anyone can make `verify` run, so give its calls a time limit, and
-    /// download only from the sender's own hosts.
+    /// `verify` returns `Ok(false)` for an invalid signature, and `Err` if it cannot check the signature right now.
+    /// After an `Err`, the layer logs the error and responds with 503, so the sender retries. Any unauthenticated
+    /// request can trigger `verify`, so give its network calls a timeout, and download only from the sender's own
+    /// hosts.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -107,7 +113,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// # Panics
     ///
-    /// Panics as `webhook` does.
+    /// Panics in the same cases as [`webhook`](Self::webhook).
     #[must_use]
     #[track_caller]
     pub fn webhook_async<F>(
@@ -123,77 +129,86 @@ impl<S> IdempotencyLayer<S> {
         self.deliveries(scope.into(), id, verify)
     }
 
-    /// Sets the layer up for the Agentic Commerce Protocol. `caller` is a [`scope`](Self::scope) function. Default: no
-    /// preset.
+    /// Configures the layer for the Agentic Commerce Protocol. `caller` is a [`scope`](Self::scope) function. Default:
+    /// no preset.
     ///
-    /// * Each POST needs an `Idempotency-Key`, which is taken as it is and repeated in the response.
-    /// * A key belongs to a caller and a path. Its scope is the path, a space and the caller.
-    /// * Only the [meaning of the body](crate::Fingerprinter::semantic_body) is compared. A mismatch gets 422.
-    /// * Refusals are the protocol's flat JSON errors.
-    /// * A 400 or 422 is stored even with [`recommended`](Self::recommended), because the protocol requires the first
-    ///   response for an equal body. So a corrected body needs a new key.
-    /// * The protocol requires `Content-Type: application/json`. A 415 for a request without it leaves the key free.
-    /// * No 5xx is stored, so a retry runs. Except after a 503, the retry sees that it is attempt 2 and needs the same
-    ///   body, because the first run may have charged. Respond with
-    ///   [`Outcome::NothingDone`](crate::Outcome::NothingDone) to free the key for any body.
-    /// * The [`retention`](Self::retention) is raised to 24 h.
+    /// * Every POST needs an `Idempotency-Key` header. Its value is used verbatim, and is echoed in the response.
+    /// * A key belongs to a caller and a path. Its scope is the path, followed by a space and the caller.
+    /// * Only the body is compared, [semantically](crate::Fingerprinter::semantic_body). A mismatch gets 422.
+    /// * Rejections use the protocol's flat JSON error format.
+    /// * A 400 or 422 is stored even with [`recommended`](Self::recommended), because the protocol requires that an
+    ///   equal body gets the first response. A corrected body therefore needs a new key.
+    /// * The protocol requires `Content-Type: application/json`. If your handler responds with 415 to a request without
+    ///   that type, the key is released.
+    /// * No 5xx is stored, so a retry runs the handler again. A 503 releases the key. After any other 5xx, the first
+    ///   run may have charged, so the retry runs as attempt 2 and has to send the same body. To release the key for any
+    ///   body, respond with [`Outcome::NothingDone`](crate::Outcome::NothingDone).
+    /// * The [`retention`](Self::retention) (TTL) is raised to at least 24 h.
     ///
-    /// Options that you set afterwards take precedence. The exception is a fingerprinter that sets only
-    /// [`semantic`](crate::Fingerprinter::semantic), which is ignored, because it would refuse retries that the preset
-    /// accepts.
+    /// Options that you set after this call override the preset. The exception is a fingerprinter that sets only
+    /// [`semantic`](crate::Fingerprinter::semantic). The layer ignores it, because it would reject retries that the
+    /// preset accepts.
     ///
     /// # Panics
     ///
     /// Panics if the layer already has a preset.
+    #[doc(alias = "acp")]
     #[must_use]
     #[track_caller]
     pub fn agentic_commerce(self, caller: impl Fn(&request::Parts) -> Option<Scope> + Send + Sync + 'static) -> Self {
         self.preset(Preset::AgenticCommerce(ScopeSource::Head(Function(Arc::new(caller)))))
     }
 
-    /// Sets the layer up for a gRPC server, such as tonic. The key is the metadata entry `idempotency-key`. Default: no
-    /// preset.
+    /// Configures the layer for a gRPC server, such as tonic. The key is the metadata entry `idempotency-key`. Default:
+    /// no preset.
     ///
-    /// * The layer's refusals are gRPC statuses, and so are those of a [`scope_async`](Self::scope_async) function. If
-    ///   a retry can help, the code is `UNAVAILABLE`, with pauses that let five attempts outlast a lease.
-    /// * gRPC-Web and Connect get refusals in their own format, and a status at the end of a body counts as a trailer.
-    /// * Health checks and reflection pass unguarded.
-    /// * The handler's gRPC code is treated like [the corresponding HTTP status](crate::guide::grpc#what-is-stored), also by
-    ///   the rules of [`recommended`](Self::recommended). So `UNAVAILABLE` and `RESOURCE_EXHAUSTED` are not stored.
-    /// * If an error is in the trailers, an [`outcome`](Self::outcome) function is called a second time, with the
-    ///   trailers among the headers.
-    /// * The default [`request_limit`](Self::request_limit) is raised to a message of 4 MiB, as in gRPC.
+    /// * The layer sends its rejections, and those of a [`scope_async`](Self::scope_async) function, as gRPC statuses.
+    ///   A retryable rejection has the code `UNAVAILABLE` and tells the client how long to back off. The delays are
+    ///   chosen so that five attempts outlast a lease.
+    /// * gRPC-Web and Connect clients get rejections in their own formats. These protocols can send the status at the
+    ///   end of the body, and the layer treats such a status as a trailer.
+    /// * Health checks and reflection pass through unguarded.
+    /// * The handler's gRPC code is treated like [the corresponding HTTP status](crate::guide::grpc#what-is-stored),
+    ///   including under the rules of [`recommended`](Self::recommended). For example, `UNAVAILABLE` and
+    ///   `RESOURCE_EXHAUSTED` are not stored.
+    /// * If the trailers contain an error, your [`outcome`](Self::outcome) function is called a second time, with the
+    ///   trailers added to the headers.
+    /// * The default [`request_limit`](Self::request_limit) is raised to fit a 4 MiB message, which is gRPC's own
+    ///   limit.
     ///
     /// # Panics
     ///
     /// Panics if the layer already has a preset.
+    #[doc(alias = "tonic")]
     #[must_use]
     #[track_caller]
     pub fn grpc(self) -> Self {
         self.preset(Preset::Grpc)
     }
 
-    /// Sets the layer up for HTML forms that have their key in the hidden field with this name. It includes
-    /// [`recommended`](Self::recommended), so it needs a scope, such as [`scope_cookie`](Self::scope_cookie). See the
-    /// [guide](crate::guide::forms). Default: no preset.
+    /// Configures the layer for HTML forms that send their key in the hidden field named `field`. Default: no preset.
     ///
-    /// * Each POST needs the field, in a body that is [URL-encoded or multipart](KeySource::form).
-    /// * The second request of a double click waits, and gets the first response **with its cookies**. So put the layer
-    ///   outside of your session middleware, and never let two visitors share a scope. A cookie that the browser has
-    ///   changed since the first request is left out.
-    /// * A second click may have other values, such as a new card token. It gets the first response too, if it arrives
-    ///   while the first request runs, or loads a page within 2 s after it.
-    /// * If your handler shows the form again with 400 or 422 before it has begun a step, the user can correct the form
-    ///   and send it with the same key.
-    /// * The layer's refusals are HTML pages that are written for people.
-    /// * The default [`request_limit`](Self::request_limit) is raised to 2 MiB.
+    /// This preset includes [`recommended`](Self::recommended), so it needs a scope, such as
+    /// [`scope_cookie`](Self::scope_cookie). See [HTML forms](crate::guide::forms).
     ///
-    /// Options that you set afterwards take precedence.
+    /// * Every POST needs the field, in a [URL-encoded or multipart](KeySource::form) body.
+    /// * The second request of a double click waits, and gets the first response **including its cookies**. So put the
+    ///   layer outside of your session middleware, and never let two visitors share a scope. The replay omits any
+    ///   cookie that has changed in the browser since the first request.
+    /// * A second click may submit different values, such as a new card token. It still gets the first response if it
+    ///   arrives while the first request is running, or if it is a page navigation within 2 s of the first response.
+    /// * If your handler shows the form again with 400 or 422 before it has started a step, the user can correct the
+    ///   form and submit it with the same key.
+    /// * The layer's rejections are HTML pages written for end users.
+    /// * The [`request_limit`](Self::request_limit) keeps its default of 2 MiB.
+    ///
+    /// Options that you set after this call override the preset.
     ///
     /// # Panics
     ///
     /// Panics if the name is empty, or if the layer already has a preset. Without a scope, the layer panics when you
     /// add it to a router or wrap a service in it.
+    #[doc(alias = "double_submit")]
     #[must_use]
     #[track_caller]
     pub fn form(self, field: &str) -> Self {

@@ -1,4 +1,4 @@
-//! The setters for finding the caller of a request, choosing the guarded requests and recognizing a retry.
+//! The setters for identifying callers, selecting guarded requests and recognizing retries.
 
 use std::sync::Arc;
 
@@ -20,15 +20,19 @@ use crate::{
     run::Function,
 };
 
-/// Other ways to say whose key a request carries. If you call several setters for the scope, the last one applies. See the
-/// [guide](crate::guide::tenants).
+/// Other ways to set the scope. If you call several scope setters, the last call wins. See [Production
+/// setup](crate::guide::tenants).
 impl<S> IdempotencyLayer<S> {
-    /// Sets the owner of a key to the browser that has the cookie with this name, so it also works for guests. A
-    /// request without the cookie is refused with 401. Default: no scope.
+    /// Takes the [scope](Self::scope) from the cookie with this name, so that each browser has its own keys even if the
+    /// visitor is not signed in. Default: no scope.
     ///
-    /// Set the cookie to a random value, such as a UUID, when you show a [form](Self::form). Anyone who knows the value
-    /// counts as that browser. Do not use the cookie of a session: it changes at login, and under a new scope the same
-    /// key runs again. The scope is `cookie/` and the SHA-256 digest of the value in hexadecimal digits.
+    /// A request without the cookie is rejected with 401. Set the cookie to a random value, such as a UUID, when you
+    /// render a [form](Self::form). Anyone who knows the value is treated as that browser.
+    ///
+    /// Do not use a session cookie. Its value changes at login, which changes the scope, so the same key would run
+    /// again.
+    ///
+    /// The scope is `cookie/` followed by the hexadecimal SHA-256 digest of the cookie's value.
     #[must_use]
     pub fn scope_cookie(self, name: &str) -> Self {
         let start = format!("{name}=");
@@ -40,16 +44,17 @@ impl<S> IdempotencyLayer<S> {
         })
     }
 
-    /// Sets the owner of a key as [`scope`](Self::scope) does, with an async function that authenticates the caller.
-    /// Default: no scope.
+    /// Sets the [scope](Self::scope) with an async function that authenticates the caller. Default: no scope.
     ///
     /// The function gets a copy of the request's head (method, URI, headers and extensions). It runs before the body is
-    /// read, and before every run and every replay, so a caller who has lost a token or a permission gets no stored
-    /// response. If it returns a response as its error, the client gets that response, and no record is read or
-    /// written. The store is not touched either if the function panics, or if the client disconnects while it runs.
+    /// read, and before every run and every replay. A caller whose token or permission has been revoked therefore
+    /// cannot get a stored response.
     ///
-    /// A request that the layer does not guard, such as a GET, passes without this function. So keep the check in the
-    /// handler too.
+    /// If the function returns `Err`, the client gets the response in that `Err`, and no record is read or written. The
+    /// store is also not accessed if the function panics, or if the client disconnects while it runs.
+    ///
+    /// The function is not called for requests that the layer does not guard, such as a GET. So keep the authentication
+    /// check in your handlers too.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -102,8 +107,10 @@ impl<S> IdempotencyLayer<S> {
 /// # }
 /// ```
 impl<S> IdempotencyLayer<S> {
-    /// Sets the guarded methods. Default: POST and PATCH. Add PUT or DELETE if their handlers are not safe to repeat,
-    /// such as one that refunds. The layer logs the first key that it ignores for each of these methods.
+    /// Sets the HTTP methods that the layer guards. Default: POST and PATCH.
+    ///
+    /// Add PUT or DELETE if their handlers are not safe to repeat, such as a DELETE that issues a refund. If one of
+    /// these four methods is not guarded, the layer logs a warning the first time that such a request has a key.
     ///
     /// # Panics
     ///
@@ -117,14 +124,16 @@ impl<S> IdempotencyLayer<S> {
     }
 
     /// Sets the request headers that can carry the key. Default: `Idempotency-Key` and `X-Idempotency-Key`, because
-    /// Go's `net/http` repeats a POST by itself if it has either of them.
+    /// Go's `net/http` automatically retries a POST that has either of them.
     ///
-    /// A key counts as the same in each of these headers. A request with different keys in them is refused with 400.
+    /// It does not matter which of these headers carries a key. A request that has different keys in two of them is
+    /// rejected with 400.
     ///
     /// # Panics
     ///
     /// Panics if the list is empty, or if a header has another meaning in HTTP, such as `Content-Type` or
     /// `Authorization`.
+    #[doc(alias = "header_name")]
     #[must_use]
     #[track_caller]
     pub fn key_headers(self, names: impl IntoIterator<Item = HeaderName>) -> Self {
@@ -142,30 +151,35 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.key_syntax, syntax)
     }
 
-    /// Gives each request without a key a random one, so a handler that needs an [`Attempt`](crate::Attempt) or a
-    /// transaction can serve it too. Default: off. [`require_key`](Self::require_key) takes precedence.
+    /// Generates a random key for each request that has none, so that a handler which needs an
+    /// [`Attempt`](crate::Attempt) or a transaction can serve that request too. Default: off.
+    /// [`require_key`](Self::require_key) takes precedence.
     ///
-    /// **A retry of such a request runs again.** In all other respects it is guarded, so it needs the store, it needs a
-    /// [scope](Self::scope) if the layer has one, and the limits apply to it. Its key begins with `keyless-`. Its
-    /// response is kept for at most 5 minutes. If it is left [half done](crate::guide::recovery), its record is kept as
-    /// long as that of a request with a key.
+    /// **Such requests are not deduplicated: a retry runs the handler again.** In all other respects, they are guarded.
+    /// The store has to be available, the caller needs a [scope](Self::scope) if the layer uses scopes, and the layer's
+    /// limits apply.
+    ///
+    /// The generated key starts with `keyless-`, and the response is kept for at most 5 minutes. If the request is left
+    /// [partially completed](crate::guide::recovery), its record is kept as long as for a request with a key.
+    #[doc(alias = "optional_key")]
     #[must_use]
     pub fn guard_keyless(self) -> Self {
         self.change(|options| options.guard_keyless = true)
     }
 
-    /// Sets which parts of a request must be equal in a retry. Default: method, path and query, `Content-Type` and
-    /// body, and the credentials while no scope is set; see [`Fingerprinter`].
+    /// Sets which parts of a retry must match the first request. Default: the method, path, query, `Content-Type` and
+    /// body, and also the credentials if no scope is set. See [`Fingerprinter`].
     #[must_use]
     pub fn fingerprint(self, fingerprinter: Fingerprinter) -> Self {
         self.change(|options| options.own.fingerprints.push(fingerprinter))
     }
 
-    /// Sets the maximum size of a request body in bytes. A larger request with a key is refused with 413. Default:
-    /// 2 MiB (2,097,152), as in axum. If you raise the limit of your framework, raise this one too.
+    /// Sets the maximum size of a guarded request's body in bytes. A larger request is rejected with 413. Default:
+    /// 2 MiB (2,097,152), as in axum. If you raise your framework's body limit, raise this limit too.
     ///
-    /// Over HTTP/1, the layer first discards up to 8 MiB beyond the limit, for at most 10 s. Otherwise a client that is
-    /// still sending would see a reset instead of the response.
+    /// Over HTTP/1, the layer reads and discards up to 8 MiB beyond the limit, for at most 10 s, before it responds.
+    /// Otherwise a client that is still uploading would see a connection reset instead of the 413.
+    #[doc(alias = "body_limit", alias = "max_body_size")]
     #[must_use]
     pub fn request_limit(self, bytes: usize) -> Self {
         self.set(|options| &mut options.request_limit, bytes)

@@ -38,17 +38,21 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.run.response_limit, checked::response_limit(bytes))
     }
 
-    /// Sets how long a response is held back until it is complete, counted from the first pause of its body. After
-    /// that it is streamed while it is produced. Default: 30 s, or the [lease](Self::lease) if that is shorter.
+    /// Sets how long the layer buffers an incomplete response before it starts streaming it to the client. Default:
+    /// 30 s, or the [lease](Self::lease) if that is shorter.
     ///
-    /// Responses of these kinds are streamed at once: `text/event-stream`, `application/x-ndjson`,
-    /// `application/json-seq`, `multipart/x-mixed-replace`, and those with `X-Accel-Buffering: no`. If the handler has
-    /// used its [transaction](Self::transactional), they are held back for 250 ms at most. The commit comes before the
-    /// first byte, so a response that is not complete by then cannot be replayed.
+    /// The time counts from the first moment at which the layer has to wait for the body.
+    ///
+    /// Some responses are streamed immediately: those of type `text/event-stream`, `application/x-ndjson`,
+    /// `application/json-seq` or `multipart/x-mixed-replace`, and those with `X-Accel-Buffering: no`. If the handler
+    /// has used its [transaction](Self::transactional), such a response is first buffered for up to 250 ms. The
+    /// transaction has to commit before the first byte is sent, so a response that is still incomplete at that point
+    /// cannot be replayed.
     ///
     /// # Panics
     ///
     /// Panics if the time is zero.
+    #[doc(alias = "buffer_timeout")]
     #[must_use]
     #[track_caller]
     pub fn response_time(self, longest: Duration) -> Self {
@@ -56,12 +60,12 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.response_time, longest)
     }
 
-    /// Sets how long a streamed response continues after its client has disconnected. Default: 10 min.
+    /// Sets how long the layer keeps reading a streamed response after the client has disconnected. Default: 10 min.
     ///
-    /// A stream that ends within this time is stored. Otherwise the layer drops it, together with any work that it had
-    /// left to do. Its request does not run again, and retries get 409 ([`NotReplayable`](Rejection::NotReplayable)).
-    /// With [`OnAbandoned::Refuse`](crate::OnAbandoned::Refuse) or [`ask`](crate::OnAbandoned::ask), the run counts as
-    /// interrupted instead.
+    /// A stream that ends within this time is stored. Otherwise the layer drops the stream, which cancels any work that
+    /// the stream had left to do. The handler does not run again, and retries get 409
+    /// ([`NotReplayable`](Rejection::NotReplayable)). With [`OnAbandoned::Refuse`](crate::OnAbandoned::Refuse) or
+    /// [`ask`](crate::OnAbandoned::ask), the run counts as interrupted instead.
     ///
     /// Use a short time if you have endless streams, or [`Duration::MAX`] if every stream ends.
     #[must_use]
@@ -71,14 +75,16 @@ impl<S> IdempotencyLayer<S> {
 
     /// Sets the response headers that are neither stored nor replayed. Default: `Set-Cookie`.
     ///
-    /// `names` is one of two things. `HeaderNames` and `IS_LIST` exist only to accept both, and you never write them.
+    /// `names` is either one header name or a list. The trait `HeaderNames` and the parameter `IS_LIST` exist only to
+    /// accept both forms, and you never have to name them.
     ///
-    /// * A single `HeaderName` is added to the headers that are left out.
-    /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces them. So **`Set-Cookie` is replayed unless
-    ///   your list contains it**. The layer logs a warning about such a list once.
+    /// * A single `HeaderName` is added to the excluded headers.
+    /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces the excluded headers. So **`Set-Cookie` is
+    ///   replayed unless your list contains it**. The layer logs one warning if your list lacks `Set-Cookie`.
     ///
     /// `Date` and the connection-specific headers of RFC 9110 section 7.6.1 are never replayed, whatever this list
     /// contains.
+    #[doc(alias = "exclude_headers")]
     #[must_use]
     pub fn never_replay<const IS_LIST: bool>(self, names: impl HeaderNames<IS_LIST>) -> Self {
         let change = if IS_LIST { NeverReplay::Only } else { NeverReplay::Also };
@@ -104,7 +110,7 @@ impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
     }
 }
 
-/// The layer's own responses.
+/// The format of the layer's rejections.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -134,14 +140,17 @@ impl<I: IntoIterator<Item = HeaderName>> HeaderNames<true> for I {
 /// # }
 /// ```
 impl<S> IdempotencyLayer<S> {
-    /// Sets the conventions for keys and for the layer's own responses. Default: [`Profile::Default`].
+    /// Sets the API conventions for the key's syntax and for rejections. Default: [`Profile::Default`].
     #[must_use]
     pub fn profile(self, profile: Profile) -> Self {
         self.set(|options| &mut options.profile, profile)
     }
 
-    /// Changes the layer's own responses. The function gets the reason and the response that would be sent. Default:
-    /// problem documents (RFC 9457).
+    /// Sets a function that customizes the layer's error responses. Default: problem documents (RFC 9457).
+    ///
+    /// The function gets the [`Rejection`] and the response that the layer is about to send, and can modify that
+    /// response.
+    #[doc(alias = "error_handler")]
     #[must_use]
     pub fn rejection_response(
         self,
@@ -151,18 +160,20 @@ impl<S> IdempotencyLayer<S> {
     }
 }
 
-/// For older set-ups: saying what a status means. A [resumable](Self::resumable) layer knows what has happened.
+/// Classifying responses. A [resumable](Self::resumable) layer rarely needs this, because it tracks side effects
+/// itself.
 impl<S> IdempotencyLayer<S> {
-    /// Sets what a response says about its request, which decides what a retry gets. See [`Outcome`]. Default:
-    /// [`Outcome::of`]: every response is stored except 307, 308, 425, 429 and 503.
+    /// Sets a function that chooses the [`Outcome`] of each response, which decides what a retry gets. Default:
+    /// [`Outcome::of`]. See [which responses are stored](crate::guide::behaviour#which-responses-are-stored).
     ///
-    /// An [`Outcome`] in the extensions of a response takes precedence.
+    /// An [`Outcome`] in the extensions of a response takes precedence over this function.
     ///
-    /// For example, axum's `Json<T>` refuses an invalid body with 400, 415 or 422. Unless the layer is
-    /// [`recommended`](Self::recommended), these responses are stored too, so the corrected request needs a new key. If
-    /// no handler responds with 422 after it has changed something, you can let this status free the key. In
-    /// [transactional mode](Self::transactional) the handler's writes are rolled back then, but a call to a gateway is
-    /// not. [`Outcome::of`] has an example of such a function.
+    /// For example, axum's `Json<T>` can reject an invalid body with 422. Unless the layer is
+    /// [`recommended`](Self::recommended), that response is stored, so the corrected request needs a new key. If none
+    /// of your handlers responds with 422 after a side effect, your function can return [`Outcome::NothingDone`] for
+    /// that status, which releases the key. In [transactional mode](Self::transactional), this also rolls back the
+    /// handler's writes, but it cannot undo a call to a gateway. [`Outcome::of`] has an example of an outcome function.
+    #[doc(alias = "classify", alias = "should_cache")]
     #[must_use]
     pub fn outcome(self, function: impl Fn(&response::Parts) -> Outcome + Send + Sync + 'static) -> Self {
         self.change(|options| options.own.outcome = Some(Function(Arc::new(function))))

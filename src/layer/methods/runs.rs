@@ -12,56 +12,69 @@ use crate::{
     run::{Attempt, OnAbandoned, OnOutage},
 };
 
-/// What happens to half-done requests that nobody retries.
+/// Recovering partially completed requests that no client retries.
 impl<S> IdempotencyLayer<S> {
-    /// Sets how long a half-done request waits for a retry, before it is [recovered](Self::recover) or a warning is
-    /// logged. Default: 5 minutes from the end of its lease.
+    /// Sets how long a partially completed request waits for the client's retry before the layer
+    /// [recovers](Self::recover) it or logs a warning. Default: 5 minutes from the end of its lease.
     ///
-    /// The pause doubles with each recovery that fails, up to an hour, and has jitter in a backlog. Make it longer than
-    /// a call of your gateway can take. If there is a function, the warning comes only after it has had its turn.
+    /// Choose a delay that is longer than your slowest gateway call. The delay is a lower bound: the recovery starts
+    /// only when the recovery scan next examines the record. A delay of less than a minute also shortens the scan's
+    /// one-minute interval to match.
+    ///
+    /// After a failed recovery, the delay doubles (exponential backoff), up to an hour. A backlog adds jitter. The
+    /// backoff never falls below the value that you set here, even if that value is more than an hour.
+    ///
+    /// If a recovery function matches the request, the layer tries that function before it logs the warning.
     ///
     /// # Panics
     ///
-    /// Panics if the time is below 100 ms or above 24 h.
+    /// Panics if the delay is below 100 ms or above 24 h.
+    #[doc(alias = "backoff", alias = "recovery_delay")]
     #[must_use]
     #[track_caller]
     pub fn recover_after(self, pause: Duration) -> Self {
         self.set(|options| &mut options.run.recover_after, checked::recover_after(pause))
     }
 
-    /// Turns off the search for half-done work, so this layer neither reports nor [recovers](Self::recover) it. Default:
-    /// not set.
+    /// Turns off the recovery scan, so this layer neither reports nor [recovers](Self::recover) partially completed
+    /// work. Default: not set.
     ///
-    /// On Redis the search reads every record, so if you have many instances, leave it to a few of them. Call
-    /// [`recommended`](Self::recommended) and `recover` on the others all the same, because they keep and mark the
-    /// records that a search needs. If no instance searches, only `idempotency list --half-done` shows such work.
+    /// On Redis, the scan reads every record, so if you run many instances, let only a few of them scan. Still call
+    /// [`recommended`](Self::recommended) and `recover` on the other instances, because those options retain and mark
+    /// the records that the scan looks for. If no instance scans, only `idempotency list --half-done` shows partially
+    /// completed work.
+    #[doc(alias = "without_scan", alias = "recovery_scan")]
     #[must_use]
     pub fn without_search(self) -> Self {
         self.change(|options| options.run.without_search = true)
     }
 
-    /// Sets a function that finishes or undoes a half-done request if its client does not retry. Default: none. The
-    /// [guide](crate::guide::recovery) has whole examples. If a recovery should do what the handler does, `recover_from`
-    /// (axum) and `actix_recover_from` are shorter.
+    /// Sets a function that finishes or compensates a partially completed request if the client does not retry.
+    /// Default: none.
     ///
-    /// A request is half done if it was interrupted after it had begun a [step](Attempt::step) or committed a
-    /// [receipt](Attempt::commit_once). A background task finds it, [waits for a retry](Self::recover_after), and then
-    /// takes its key over, whatever [`on_abandoned`](Self::on_abandoned) says. The task begins when the layer wraps
-    /// a service or is first used. If you create the layer within a Tokio runtime and only keep it, the task begins
-    /// within a minute.
+    /// If the recovery should simply do what the handler does, `recover_from` (axum) and `actix_recover_from` need less
+    /// code. [Recovery](crate::guide::recovery) has complete examples.
     ///
-    /// The function gets an [`Attempt`] with the same steps, the same keys for gateways and the same kind of
-    /// transaction that a retry would get. The request itself is not stored, so save what the function needs in a step.
-    /// The function is cloned for each call, so an `async move` closure can use a pool.
+    /// A request is *partially completed* if it was interrupted after it had started a [step](Attempt::step) or
+    /// committed a [receipt](Attempt::commit_once). The recovery scan, a background task, finds such a request and
+    /// [gives the client time to retry](Self::recover_after). The scan then takes over the key and calls your function,
+    /// regardless of [`on_abandoned`](Self::on_abandoned). The scan starts when the layer wraps a service or is first
+    /// used. If you create the layer within a Tokio runtime and keep it without using it, the scan starts within a
+    /// minute.
+    ///
+    /// The function gets the same kind of [`Attempt`] as a retry would, with the same steps, the same idempotency keys
+    /// for gateways and the same kind of transaction. The request itself is not stored, so have your handler save what
+    /// the function needs in a step. The function is cloned for each call, so an `async move` closure can capture a
+    /// connection pool.
     ///
     /// * If the function returns `Ok`, the [transaction](Self::transactional) commits, and the response is stored for
-    ///   later retries. It is kept for at least seven days.
-    /// * If it returns `Err`, panics, or returns a response that asks for a retry, such as a 5xx, it is called again
-    ///   later. The error is logged.
+    ///   later retries. The response is kept for at least seven days.
+    /// * If the function returns `Err`, panics, or returns a retryable response such as a 5xx, the error is logged and
+    ///   the function is called again later.
     ///
     /// The layer and its clones mark their records with `name`, and the function gets only records with that mark. Keep
-    /// the name the same in all instances and versions of your service, and use a different name for each other kind of
-    /// work in the store.
+    /// the name the same in all instances and versions of your service, and give every other kind of work in the store
+    /// a different name.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -79,14 +92,19 @@ impl<S> IdempotencyLayer<S> {
     /// # }
     /// ```
     ///
-    /// The function has to call, read or [skip](Attempt::skip_step) the steps of the record, because it could otherwise
-    /// repeat one under a new name. Once it has begun a new step, retries get 409 until it has stored a response, so they
-    /// cannot book what it refunds. Only one instance at a time recovers a key. The function's future is dropped if its
-    /// lease cannot be renewed, and after [`run_timeout`](Self::run_timeout) or else 30 minutes.
+    /// The function has to call, read or [skip](Attempt::skip_step) the steps in the record. Otherwise it could repeat
+    /// a side effect under a new step name.
+    ///
+    /// Once the function has started a new step, retries get 409 until the recovery has stored a response. This keeps a
+    /// retry from fulfilling an order that the recovery is refunding.
+    ///
+    /// Only one instance at a time recovers a key. The function's future is dropped if its lease cannot be renewed, or
+    /// if it exceeds the [`run_timeout`](Self::run_timeout), which for a recovery is 30 minutes by default.
     ///
     /// # Panics
     ///
     /// Panics if the name is blank.
+    #[doc(alias = "compensate", alias = "compensation")]
     #[must_use]
     #[track_caller]
     pub fn recover<F>(self, name: &str, function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static) -> Self
@@ -97,14 +115,14 @@ impl<S> IdempotencyLayer<S> {
     }
 }
 
-/// How long a run may hold its key, and what happens after an interrupted run.
+/// Leases, interrupted runs, and retries that wait.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
 /// use std::time::Duration;
 /// use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned};
 ///
-/// // Payouts are rare and expensive, so a person checks before one is repeated.
+/// // Payouts are rare and expensive, so an operator checks before one is repeated.
 /// let payouts = IdempotencyLayer::new(MemoryStore::new())
 ///     .resumable()
 ///     .lease(Duration::from_secs(60))
@@ -113,16 +131,18 @@ impl<S> IdempotencyLayer<S> {
 /// # }
 /// ```
 impl<S> IdempotencyLayer<S> {
-    /// Sets how long a crash can block a key. Default: 30 s.
+    /// Sets the lease, which is the longest time for which a crashed process can block a key. Default: 30 s.
     ///
-    /// While the handler runs, its lease is renewed each time a third of it has passed. So a slow handler keeps its
-    /// key. With a short lease, a process that is paused or starved for longer than the lease risks a second run.
+    /// While the handler runs, the layer renews the lease each time a third of it has passed, so a slow handler keeps
+    /// its key. But if the process is paused or starved of CPU for longer than the lease, a retry can take over the key
+    /// and run a second time. A shorter lease increases that risk.
     ///
     /// A lease below 30 s also shortens the default [`response_time`](Self::response_time).
     ///
     /// # Panics
     ///
     /// Panics if the lease is below 100 ms or above 24 h.
+    #[doc(alias = "lock_timeout", alias = "lock_ttl", alias = "visibility_timeout")]
     #[must_use]
     #[track_caller]
     pub fn lease(self, term: Duration) -> Self {
@@ -132,8 +152,8 @@ impl<S> IdempotencyLayer<S> {
     /// Limits the number of [steps](crate::Attempt::step) for one key. Any further step fails before it runs.
     /// Default: 1000.
     ///
-    /// Each step writes the results of all earlier steps again, so twice as many steps write four times as much data.
-    /// For a long list, give each item a key of its own with [`Once`](crate::Once).
+    /// Each step rewrites the results of all earlier steps, so twice as many steps write four times as much data. To
+    /// process a long list, give each element its own key with [`Once`](crate::Once).
     ///
     /// # Panics
     ///
@@ -146,41 +166,48 @@ impl<S> IdempotencyLayer<S> {
 
     /// Turns off the purge that [`recommended`](Self::recommended) runs in the background. Default: not set.
     ///
-    /// Use it where background tasks are frozen, as on AWS Lambda, or where one of many instances is enough. Expired
-    /// records then stay until another instance or a [`Purge`](crate::Purge) of your own removes them.
+    /// Use this option where background tasks are frozen between requests, as on AWS Lambda, or to let only one of many
+    /// instances purge. Expired records then stay until another instance or your own [`Purge`](crate::Purge) removes
+    /// them.
     #[must_use]
     pub fn without_purge(self) -> Self {
         self.change(|options| options.run.without_purge = true)
     }
 
-    /// Sets what happens to a retry whose key is abandoned, because its last run was interrupted. Default:
+    /// Sets what happens to a retry when the key is abandoned, which means that its last run was interrupted. Default:
     /// [`OnAbandoned::Rerun`].
     ///
-    /// A recovery with `recover_from` needs the same consent to repeat an unfinished step. It goes on after finished
-    /// steps without it.
+    /// This policy also decides whether a `recover_from` function may repeat an unfinished step. If all started steps
+    /// have finished, that recovery resumes the work regardless of the policy.
+    #[doc(alias = "on_crash")]
     #[must_use]
     pub fn on_abandoned(self, decision: OnAbandoned) -> Self {
         self.set(|options| &mut options.run.on_abandoned, decision)
     }
 
-    /// Lets a retry wait for the response while the first request is running. After this time it gets 409. Default: no
-    /// wait, so it gets 409 at once. A [`recommended`](Self::recommended) layer waits for 5 s longer than its lease.
+    /// Sets how long a retry waits for the response while the first request is still running. When the time is up, the
+    /// retry gets 409. Default: no wait, so the retry gets 409 immediately. In a [`recommended`](Self::recommended)
+    /// layer, the default is the lease plus 5 s.
     ///
-    /// Most clients and proxies do not retry a 409. If the wait is longer than the lease, they get the response even
-    /// after a crash. See [when to wait, and what it costs](crate::guide::production#choose-the-times).
+    /// Waiting helps because most clients and proxies do not retry a 409. If the wait is longer than the lease, the
+    /// retry gets a response even if the first request's process crashes. See [when to wait, and what it
+    /// costs](crate::guide::production#choose-the-times).
     ///
     /// # Panics
     ///
     /// Panics if the wait is below 1 ms or above 24 h.
+    #[doc(alias = "wait_timeout", alias = "coalesce")]
     #[must_use]
     #[track_caller]
     pub fn wait(self, longest: Duration) -> Self {
         self.set(|options| &mut options.run.wait, checked::wait(longest))
     }
 
-    /// Limits how many retries [wait](Self::wait) at the same time, in this layer and its clones. Each of them holds
-    /// its connection and its body. Further retries get 409 at once, and a limit of 0 turns waiting off. Default: no
+    /// Limits how many retries [wait](Self::wait) at the same time, across this layer and its clones. Default: no
     /// limit, or 1,000 if the layer is [`recommended`](Self::recommended).
+    ///
+    /// Each waiting retry holds its client connection and its request body. Retries beyond the limit get 409
+    /// immediately. A limit of 0 turns waiting off.
     #[must_use]
     pub fn max_waiters(self, waiters: usize) -> Self {
         self.set(|options| &mut options.run.max_waiters, waiters)
@@ -202,14 +229,16 @@ impl<S> IdempotencyLayer<S> {
 /// # }
 /// ```
 impl<S> IdempotencyLayer<S> {
-    /// Sets what happens to a request if the store is unavailable. Default: [`OnOutage::Refuse`].
+    /// Sets whether the layer fails closed or fails open when the store is unavailable. Default: [`OnOutage::Refuse`],
+    /// which fails closed.
+    #[doc(alias = "fail_open", alias = "fail_closed")]
     #[must_use]
     pub fn on_outage(self, decision: OnOutage) -> Self {
         self.set(|options| &mut options.run.on_outage, decision)
     }
 
-    /// Sets the time limit for a single store call. Default: 5 s. A call that writes a response gets one more second
-    /// for each MiB.
+    /// Sets the timeout for a single store call. Default: 5 s. A call that writes a response gets one extra second for
+    /// each MiB.
     ///
     /// # Panics
     ///
@@ -220,18 +249,21 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.run.store_timeout, checked::store_timeout(longest))
     }
 
-    /// Limits how many requests run at the same time, including those whose client has disconnected. Further requests
-    /// get 503 and do not run, while retries still get stored responses. Default: no limit.
+    /// Limits how many guarded requests run at the same time, including those whose client has disconnected. Default:
+    /// no limit.
     ///
-    /// A streamed response counts towards the limit, but it stops counting once its client reads more slowly than the
-    /// response is produced.
+    /// Requests beyond the limit get 503 and do not run. Retries of completed requests still get their stored
+    /// responses.
     ///
-    /// A concurrency limit outside of this layer cannot do the same, because it stops counting a run when the client
-    /// disconnects, although the run continues.
+    /// A streamed response counts towards the limit until its client reads more slowly than the response is produced.
+    ///
+    /// A concurrency limit outside of this layer is no substitute. It stops counting a request when the client
+    /// disconnects, although the handler keeps running.
     ///
     /// # Panics
     ///
     /// Panics if the number is 0 or above Tokio's `Semaphore::MAX_PERMITS`.
+    #[doc(alias = "concurrency_limit", alias = "backpressure", alias = "load_shed")]
     #[must_use]
     #[track_caller]
     pub fn max_runs(self, runs: usize) -> Self {

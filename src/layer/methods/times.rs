@@ -1,63 +1,77 @@
-//! How long responses are kept, runs may take, steps are repeated and a shutdown waits.
+//! The setters for the TTL and time limits, and graceful shutdown.
 
 use std::{sync::Arc, time::Duration};
 
 use crate::{layer::IdempotencyLayer, options::checked, store::Store};
 
-/// The times that most services set.
+/// The durations that most services set.
 impl<S> IdempotencyLayer<S> {
-    /// Sets how long a response is kept after the end of its run. Replays do not extend this time. Default: 24 h.
+    /// Sets the retention (TTL): how long a response is kept after its run ends. Default: 24 h.
+    ///
+    /// Replays do not extend the retention. After it has passed, a request with the same key runs as a new request.
+    /// [`Duration::MAX`] keeps responses forever.
     ///
     /// # Panics
     ///
-    /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
+    /// Panics if the retention is below 1 s.
+    #[doc(alias = "ttl", alias = "expiry", alias = "expiration")]
     #[must_use]
     #[track_caller]
     pub fn retention(self, retention: Duration) -> Self {
         self.set(|options| &mut options.own.retention, checked::retention(retention))
     }
 
-    /// Stops work that runs for longer than this, for example because it waits on a dead socket. Default: no limit,
+    /// Sets a timeout for each run, which stops a handler that hangs, for example on a dead socket. Default: no limit,
     /// or 30 minutes with [`resumable`](Self::resumable).
     ///
-    /// The future of the work is dropped, the run counts as interrupted, and the caller gets
-    /// [`TimedOut`](crate::Rejection::TimedOut). The time includes a streamed response. Tasks that the work has spawned
-    /// continue, but can begin no step.
+    /// When the timeout expires, the handler's future is dropped, the run counts as interrupted, and the client gets
+    /// [`TimedOut`](crate::Rejection::TimedOut). The timeout includes the time spent streaming a response. Tasks that
+    /// the handler has spawned keep running, but cannot start a step.
     ///
     /// # Panics
     ///
     /// Panics if the time is zero.
+    #[doc(alias = "timeout", alias = "deadline")]
     #[must_use]
     #[track_caller]
     pub fn run_timeout(self, longest: Duration) -> Self {
         self.set(|options| &mut options.run.run_timeout, checked::run_timeout(longest))
     }
 
-    /// Sets how long after its start an unfinished [step](crate::Attempt::step) may be repeated. Default: 23 hours. Choose a
-    /// little less than your gateway remembers its keys, because it charges again for a key that it has forgotten.
+    /// Sets how long after its first call an unfinished [step](crate::Attempt::step) may be repeated. Default: 23
+    /// hours.
     ///
-    /// After that time, a layer that is [resumable](Self::resumable) or has [`recover`](Self::recover) no longer repeats
-    /// the step, in a recovery or in a retry. The call fails, the key stays half done, and the log says that it needs a
-    /// person. Any other [`recommended`](Self::recommended) layer repeats the step, and logs a warning.
+    /// Choose a little less than the TTL of your gateway's idempotency keys. Once the gateway has expired a key,
+    /// repeating the step charges again.
+    ///
+    /// After this time, a layer that is [resumable](Self::resumable) or has a [`recover`](Self::recover) function does
+    /// not repeat the step, either in a retry or in a recovery. The step returns an error, the work stays partially
+    /// completed, and the layer logs that the key needs manual intervention. Any other
+    /// [`recommended`](Self::recommended) layer repeats the step and logs a warning.
+    #[doc(alias = "retry_window")]
     #[must_use]
     pub fn repeat_steps_for(self, longest: Duration) -> Self {
         self.set(|options| &mut options.run.repeat_steps_for, longest)
     }
 }
 
-/// Shutting down.
+/// Graceful shutdown.
 impl<S: Store> IdempotencyLayer<S> {
-    /// Waits until all runs of this layer and its clones have ended and their responses are stored, but at most for
-    /// `deadline`. This includes runs whose client has disconnected, and retries that [wait](Self::wait) for another run,
-    /// because they may take it over. Returns how many of them are left.
+    /// Waits until all runs of this layer and its clones have ended and their responses are stored, or until `deadline`
+    /// has elapsed. Returns the number of runs that have not finished.
     ///
-    /// Call it after the server has stopped reading requests, because it does not wait for uploads, and before the runtime
-    /// ends. The remaining runs are interrupted then, and their keys count as abandoned when their leases end.
+    /// This includes runs whose client has disconnected. It also includes retries that [wait](Self::wait) for another
+    /// run, because they may take over its key.
+    ///
+    /// Call this method after the server has stopped reading requests, because it does not wait for requests that are
+    /// still uploading. Call it before the Tokio runtime shuts down, which interrupts the remaining runs. Their keys
+    /// become abandoned when their leases expire.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future changes nothing.
-    #[must_use = "what is left is lost when the runtime ends"]
+    /// Dropping the future has no effect on the runs.
+    #[doc(alias = "graceful_shutdown", alias = "shutdown")]
+    #[must_use = "await this future and check its count: unfinished runs are interrupted when the runtime shuts down"]
     pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
         let active_runs = Arc::clone(&self.shared.engine.active_runs);
         async move { active_runs.drain(deadline).await }

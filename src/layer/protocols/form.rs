@@ -1,7 +1,7 @@
-//! The stamp on the stored response of a form, which decides what a resubmission gets.
+//! The stamp: an internal header on a form's stored response, used to handle resubmissions.
 //!
-//! No client gets the stamp. It says when the response was made, and what the browser's cookies were before the response
-//! set them.
+//! No client receives the stamp. It records when the response was created, and the browser's cookies before the
+//! response changed them.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
@@ -10,8 +10,8 @@ use crate::{fingerprint::Digest, run::clock};
 /// The milliseconds since 1970, and then a digest for each line of `Set-Cookie`, with spaces between them.
 static STAMP: HeaderName = HeaderName::from_static("idempotent-form");
 
-/// For how many milliseconds after a response the browser may still show the form, and take a second click. A person who
-/// goes back and edits the form needs longer.
+/// How many milliseconds after a response the browser may still show the form and accept a second click. Going back and
+/// editing the form takes longer.
 const DOUBLE_CLICK: u64 = 2000;
 
 /// The `Cookie` and `Accept` lines of a form whose handler is running.
@@ -35,8 +35,8 @@ impl FormHeaders {
     }
 }
 
-/// Removes the stamp from a response that is about to be sent. With the headers of a later request, it also removes each
-/// cookie that the browser has changed since the first one, because the replay would undo that change.
+/// Removes the stamp from a response that is about to be sent. With the headers of a later request, it also removes
+/// each cookie that the browser has changed since the first one, because the replay would undo that change.
 pub(crate) fn remove_stamp(response: &mut HeaderMap, later: Option<&HeaderMap>) {
     if let (Some(stamp), Some(request)) = (response.remove(&STAMP), later) {
         drop_changed_cookies(response, &stamp, request);
@@ -56,7 +56,8 @@ fn drop_changed_cookies(response: &mut HeaderMap, stamp: &HeaderValue, request: 
     }
 }
 
-/// Returns whether a request loads a page, which discards the response to an earlier one. A script reads each response.
+/// Returns whether a request is a page navigation. A navigation discards the response to an earlier submission, whereas
+/// a script reads every response.
 pub(crate) fn is_navigation(request: &HeaderMap) -> bool {
     request.get(header::ACCEPT).and_then(|types| types.to_str().ok()).is_some_and(|types| types.contains("text/html"))
 }

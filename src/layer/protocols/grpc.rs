@@ -1,4 +1,4 @@
-//! Translates between the status codes of gRPC and those of HTTP, so that the layer needs only one set of rules.
+//! Maps gRPC codes to HTTP statuses, so the layer needs only one set of rules.
 
 mod last_frame;
 mod wire;
@@ -69,13 +69,12 @@ pub(crate) fn is_error(fields: &HeaderMap) -> bool {
     has(fields, &STATUS) && fields[&STATUS] != "0"
 }
 
-/// Returns whether a response may be an error of a unary call of Connect whose HTTP status does not say what its code
-/// says.
+/// Returns whether a response may be a unary Connect error whose HTTP status does not reveal its gRPC code.
 pub(crate) fn hides_code(head: &response::Parts) -> bool {
     matches!(head.status.as_u16(), 400 | 499 | 501) && Wire::of(&head.headers) == Wire::Plain
 }
 
-/// Notes the code of such an error in its head. If the body is compressed or missing, only `canceled` can be told.
+/// Saves the code of such an error in its head. If the body is compressed or missing, only `canceled` can be detected.
 pub(crate) fn note_code(head: &mut response::Parts, body: &[u8]) {
     let named = serde_json::from_slice(body).ok().and_then(|error| connect_code(&error));
     if let Some(code) = named.or((head.status == 499).then_some(CANCELLED)) {
@@ -88,8 +87,8 @@ fn connect_code(error: &Value) -> Option<u16> {
     (1..).zip(&CONNECT_CODES[1..]).find(|(_, (name, _))| error["code"] == *name).map(|(code, _)| code)
 }
 
-/// Returns the HTTP status that says what a response says. An error of gRPC is sent with 200. Its code is in the
-/// trailers, or in the headers if there is no message.
+/// Returns the HTTP status that is equivalent to a response's gRPC code. A gRPC error is sent with 200, and its code is
+/// in the trailers, or in the headers if there is no message.
 pub(crate) fn status(head: &response::Parts, trailers: Option<&HeaderMap>) -> StatusCode {
     let code = if head.status.as_u16() < 400 {
         let error = trailers.into_iter().chain([&head.headers]).find(|fields| is_error(fields));

@@ -7,7 +7,7 @@ use tower::BoxError;
 
 use crate::{reject::Rejection, run::Function};
 
-/// The rejection of a delivery that may well be genuine.
+/// The rejection for a delivery whose signature could not be checked, and which may be genuine.
 pub(crate) const UNCHECKED: Rejection = Rejection::Custom {
     status: StatusCode::SERVICE_UNAVAILABLE,
     detail: "The signature cannot be checked right now, so the delivery was not executed. Send it again later.",

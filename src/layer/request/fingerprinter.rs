@@ -19,9 +19,9 @@ pub(crate) use multipart::{content_if_named, is_json};
 
 type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 
-/// Decides which parts of a request have to be equal in a retry.
+/// Selects the parts of a request that a retry must repeat, which make up its [`Fingerprint`].
 ///
-/// By default these parts count, each in full:
+/// By default, the fingerprint includes each of these parts in full:
 ///
 /// * The method.
 /// * The path and the query as the client sent them. With the feature `axum`, this is also true in a nested router.
@@ -32,13 +32,16 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 ///   `jwt`, `key`, `password`, `principal`, `secret`, `session`, `tenant`, `token` or `user`, such as `Authorization`
 ///   and `X-Api-Key`.
 ///
-/// So if two callers send the same request with the same key, the second one is refused as a mismatch and never gets
-/// the other's response. The disadvantage is that a retry is also refused if a cookie or a token has changed since the
-/// first request. With a scope, both callers are served, and credentials may change. You need a scope in any case if
-/// you distinguish callers by the host or by a client certificate that no header mentions, because these do not count.
+/// Because the credentials are included, a second caller who sends the same request with the same key is rejected as a
+/// mismatch, and never gets the first caller's response. The drawback is that a retry is also rejected if a cookie or a
+/// token has changed since the first request. With a scope, both callers are served, and credentials may change between
+/// retries.
 ///
-/// Nothing else counts, so `Date`, `User-Agent`, signatures and tracing headers may differ between retries. To include
-/// another header, use [`header`](Self::header).
+/// The fingerprint does not include the host, or a client certificate that appears in no header. If you distinguish
+/// callers by either of them, you have to set a scope.
+///
+/// No other header is included, so `Date`, `User-Agent`, signatures and tracing headers may differ between retries. To
+/// include another header, use [`header`](Self::header).
 ///
 /// ```
 /// use http::HeaderName;
@@ -47,6 +50,7 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 /// let policy =
 ///     Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
 /// ```
+#[doc(alias = "request_hash", alias = "payload_validation")]
 #[derive(Debug, Clone, Default)]
 pub struct Fingerprinter {
     custom: Option<Function<Custom>>,
@@ -74,7 +78,7 @@ impl Fingerprinter {
         Self::default()
     }
 
-    /// Uses a function instead of the method, the path, the query, `Content-Type` and the body.
+    /// Computes the fingerprint with your function, instead of from the method, path, query, `Content-Type` and body.
     ///
     /// The function gets the head of the request and the whole body. Its result is combined with the credentials, if
     /// the layer has no scope, and with each additional [`header`](Self::header). The other options have no effect on
@@ -106,31 +110,34 @@ impl Fingerprinter {
         self
     }
 
-    /// Compares requests by their meaning, so a client can build its retry anew. Default: off.
+    /// Compares requests by meaning instead of byte by byte, so a client may serialize its retry differently. Default:
+    /// off.
     ///
-    /// | in | these do not matter | these do |
+    /// | part | differences that are ignored | differences that count |
     /// | --- | --- | --- |
     /// | JSON | whitespace, escapes, the order of members, `1.0` for `1` | every digit, order in arrays, `null` for absent |
     /// | query and form | the order of names, percent-encoding, `+` for `%20` | the order of one name's values, `a` for `a=` |
     /// | `Content-Type` | the case of names, quotes, the order of parameters, `charset=utf-8` | other parameters |
     /// | [multipart](Self::multipart) | the boundary | the parts and their order |
     ///
-    /// Names that are equal up to a `[]`, such as `items[][id]` and `items[][count]`, keep their order too. Any other
-    /// body is compared byte by byte. So is JSON that is malformed, has another charset, repeats a member, contains a
-    /// lone surrogate or a noncharacter, or has more than 128 levels.
+    /// In a query or a form, fields whose names are equal up to a `[]`, such as `items[][id]` and `items[][count]`,
+    /// also have to keep their order. Any other kind of body is compared byte by byte. JSON is also compared byte by
+    /// byte if it is malformed, has another charset, repeats a member, contains a lone surrogate or a noncharacter, or
+    /// is nested more than 128 levels deep.
     ///
-    /// You can turn this option on in a running service. Keys that were stored before still match the same retries, and
-    /// their steps still get the same keys for gateways. Turning it off is not safe in the same way, because a layer
-    /// without this option refuses the retries of keys that were stored with it.
+    /// You can turn this option on in a running service. Existing records still match the same retries, and their steps
+    /// still get the same idempotency keys for gateways. Turning it off again is not safe, because a layer without this
+    /// option rejects the retries of requests that were stored with it.
     #[must_use]
     pub fn semantic(self) -> Self {
         Self { compares: Compares::Meaning, ..self }
     }
 
-    /// Like [`semantic`](Self::semantic), but leaves out the method, the path, the query and `Content-Type`. A JSON
-    /// object or array counts as JSON whatever its declared type. Default: off.
+    /// Compares requests like [`semantic`](Self::semantic), but ignores the method, path, query and `Content-Type`. A
+    /// body that is a JSON object or array is compared as JSON whatever its declared type. Default: off.
     ///
-    /// **The same key and body on another path get the first path's response**, so put the path into the scope.
+    /// **A request with the same key and body on another path gets the first path's response**, so include the path in
+    /// the scope.
     #[must_use]
     pub fn semantic_body(self) -> Self {
         Self { compares: Compares::MeaningOfBody, ..self }
@@ -168,7 +175,7 @@ impl Fingerprinter {
         Hashing::new(self, head, credentials)
     }
 
-    /// Takes all requests for equal. Only for a layer with a scope.
+    /// Treats all requests as equal. Use it only for a layer with a scope.
     pub(crate) fn nothing() -> Self {
         Self { compares: Compares::Nothing, ..Self::default() }
     }
@@ -188,8 +195,9 @@ impl Fingerprinter {
     /// Recognizes a record that stricter options or an older release stored for this request. Returns the fingerprint
     /// to continue with.
     ///
-    /// After a change of options this is the stored one, because an interrupted run has sent keys to gateways that
-    /// depend on it. The format of the older release is never stored again, so there it is `own`.
+    /// If the options have changed, that is the stored fingerprint, because an interrupted run has sent gateways keys
+    /// that depend on it. For a record from the older release it is `own`, because the old format is never stored
+    /// again.
     pub(crate) fn recognize(
         &self,
         head: &Parts,
@@ -218,7 +226,7 @@ impl Fingerprinter {
             }
             is_borrowed |= fingerprint == own;
         }
-        // While it waited, the run may have taken `own` from a record that is gone now.
+        // While it waited, the run may have adopted `own` from a record that has since been deleted.
         if is_borrowed && under(self) == stored { Some(stored) } else { stricter.iter().any(is_older).then_some(own) }
     }
 }

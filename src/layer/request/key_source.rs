@@ -31,7 +31,7 @@ const TAKEN: [HeaderName; 8] = [
 
 type Read = dyn Fn(&Parts, &Bytes) -> Result<Option<IdempotencyKey>, Rejection> + Send + Sync;
 
-/// Says where the key of a request is, if it is not in the usual header.
+/// The location of a request's idempotency key, for APIs that do not use the usual header.
 ///
 /// Pass it to [`IdempotencyLayer::key_source`](crate::IdempotencyLayer::key_source), or to
 /// [`webhook`](crate::IdempotencyLayer::webhook) for the ID of an event.
@@ -51,7 +51,7 @@ pub struct KeySource {
     pub(crate) place: Place,
 }
 
-/// What the layer knows about a source, for its refusals, for webhooks and for OpenAPI.
+/// What the layer knows about a source, for its rejections, for webhooks and for OpenAPI.
 #[derive(Debug, Clone)]
 pub(crate) enum Place {
     Header(HeaderName),
@@ -62,7 +62,7 @@ pub(crate) enum Place {
     Unknown,
 }
 
-/// What several JSON fields are to each other.
+/// How several JSON fields relate: they are parts of one key, or alternative names for it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Fields {
     Parts,
@@ -70,7 +70,7 @@ pub(crate) enum Fields {
 }
 
 impl KeySource {
-    /// Takes the value of a header as it is. Quotes, commas and spaces are part of the key.
+    /// Reads the key verbatim from a header. Quotes, commas and spaces are part of the key.
     #[must_use]
     pub fn header(name: HeaderName) -> Self {
         let place = Place::Header(name.clone());
@@ -86,12 +86,12 @@ impl KeySource {
         Self { place, ..source }
     }
 
-    /// Takes the field of a JSON body at this pointer (RFC 6901), such as `/idempotency_key`.
+    /// Reads the key from the field of a JSON body at this pointer (RFC 6901), such as `/idempotency_key`.
     ///
-    /// The field is a string or an integer, and `7` is the same key as `"7"`. If it is absent or `null`, or if the body
-    /// is empty, the request has no key. The request gets 400 if the body is not JSON, the field has another type, or
-    /// an object on the way to it repeats a member. `Content-Type` and a byte order mark are ignored, and a body
-    /// that is not UTF-8 is read as Latin-1.
+    /// The field has to be a string or an integer, and `7` is the same key as `"7"`. If the field is absent or `null`,
+    /// or if the body is empty, the request has no key. The request gets 400 if the body is not JSON, if the field has
+    /// another type, or if an object on the path to the field repeats a member. `Content-Type` and a byte order mark
+    /// are ignored, and a body that is not UTF-8 is read as Latin-1.
     ///
     /// # Panics
     ///
@@ -102,22 +102,26 @@ impl KeySource {
         Self::json_fields([pointer])
     }
 
-    /// Joins several fields, each read as by [`json`](Self::json). A request with only some of them gets 400.
+    /// Builds a composite key from several JSON fields, each read as by [`json`](Self::json). A request that has only
+    /// some of the fields gets 400.
     ///
-    /// The key is their values with `:` between them. If there are two or more, `%` and `:` within a value are written
-    /// as `%25` and `%3A`.
+    /// The key consists of the values joined by `:`. If there are two or more fields, `%` and `:` within a value are
+    /// escaped as `%25` and `%3A`.
     ///
     /// # Panics
     ///
     /// Panics if the list is empty or a pointer is malformed.
+    #[doc(alias = "composite_key")]
     #[must_use]
     #[track_caller]
     pub fn json_fields<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
         Self::in_json(pointers, Fields::Parts)
     }
 
-    /// Takes a field that has several spellings, each read as by [`json`](Self::json). A request with different keys in
-    /// two of them gets 400. An empty string is no key, because in proto3 it means that the field is not set.
+    /// Reads the key from a JSON field that has several possible names, each read as by [`json`](Self::json).
+    ///
+    /// A request with different keys in two of the fields gets 400. An empty string counts as no key, because in proto3
+    /// it means that the field is not set.
     ///
     /// ```
     /// use tower_idempotency::KeySource;
@@ -135,7 +139,7 @@ impl KeySource {
         Self::in_json(pointers, Fields::Spellings)
     }
 
-    /// Takes the field of a form with this name, from a body that is URL-encoded or `multipart/form-data`.
+    /// Reads the key from the form field with this name, in a URL-encoded or `multipart/form-data` body.
     /// [`IdempotencyLayer::form`](crate::IdempotencyLayer::form) uses this source, and also sets the other options that
     /// forms in a browser need.
     ///
@@ -149,7 +153,7 @@ impl KeySource {
     #[must_use]
     #[track_caller]
     pub fn form(field: &str) -> Self {
-        assert!(!field.is_empty(), "a key needs the name of its field");
+        assert!(!field.is_empty(), "the name of the form field for the key must not be empty");
         let name = field.to_owned();
         let source = Self::custom(move |head, body| {
             let key = match &form::values(&head.headers, body, &name).map_err(Rejection::KeyMalformed)?[..] {
@@ -162,8 +166,10 @@ impl KeySource {
         Self { place: Place::Form(field.to_owned()), ..source }
     }
 
-    /// Calls a function with the head and the whole body. It returns the key, `None` for a request without one, or a
-    /// refusal. A refusal leaves no record, and [`Rejection::Custom`] gives it a status and text of your own.
+    /// Reads the key with your function, which gets the request's head and its whole body.
+    ///
+    /// The function returns the key, `None` if the request has no key, or a [`Rejection`]. A rejected request leaves no
+    /// record. Use [`Rejection::Custom`] to choose the status and the message.
     ///
     /// ```
     /// use tower_idempotency::{IdempotencyKey, KeySource, Rejection};

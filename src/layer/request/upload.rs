@@ -50,8 +50,8 @@ fn join(data: Bytes, piece: Bytes) -> Bytes {
     data.freeze()
 }
 
-/// Reads the rest of a rejected body, within bounds. Closing a socket with unread data resets it, so a client that sends
-/// everything before it reads would never see the rejection (RFC 9112, section 9.6).
+/// Reads the rest of a rejected body, within bounds. Closing a socket with unread data resets it, so a client that
+/// sends everything before it reads would never see the rejection (RFC 9112, section 9.6).
 pub(crate) async fn discard<B: HttpBody<Data = Bytes> + ?Sized>(
     head: &request::Parts,
     mut body: Pin<&mut B>,

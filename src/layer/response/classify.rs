@@ -1,5 +1,6 @@
-//! Classifies the response of a handler or a recovery: it is stored, frees its key, or interrupts its run.
-//! The engine then decides what becomes of the record.
+//! Decides whether a response is stored, releases its key, or interrupts its run.
+//!
+//! This applies to handlers and recoveries. The engine then decides how to update the record.
 
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 
@@ -20,7 +21,7 @@ impl Rules {
         if self.awaits_code(head) { None } else { self.unstored(head, progress) }
     }
 
-    /// The same for an error of Connect that has its code in its body.
+    /// Like `unstored_by_head`, for a Connect error whose code is in its body.
     #[inline]
     pub(crate) fn unstored_by_code(
         &self,
@@ -32,8 +33,8 @@ impl Rules {
         self.unstored(head, progress)
     }
 
-    /// Frees the key after a 415 for a request that lacks the content type which the protocol requires. Its correction has
-    /// the same fingerprint, and would otherwise get that 415 as a replay.
+    /// Releases the key after a 415 for a request that lacks the content type which the protocol requires. The
+    /// corrected request has the same fingerprint, and would otherwise get that 415 as a replay.
     pub(crate) fn allow_corrected_type(&self, head: &mut response::Parts, progress: Progress) {
         if head.status == StatusCode::UNSUPPORTED_MEDIA_TYPE
             && !progress.in_any_run
@@ -52,12 +53,12 @@ impl Rules {
         Some(WorkReport::new(final_write, response_kind(head, None)))
     }
 
-    /// Returns the HTTP status that says what a response says.
+    /// Returns the HTTP status of a response, or the equivalent of its gRPC code.
     pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
         if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
     }
 
-    /// Returns whether the outcome of a response, or a warning about it, depends on what its key has begun.
+    /// Returns whether the outcome of a response, or a warning about it, depends on which work its key has started.
     pub(crate) fn depends_on_progress(&self, head: &response::Parts) -> bool {
         let status = self.status(head);
         status.as_u16() >= 400
@@ -80,7 +81,8 @@ impl Rules {
         let (fields, mut whole) = (trailers.filter(|_| self.depends_on_trailers(trailers))?, head.clone());
         whole.headers.extend(fields.clone());
         let progress = run.progress().await;
-        // Only the handler knows what it did before it began to respond, so the default never frees the key.
+        // Only the handler knows what it did before it started to respond, so the default releases the key only if the
+        // run is known to have had no side effects.
         let status = grpc::status(head, trailers);
         let default = match self.default_outcome(status, progress) {
             Outcome::NothingDone if progress.is_untouched => Outcome::NothingDone,
@@ -92,7 +94,8 @@ impl Rules {
         Some(WorkReport::new(final_write, response_kind(head, trailers)))
     }
 
-    /// Returns what a response says about its request: the word of the handler, the outcome function, or the default.
+    /// Returns the outcome of a response: the handler's explicit `Outcome`, else the outcome function's, else the
+    /// default.
     fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
         let status = self.status(head);
         let default = match self.default_outcome(status, progress) {

@@ -32,7 +32,7 @@ pub(crate) struct RequestInfo {
     earlier_attempts: u8,
 }
 
-/// What a rejection has to know about the run that has its key, or had it.
+/// What a rejection has to know about the run that holds or held its key.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OtherRun<'a> {
     /// The rest of its lease.
@@ -96,7 +96,7 @@ impl Shared {
             rejection.with_detail(detail.clone(), || (edit.0)(rejection, &mut response));
         }
         match (format, rejection) {
-            // The event is booked, and any other status would make its sender deliver it again.
+            // The event was processed, and any other status would make its sender deliver it again.
             (RejectionFormat::ProblemOrSuccess, Rejection::NotReplayable { status }) if status.is_success() => {
                 response = Response::default();
             }

@@ -19,7 +19,8 @@ use crate::{
     run::{PendingClaim, Reply},
 };
 
-/// Creates the response for a reply of the engine. `request` has the request's headers, unless a handler has taken them.
+/// Creates the response for a reply of the engine. `request` has the request's headers, unless a handler has taken
+/// them.
 pub(crate) fn reply_with(
     shared: &Shared,
     pending_claim: &PendingClaim,
@@ -61,7 +62,7 @@ pub(crate) fn reject(shared: &Shared, rejection: &Rejection, info: RequestInfo) 
     reject_for(shared, rejection, info, OtherRun::default())
 }
 
-/// The same, if something is known about the run that has the key.
+/// Like `reject`, with information about the run that holds the key.
 pub(crate) fn reject_for(
     shared: &Shared,
     rejection: &Rejection,

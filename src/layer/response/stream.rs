@@ -113,11 +113,11 @@ pub(crate) fn start(
                 let report = WorkReport::new(FinalWrite::Complete(stored), response_kind(&head, trailers.as_deref()));
                 if run.end(unstored.unwrap_or(report)).await.is_err() {
                     // A key has only one response, and a retry gets it.
-                    end = Err("this response is not the one of its key".into());
+                    end = Err("this response was not stored for its idempotency key; retry with the same key".into());
                 }
             }
-            // Only the client's leaving has ended this run, and that must not make the handler run twice. The other
-            // policies rerun nothing unasked.
+            // This run was cut off only because the client disconnected, which must not make the handler run twice. The
+            // other policies never rerun automatically, so they need no special case.
             Err(ref error) if error.is::<CutOff>() && matches!(shared.engine.policy.abandoned, OnAbandoned::Rerun) => {
                 shared.warnings.of_only_status(&shared.rules, run.id(), &head);
                 let cut_off = FinalWrite::Complete(StoredResponse::not_replayable(status));
@@ -140,13 +140,13 @@ pub(crate) fn start(
     body
 }
 
-/// Returns how long the work waits for a client that has stopped reading. What is not recorded may fill no memory, so it
-/// waits without a limit.
+/// Returns how long the producer waits for a client that has stopped reading. A response that is not recorded has no
+/// size limit and must not pile up in memory, so its producer waits indefinitely.
 fn patience(partial: &PartialBody, shared: &Shared) -> Duration {
     if partial.record.is_some() { shared.rules.stream_patience } else { Duration::MAX }
 }
 
-/// The end of a stream that has outlived its client by the grace period.
+/// The error for a stream that is still running when the grace period after a disconnect ends.
 #[derive(Debug)]
 struct CutOff;
 
@@ -161,7 +161,7 @@ impl Error for CutOff {}
 /// The client of a streamed response.
 struct Client {
     pieces: UnboundedSender<Piece>,
-    /// Is taken by a piece until the client accepts it, so that the body is produced no faster than it is read.
+    /// A piece holds this permit until the client accepts it, which applies backpressure to the body.
     turn: Arc<Semaphore>,
     /// Whether the client has not accepted a piece in time. Its response is then produced without waiting for it.
     has_stalled: bool,
@@ -172,7 +172,7 @@ impl Client {
     async fn give(&mut self, data: Bytes, run: &mut Run, patience: Duration) {
         let mut unread = Arc::clone(&self.turn).try_acquire_owned().ok();
         if unread.is_none() && !(self.has_stalled && patience < Duration::MAX) {
-            // The client may take any time to read on. A slow reader must not keep other runs from their turn.
+            // The client may stall for any length of time. A slow reader must not hold a permit that other runs need.
             run.release_permit();
             unread = timeout(patience, Arc::clone(&self.turn).acquire_owned()).await.ok().and_then(Result::ok);
         }

@@ -1,6 +1,7 @@
-//! Erases the types of a Tower service and its bodies, so that this crate compiles `guard` once for all applications.
+//! Erases the service and body types, so `guard` is compiled only once, in this crate.
 //!
-//! Apart from the service, its future and `Body`, an application compiles only this file again for each of its service types.
+//! Apart from the service, its future and `Body`, an application compiles only this file again for each of its service
+//! types.
 
 use std::{
     any::Any,

@@ -1,4 +1,4 @@
-//! Converts the heads of requests and responses, because actix-web uses version 0.2 of the crate `http`.
+//! Converts request and response heads between `http` 1 and actix-web's `http` 0.2.
 
 use actix_web::{
     HttpMessage, HttpRequest, HttpResponse,

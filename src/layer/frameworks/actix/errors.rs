@@ -1,6 +1,6 @@
-//! The errors of actix-web on their way into the store and back.
+//! Stores and replays actix-web errors.
 //!
-//! An error is replayed as an error, so outer middleware that hides its text does that for each retry too.
+//! An error is replayed as an error, so outer middleware that hides error messages also hides them in replays.
 
 use std::fmt;
 
@@ -51,8 +51,8 @@ impl Origin {
     }
 }
 
-/// Returns the response that actix-web will send for an `Err` of inner middleware, so the layer can judge it like any
-/// other, and the error for outer middleware. Fails if the error has to interrupt the run.
+/// Converts an `Err` from inner middleware into the response that actix-web will send, so the layer can classify it
+/// like any other. Also returns the error, for outer middleware. Fails if the error has to interrupt the run.
 pub(super) fn as_response(error: Error) -> Result<(Response<Bytes>, Error), Error> {
     let (head, body) = error.error_response().into_parts();
     let data = match body.try_into_bytes() {
@@ -72,8 +72,8 @@ pub(super) fn as_response(error: Error) -> Result<(Response<Bytes>, Error), Erro
     }
 }
 
-/// Returns an error that has this response. That of `InternalError::from_response` can be taken only once. Other errors
-/// stay as they are, because outer middleware may look at their type.
+/// Returns an error that still has this response, because `InternalError::from_response` yields its response only once.
+/// Other errors are returned unchanged, because outer middleware may inspect their type.
 fn restore(error: Error, taken: HttpResponse) -> Error {
     let shape = |response: &HttpResponse| (response.status(), response.headers().len(), response.body().size());
     if shape(&error.error_response()) == shape(&taken) {

@@ -1,4 +1,4 @@
-//! The exchange with an inner service of actix-web.
+//! Implements `Exchange` for an inner actix-web service.
 
 use std::{
     cell::Cell,

@@ -10,7 +10,7 @@ use crate::{
     run::{Attempt, StepError},
 };
 
-/// Refuses a request that no layer guards: with 400 if it has no key, and with 500 if it has one.
+/// Extracts the attempt. Rejects an unguarded request with 400 if it has no key, and with 500 if it has a key.
 impl FromRequest for Attempt {
     type Error = Unguarded;
     type Future = Ready<Result<Self, Unguarded>>;
@@ -30,8 +30,8 @@ impl ResponseError for Unguarded {
     }
 }
 
-/// The response of your own error if the step failed. All other errors say that the run was interrupted: with 503 if a
-/// retry can help, and with 500 otherwise.
+/// Responds with your own error if the step's closure failed. Every other variant marks the run as interrupted, and
+/// responds with 503 if it is retryable and with 500 otherwise.
 impl<E: ResponseError> ResponseError for StepError<E> {
     fn status_code(&self) -> StatusCode {
         match self {
@@ -58,7 +58,7 @@ mod sql {
         store::sql::{SqlTransaction, TransactionError},
     };
 
-    /// Refuses a request that has no transaction with 500.
+    /// Extracts the transaction. Rejects the request with 500 if it has no transaction.
     impl<DB: Database> FromRequest for SqlTransaction<DB> {
         type Error = NoTransaction;
         type Future = Ready<Result<Self, NoTransaction>>;

@@ -1,4 +1,4 @@
-//! The recovery of half-done requests with a function whose future and response are not `Send`.
+//! Runs actix-web recovery functions, whose futures and responses are not `Send`.
 
 use std::pin::pin;
 
@@ -34,7 +34,7 @@ pub(crate) fn run_locally(work: LocalWork) -> BufferedFuture {
                 let _ = sender.send(response);
             }));
         });
-        Ok((response.await.map_err(|_| "it has panicked")??, None))
+        Ok((response.await.map_err(|_| "the recovery function panicked")??, None))
     })
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a run, and the middleware around it, going on its worker after the client has disconnected.
+//! Keeps a run and its outer middleware running after an actix-web client disconnects.
 
 use std::{
     future::{Ready, ready},
@@ -43,14 +43,15 @@ where
     forward_ready!(inner);
 
     fn call(&self, request: ServiceRequest) -> Self::Future {
-        // One of these further out has to see the same flag.
+        // An outer `RunToEndLayer` has to share the same flag.
         let must_finish: MustFinish = request.extensions().get().cloned().unwrap_or_default();
         request.extensions_mut().insert(must_finish.clone());
         LocalRun::new(self.inner.call(request), must_finish).boxed_local()
     }
 }
 
-/// Like `RunToEndFuture`, for a future that is not `Send`. If it is dropped after its claim, it continues on its worker.
+/// Like `RunToEndFuture`, for a future that is not `Send`. If it is dropped after its claim, it continues on its
+/// worker.
 pub(super) struct LocalRun<T: 'static> {
     future: Option<LocalBoxFuture<'static, T>>,
     must_finish: MustFinish,

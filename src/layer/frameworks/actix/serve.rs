@@ -1,4 +1,4 @@
-//! Takes one request of actix-web through `guard`, and its response back.
+//! Passes an actix-web request through `guard`, and converts the response back.
 
 use std::{convert::identity, pin::pin, rc::Rc, sync::Arc};
 
@@ -64,7 +64,8 @@ pub(super) async fn serve(
             return Ok(rejection);
         }
     }
-    // The time limit drops the request with its handler, and outer middleware only looks at a response that has one.
+    // A run timeout drops the request with its handler. Keep a spare, because outer middleware only sees a response
+    // that has a request.
     let spare = shared.engine.policy.run_timeout.map(|_| request.head().clone());
     let handler = Handler { shared: &shared, inner: &*inner, request: Some(request).into(), result: None.into() };
     let exchange = Box::pin(ActixExchange::new(&handler, upload));

@@ -1,4 +1,4 @@
-//! Finds the status that gRPC-Web and the streams of Connect send in the last frame of their body.
+//! Parses the status that gRPC-Web and Connect streams send in their last frame.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
@@ -113,14 +113,14 @@ impl Trailers {
         Self { sent, in_body: last.and_then(LastFrame::into_trailers).map(Box::new) }
     }
 
-    /// The same for a body that is complete.
+    /// Like `new`, for a body that is complete.
     pub(crate) fn of_whole(headers: &HeaderMap, body: &[u8], sent: Option<Box<HeaderMap>>) -> Self {
         let Some(mut last) = LastFrame::expect(headers) else { return Self { sent, in_body: None } };
         last.push(body);
         Self::new(sent, Some(last))
     }
 
-    /// Returns the fields by which the response is judged.
+    /// Returns the fields by which the response is classified.
     pub(crate) fn as_deref(&self) -> Option<&HeaderMap> {
         self.in_body.as_deref().or(self.sent.as_deref())
     }

@@ -1,4 +1,4 @@
-//! The protocols that one gRPC service may speak, and how each of them sends a rejection.
+//! The wire formats of gRPC, gRPC-Web and Connect, and rejections in each.
 
 use std::{fmt::Write, time::Duration};
 
@@ -36,7 +36,7 @@ impl Wire {
         };
         let kind = kind.as_bytes();
         let is = |start: &str| kind.get(..start.len()).is_some_and(|kind| kind.eq_ignore_ascii_case(start.as_bytes()));
-        // Each type stands before those that it begins with.
+        // Each type has to come before the types that are a prefix of it.
         [Self::WebText, Self::WebJson, Self::Web, Self::Grpc, Self::ConnectStreamJson, Self::ConnectStream]
             .into_iter()
             .find(|wire| is(wire.content_type()))
@@ -86,7 +86,7 @@ impl Wire {
         }
     }
 
-    /// Makes a response one without a message.
+    /// Turns a response into an error status without a gRPC message frame.
     fn write(self, code: u16, message: &str, response: &mut Response<Bytes>) {
         let (name, status) = CONNECT_CODES.get(usize::from(code)).unwrap_or(&CONNECT_CODES[usize::from(UNKNOWN)]);
         let error = json!({ "code": name, "message": message });

@@ -1,5 +1,6 @@
-//! Computes a fingerprint from the head, the credentials and the body of a request. Each field is delimited, so
-//! different requests never give the same input.
+//! Computes a fingerprint from a request's head, credentials and body.
+//!
+//! Each field is delimited, so different requests never produce the same hash input.
 
 use std::cell::OnceCell;
 
@@ -43,8 +44,8 @@ impl Hashing {
     /// Returns the fingerprint that version 0.1.0 stored for a request. It is compared, but never stored.
     ///
     /// It ignores all credentials but `Authorization`, so it must never match a newer record. The flag ensures that,
-    /// because it is the opposite of the one in [`new`](Self::new) and follows only delimited fields. Inputs can be equal
-    /// only if one request has a scope and the other has none, and such requests never share a record.
+    /// because it is the opposite of the one in [`new`](Self::new) and follows only delimited fields. Inputs can be
+    /// equal only if one request has a scope and the other has none, and such requests never share a record.
     pub(super) fn older(policy: &Fingerprinter, head: &Parts, body: &Whole<'_>, is_scoped: bool) -> Fingerprint {
         let hashing = Self::with_caller(policy, head, |frames| {
             frames.flag(is_scoped);

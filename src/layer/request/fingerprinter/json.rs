@@ -1,7 +1,7 @@
 //! The canonical form of a JSON document (RFC 8785). Stored fingerprints depend on it, so no byte of it may change.
 //!
-//! Most of a document is canonical as it was sent. So the scanner only advances until it meets something that is not, and
-//! then copies all that it has passed at once.
+//! Most of a document is canonical as it was sent. So the scanner only advances until it meets something that is not,
+//! and then copies all that it has passed at once.
 
 use std::ops::Range;
 
@@ -177,7 +177,7 @@ impl<'a> Scanner<'a> {
         Some(end)
     }
 
-    /// Leaves out whitespace. Returns the byte after it, and the position of that byte.
+    /// Skips whitespace. Returns the next byte and its position.
     #[inline(always)]
     fn token(&mut self, mut at: usize) -> Option<(u8, usize)> {
         if *self.sent.get(at)? <= b' ' {
@@ -213,7 +213,8 @@ fn is_whitespace(byte: &u8) -> bool {
 /// Most pieces of a document are shorter than this.
 const CHUNK: usize = 32;
 
-/// Appends the first bytes of a text. It copies too much and drops the rest, because a copy of a fixed length needs no call.
+/// Appends the first bytes of a text. It copies too much and drops the rest, because a copy of a fixed length needs no
+/// call.
 #[inline(always)]
 fn append(out: &mut Vec<u8>, text: &[u8], length: usize) {
     match text.first_chunk::<CHUNK>() {

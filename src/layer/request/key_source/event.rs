@@ -1,4 +1,6 @@
-//! The IDs of events, which need not be valid keys, because a sender cannot correct what it has signed.
+//! Derives keys from webhook event IDs, which need not be valid keys.
+//!
+//! The layer accepts any ID, because a sender cannot correct what it has signed.
 
 use bytes::Bytes;
 use http::request::Parts;

@@ -1,5 +1,6 @@
-//! Finds a field in a form, also in one that was written by hand. Fingerprints read forms more strictly, because they
-//! must never take two requests for one.
+//! Finds the key field in a form, tolerating malformed input.
+//!
+//! Fingerprints parse forms more strictly, because they must never treat two different requests as equal.
 
 use std::borrow::Cow;
 

@@ -6,8 +6,8 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use super::RequestInfo;
 use crate::{key::KeyError, reject::Rejection};
 
-/// Turns the response for a rejection into a page. If the `first` submission has led to a page, this one links to it, and
-/// sets the cookies that it may need.
+/// Turns the response for a rejection into a page. If the `first` submission has led to a page, this one links to it,
+/// and sets the cookies that it may need.
 pub(super) fn reject(
     rejection: &Rejection,
     info: RequestInfo,
@@ -44,8 +44,8 @@ pub(super) fn reject(
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
 }
 
-/// Returns the title and the advice. Reloading sends the same key, so it is always safe. A new form has a new key, so the
-/// advice never suggests one while the first may have taken effect.
+/// Returns the title and the advice. Reloading sends the same key, so it is always safe. A new form has a new key, so
+/// the advice never suggests one while the first may have taken effect.
 fn words(rejection: &Rejection, info: RequestInfo) -> (&'static str, &'static str) {
     const NOT_SENT: &str = "The form was not submitted";
     const SENT: &str = "This form was already submitted";
@@ -68,7 +68,7 @@ fn words(rejection: &Rejection, info: RequestInfo) -> (&'static str, &'static st
             (NOT_SENT, "It is too large. Go back, and choose smaller files or less text.")
         }
         Rejection::BodyIncomplete => (NOT_SENT, "The upload was interrupted. Reload this page to send it again."),
-        Rejection::StoreRejected => (NOT_SENT, "This site has a fault. Please contact us."),
+        Rejection::StoreRejected => (NOT_SENT, "This site has a technical problem. Please contact us."),
         Rejection::Custom { detail, .. } => (NOT_SENT, detail),
         Rejection::Mismatch => (
             SENT,

@@ -1,4 +1,4 @@
-//! Hashes the meaning of a request. Whatever cannot be parsed without doubt is hashed as it is, under another tag.
+//! Hashes the meaning of a request, or its raw bytes if parsing is ambiguous.
 
 use http::{header, request::Parts};
 

@@ -43,8 +43,8 @@ impl<'a> Name<'a> {
 }
 
 impl Character {
-    /// Reads the character with which valid UTF-8 begins, and returns its length too. Returns `None` if it is malformed or
-    /// not I-JSON (RFC 7493, section 2.1).
+    /// Reads the character with which valid UTF-8 begins, and returns its length too. Returns `None` if it is malformed
+    /// or not I-JSON (RFC 7493, section 2.1).
     pub(super) fn read(text: &[u8]) -> Option<(Self, usize)> {
         match text {
             [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => Some((Self::AsSent, 2)),
