@@ -1,6 +1,7 @@
-//! Metrics, spans and events for operators. Without the features `metrics` and `tracing`, only warnings are logged.
+//! Metrics, spans and log events. Without the features `metrics` and `tracing`, there are only log events.
 //!
-//! Observing cannot change what a request does. If a subscriber or an exporter panics, only that observation is lost.
+//! Instrumentation never changes what a request does. If a subscriber or an exporter panics, only that observation is
+//! lost.
 
 mod cause;
 pub(crate) mod code;
@@ -66,72 +67,72 @@ use crate::store::{RecordId, StoreError};
 pub(crate) enum Outcome {
     /// Nothing ran and no response was sent, because the client disconnected or a user's function panicked.
     Cancelled,
-    /// The runtime ended while the handler was running.
+    /// The runtime shut down while the handler was running.
     Interrupted,
     /// The handler ran, and its response is stored.
     Completed,
     /// The handler ran, but its response could not be stored yet.
     Pending,
-    /// The response is sent while it is produced, and the run ends with it.
+    /// The response is being streamed, and the run ends when the stream does.
     Streaming,
-    /// The handler did nothing, and the key is free.
+    /// The handler did nothing, and the key is released.
     Released,
-    /// The run was interrupted.
+    /// The run was interrupted, for example by an error or a panic, and its record is abandoned.
     Abandoned,
     /// The handler ran, but another run had taken over the key.
     Superseded,
-    /// The handler ran without a record.
+    /// The handler ran without a record, because the store was down and the layer fails open.
     Unprotected,
-    /// A layer around this one guards the request.
+    /// An outer layer guards the request.
     Nested,
     /// The key source found no key, so the request passed through.
     Keyless,
     /// The stored response was sent.
     Replayed,
-    /// The request was refused. The text is the name of the reason.
+    /// The request was rejected. The text is the name of the rejection.
     Refused(&'static str),
 }
 
 impl Outcome {
-    /// The names of all outcomes that are not refusals.
+    /// The names of all outcomes that are not rejections.
     #[cfg(feature = "metrics")]
     const NAMES: &str = "completed replayed cancelled interrupted pending streaming released abandoned superseded unprotected nested \
          keyless";
 
-    /// Returns whether an operator should hear of it.
+    /// Returns whether this outcome is logged as a warning.
     fn is_alarming(self) -> bool {
         self.alarm().is_some()
     }
 
-    /// Completes "a guarded request ended" with what has happened and what to do, if an operator should hear of it.
+    /// Returns the rest of the warning that begins with "a guarded request ended", if this outcome is logged as one.
     fn alarm(self) -> Option<&'static str> {
         Some(match self {
             Self::Abandoned => {
-                "without a final response, because its handler failed, panicked or asked for a retry. It may have taken \
-                 effect, so its key is kept for a retry or a recovery. Nothing is to be done unless this keeps \
-                 happening, or an error is logged for the key"
+                "without a final response, because its handler failed, panicked or returned a retryable error. The key \
+                 is kept for a retry or a recovery, so act only if this keeps happening or an error is logged for the \
+                 key"
             }
             Self::Interrupted => {
-                "together with the runtime, while its handler was running. It may have taken effect, and a retry or a \
-                 recovery can take its key over when the lease has ended. Await `drain` at shutdown"
+                "together with the runtime, which shut down while the handler was running. A retry or a recovery can \
+                 take over the key once its lease expires; to avoid this, await `drain` at shutdown"
             }
             Self::Pending => {
-                "before the store had saved its outcome. This process keeps trying, so do not restart it until the store \
-                 is back, or a retry may run again"
+                "before the store had saved its outcome. This process keeps retrying the write, so do not restart it \
+                 until the store is back, or a retry may run the handler again"
             }
             Self::Superseded => {
-                "although it had lost its key to another run, so both may have taken effect. Check this key, and whether \
-                 the `lease` is too short"
+                "although it had lost its key to another run, so both may have had side effects. Check this key, and \
+                 whether the `lease` is too short"
             }
             Self::Unprotected => {
-                "without a record, because the store was down and the layer has `OnOutage::Proceed`. A retry runs again, \
-                 so check this key"
+                "without a record, because the store was down and the layer fails open (`OnOutage::Proceed`). Check \
+                 this key, because a retry would run the handler again"
             }
             _ => return None,
         })
     }
 
-    /// Returns the name. For a refusal, it is the name of the problem type.
+    /// Returns the name. For a rejection, it is the name of the problem type.
     fn name(self) -> &'static str {
         match self {
             Self::Cancelled => "cancelled",
@@ -151,67 +152,62 @@ impl Outcome {
     }
 }
 
-/// Something that happened, in a request or outside of one.
+/// An event to log or count, inside or outside of a request.
 #[derive(Debug)]
 #[allow(dead_code, reason = "each feature reads some of it")]
 pub(crate) enum Event<'a> {
     /// A request has claimed a record after an interrupted run. The number is the attempt.
     TakenOver(&'a RecordId, u32),
-    /// A guarded request has ended in a way that an operator should hear of. `attempt` is 0 if it had no record.
-    EndedBadly {
-        outcome: Outcome,
-        key_hash: Option<&'a String>,
-        attempt: u32,
-    },
+    /// A guarded request has ended with an outcome that is logged as a warning. `attempt` is 0 if it had no record.
+    EndedBadly { outcome: Outcome, key_hash: Option<&'a String>, attempt: u32 },
     /// A store cannot log in to its database. The text says why.
     Unreachable(&'a str),
     /// A run of this process ended after another run had taken over its record.
     LeaseLost(&'a RecordId),
-    /// A renewal was given up, so that another one can be sent before the lease ends.
+    /// A slow renewal was cancelled, so that another can be sent before the lease expires.
     RenewalTooSlow(&'a RecordId),
     /// The store failed for too long, so the outcome of a run was never stored.
     GivenUp(&'a RecordId),
-    /// The result of some work is too large, or cannot be written as JSON.
+    /// The result of some work is too large, or cannot be serialized as JSON.
     ResultNotStored(&'a RecordId),
-    /// The steps of a run do not fit those of an earlier attempt. The texts are the name of the step, and the reason.
+    /// A step was rejected, for example because it does not match an earlier attempt. The texts are its name and the
+    /// reason.
     StepsChanged(&'a RecordId, &'a str, &'a str),
-    /// The receipt with this name has committed, although its work returned an error.
+    /// The receipt with this name was committed, although its closure returned an error.
     ReceiptOverError(&'a RecordId, &'a str),
-    /// The transaction with this name has got a receipt for an `Err`, outside of resumable work.
+    /// The transaction with this name has a receipt for an `Err`, outside of resumable work.
     RefusalCommits(&'a RecordId, &'a str),
-    /// An attempt has succeeded without meeting the step with this name, which an earlier one has finished.
+    /// A response was stored by an attempt that omitted this step, which an earlier attempt had finished.
     StepLeftOut(&'a RecordId, &'a str),
-    /// A response was stored, although the step with this name has begun and not finished.
+    /// A response was stored, although the step with this name is unresolved.
     StepUnfinished(&'a RecordId, &'a str),
-    /// A step begins before its attempt has come back to the step with this name.
+    /// A new step starts before its attempt has replayed the step with this name.
     StepOvertaken(&'a RecordId, &'a str),
-    /// A response is not final, because its attempt has not come back to the step with this name.
+    /// A response was not stored, because its attempt has not replayed the step with this name.
     StepOwed(&'a RecordId, &'a str),
+    /// A response was not stored, because the step with this name has failed.
     FailurePassedOn(&'a RecordId, &'a str),
+    /// The step with this name starts without a decision that `recover_from` can read.
     Unrecoverable(&'a RecordId, &'a str),
-    /// A recovery would repeat the unfinished step with this name, and a retry may not.
+    /// A recovery would repeat the unresolved step with this name, which `on_abandoned` forbids.
     RepeatRefused(&'a RecordId, &'a str),
-    /// A key of a nested `Once` has no record, and may have run for this work and expired since.
+    /// A nested `Once` key has no record, but may have run for this work and then expired.
     NestedExpired(&'a RecordId),
-    /// The result that an operator has given the step with this name is not of the type with that name.
+    /// An operator has settled a step with a result of the wrong type. The texts name the step and the expected type.
     SettledWrongly(&'a RecordId, &'a str, &'static str),
     /// `release` has erased the finished steps with these names.
     StepsErased(&'a RecordId, &'a str),
-    /// A layer has these options, and a layer around it owns the record of its request.
+    /// An inner layer's options are ignored, because an outer layer owns the request's record. The text lists them.
     OptionsIgnored(&'a str),
-    /// An attempt calls an unfinished step whose key the gateway may have forgotten.
-    StepTooOld {
-        id: &'a RecordId,
-        name: &'a str,
-        is_refused: bool,
-    },
-    /// A step, or else a nested run, is saved while a transaction is open whose use the engine cannot see.
+    /// An attempt calls an unresolved step whose key the gateway may have forgotten.
+    StepTooOld { id: &'a RecordId, name: &'a str, is_refused: bool },
+    /// A step, or a nested run if there is no name, is saved inside an open transaction, in which it may have written.
     SavedInTransaction(&'a RecordId, Option<&'a str>),
-    /// A later attempt skips such a step.
+    /// A later attempt skips a step that was saved inside a transaction that then rolled back.
     StepMayBeUndone(&'a RecordId, &'a str),
     /// An error with `Outcome::Done` is stored without its writes, because a statement has failed.
     WritesAborted(&'a RecordId),
-    /// A `begin` has given up waiting for the guard of an earlier one.
+    /// A call of `begin` has timed out waiting for the guard of an earlier call.
     TransactionHeld(&'a RecordId),
     /// A run has lasted unusually long.
     SlowRun(&'a RecordId),
@@ -219,25 +215,21 @@ pub(crate) enum Event<'a> {
     TransactionMisused(&'a RecordId),
     /// A purge removed this many records.
     Purged(usize),
-    /// A search has counted its findings. These are the highest values of all searches of the process.
+    /// A recovery scan has counted the partially completed records. These are the maxima over all scans in the process.
     HalfDoneFound(HalfDone),
     /// No retry and no recovery has finished these records in time.
     HalfDoneOverdue(HalfDone),
-    /// The same, if their only work is committed receipts.
+    /// Like `HalfDoneOverdue`, for records that have commits but no steps.
     ReceiptsOverdue(HalfDone),
     /// A recovery has stored its response. The number is the attempt.
     Recovered(&'a RecordId, u32),
     /// No recovery can finish this key.
-    Stuck {
-        id: &'a RecordId,
-        reason: &'static str,
-        step: Option<&'a str>,
-    },
+    Stuck { id: &'a RecordId, reason: &'static str, step: Option<&'a str> },
     /// `Refuse` or `ask` has blocked a retry.
     RetryBlocked(&'a RecordId),
-    /// The recovery function has left a record as it was.
+    /// A recovery has failed with this error.
     NotRecovered(&'a RecordId, &'a (dyn Error + Send + Sync)),
-    /// Half-done work cannot be found, because the store does not list its records.
+    /// Partially completed work cannot be found, because the store does not list its records.
     UnlistedStore,
     /// A request carries credentials, but the layer has no scope.
     Unscoped,
@@ -245,7 +237,7 @@ pub(crate) enum Event<'a> {
     ScopeReplaced,
     /// The list for `never_replay` lacks `Set-Cookie`.
     CookiesReplayed,
-    /// A webhook was refused for good: the name of the rejection, and its detail.
+    /// A webhook got a non-retryable rejection. The texts are the rejection's name and detail.
     DeliveryRefused(&'static str, &'a str),
     /// A request may be lost or run twice, because of how it was sent.
     Sent(Sent<'a>),
@@ -257,17 +249,17 @@ pub(crate) enum Event<'a> {
     ErrorStoredOverSteps(&'a RecordId),
     /// A 401 or 403 was stored.
     DenialStored(&'a RecordId),
-    /// The recommended set-up has a store that forgets its keys at a restart.
+    /// A recommended layer has a store that loses its keys at a restart.
     ForgetfulStore,
     /// A request without a key has passed a recommended layer.
     KeylessPassed,
-    /// A recommended layer has refused a duplicate that could not wait any longer.
+    /// A recommended layer has rejected a duplicate that could not wait any longer.
     WaitedInVain(&'a RecordId),
     /// A recommended layer has stored only the status of a response.
     OnlyStatusStored(&'a RecordId),
     /// A recommended layer has stored a 5xx or 408.
     FailureStored(&'a RecordId),
-    /// A fingerprint that compares bytes has refused a request.
+    /// A fingerprint that compares bytes has rejected a request.
     Mismatch,
     /// A request has claimed its record. The number is the attempt.
     Claimed(u32),
@@ -375,7 +367,7 @@ pub(crate) fn emit(event: &Event<'_>) {
     emit_to(None, event);
 }
 
-/// Reports an event of each request, which only the metrics show.
+/// Reports a per-request event that only the metrics show.
 #[inline]
 fn count(event: &Event<'_>) {
     if cfg!(feature = "metrics") {
@@ -393,7 +385,7 @@ fn emit_to(throttle: Option<&Throttle>, event: &Event<'_>) {
     });
 }
 
-/// Returns whether a subscriber would get a warning now.
+/// Returns whether a subscriber is listening for warnings.
 pub(crate) fn is_heard() -> bool {
     catch_panic(log::is_heard).unwrap_or_default()
 }
@@ -409,7 +401,8 @@ pub(crate) fn claimed(warnings: &Throttle, id: &RecordId, attempt: u32) {
     }
 }
 
-/// Sets the outcome of a request that has run. Without a span, which would report it at its end, it is logged now.
+/// Sets the outcome of a request that has run. Without the feature `tracing`, no span logs it later, so it is logged
+/// now.
 pub(crate) fn ran(warnings: &Throttle, id: &RecordId, attempt: u32, outcome: Outcome) {
     set_outcome(outcome);
     #[cfg(feature = "tracing")]
@@ -436,7 +429,7 @@ fn catch_panic<T>(observe: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(observe)).ok()
 }
 
-/// Does nothing and costs nothing.
+/// No-op replacements for builds without the features `metrics` and `tracing`.
 #[cfg(not(any(feature = "metrics", feature = "tracing")))]
 mod unobserved {
     use super::Outcome;

@@ -1,4 +1,4 @@
-//! Says why a store call has failed. The message of an error is never used, because a database may quote the key in it.
+//! Describes why a store call failed, without the error's message, in which a database may quote the key.
 
 use std::{error::Error, io, iter};
 
@@ -6,7 +6,7 @@ use tokio::time::error::Elapsed;
 
 use crate::store::StoreError;
 
-const TOO_SLOW: &str = "no response within the time limit";
+const TOO_SLOW: &str = "no response before the timeout";
 const POOL_CLOSED: &str = "the pool is closed";
 
 /// Returns the cause of a call that ended with this kind of failure.
@@ -18,8 +18,8 @@ pub(super) fn cause(failure: &str, error: Option<&StoreError>) -> Option<String>
     }
 }
 
-/// Returns whether a call has only ended with its caller: a client has disconnected, or the application is shutting down
-/// and has closed its pool under a background task.
+/// Returns whether a call ended only because its caller did: a client has disconnected, or the application is shutting
+/// down and has closed its pool under a background task.
 pub(super) fn is_routine(operation: &str, failure: &str, error: Option<&StoreError>) -> bool {
     let is_of_background = matches!(operation, "purge" | "list" | "lookup");
     failure == "cancelled" || is_of_background && cause(failure, error).is_some_and(|cause| cause == POOL_CLOSED)
@@ -47,7 +47,7 @@ fn of_sqlx(error: &sqlx::Error) -> Option<String> {
         sqlx::Error::PoolTimedOut => "the pool gave no connection in time",
         sqlx::Error::PoolClosed => POOL_CLOSED,
         sqlx::Error::Tls(_) => "TLS failed",
-        sqlx::Error::Protocol(_) => "the reply of the server cannot be read",
+        sqlx::Error::Protocol(_) => "the server's reply cannot be parsed",
         _ => return None,
     };
     Some(words.to_owned())
@@ -60,8 +60,8 @@ fn of_database(error: &dyn sqlx::error::DatabaseError) -> Option<String> {
     let meaning = match &*code {
         "57P01" | "57P02" | "57P03" => ": the server is stopping or starting, or has ended the session",
         "25006" | "8" => ": the database is read-only",
-        "28000" | "28P01" => ": the login was refused",
-        "42501" => ": a right is missing",
+        "28000" | "28P01" => ": authentication failed",
+        "42501" => ": a privilege is missing",
         "42P01" | "42S02" => ": a table is missing",
         "53100" | "13" => ": the disk is full",
         "53300" | "08004" => ": the server allows no more connections",

@@ -1,4 +1,4 @@
-//! What each log event says about the request or job in which it happens: its route, its status and its unresolved step.
+//! The request context that log events include: route, status and unresolved step.
 
 use std::cell::RefCell;
 
@@ -10,7 +10,7 @@ task_local! {
     static CONTEXT: RefCell<Context>;
 }
 
-/// The pattern by which a router has found a request, such as `/orders/{id}`. Unlike the path, it has no data of a user.
+/// The route pattern that matched a request, such as `/orders/{id}`. Unlike the path, it contains no user data.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Route {
     #[default]
@@ -40,7 +40,7 @@ impl Route {
         Self::Unknown
     }
 
-    /// Returns the route of the request that is being polled, for work within it.
+    /// Returns the route of the request that is being polled, for nested work.
     pub(crate) fn current() -> Self {
         CONTEXT.try_with(|context| context.borrow().route.clone()).unwrap_or_default()
     }

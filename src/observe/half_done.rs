@@ -1,4 +1,4 @@
-//! The gauges of half-done records.
+//! The gauges for partially completed work, combined across a process's recovery scans.
 
 use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
@@ -7,20 +7,21 @@ use std::{
 
 use super::{Event, emit};
 
-/// What each search of this process has found last.
+/// The latest result of each recovery scan in this process.
 static SEARCHES: Mutex<Vec<(Weak<()>, HalfDone)>> = Mutex::new(Vec::new());
 
-/// The number of half-done records, and the age of the oldest.
+/// The number of partially completed records, and the age of the oldest.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct HalfDone {
     pub(crate) records: u64,
-    /// How many keys no recovery can finish. These include blocked keys without steps, which are not half done.
+    /// How many keys no recovery can finish. These include blocked keys without steps, which are not partially
+    /// completed.
     pub(crate) stuck: u64,
     pub(crate) oldest: Duration,
 }
 
-/// The share of one search in the gauges. They show the highest values of all searches, because a sum would count the
-/// records of a shared table twice, and the latest value would hide those of another store.
+/// One recovery scan's contribution to the gauges. The gauges show the maximum over all scans, because a sum would
+/// count the records of a shared table twice, and the latest value would hide those of another store.
 #[derive(Debug)]
 pub(crate) struct HalfDoneGauges(Arc<()>);
 

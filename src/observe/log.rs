@@ -11,12 +11,12 @@ use super::{
 /// The target of all spans and events, whatever file they are in.
 pub(super) const TARGET: &str = "tower_idempotency";
 
-/// Returns whether a subscriber would get a warning now.
+/// Returns whether a subscriber is listening for warnings.
 pub(super) fn is_heard() -> bool {
     enabled!(target: TARGET, Level::WARN)
 }
 
-/// Logs the end of a request that is no cause for alarm. `attempt` is 0 if it has not claimed its record.
+/// Logs the normal end of a request, at debug level. `attempt` is 0 if the request has not claimed its record.
 #[cfg(feature = "tracing")]
 pub(super) fn ended(outcome: super::Outcome, key_hash: Option<&String>, attempt: u32) {
     let (name, attempt) = (outcome.name(), (attempt > 0).then_some(attempt));
@@ -38,7 +38,7 @@ pub(super) fn left_out(kind: &str, count: u64, key_hashes: &[String]) {
     );
 }
 
-/// Returns what warnings must share to count as repetitions: their code, and what went wrong with the store.
+/// Returns the group in which a warning is rate-limited: its code and, for a store failure, the operation and cause.
 fn kind(event: &Event<'_>, code: &str) -> String {
     match *event {
         Event::Called { operation, failure: Some(failure), error, .. } => {
@@ -50,7 +50,8 @@ fn kind(event: &Event<'_>, code: &str) -> String {
     }
 }
 
-/// Returns whether a person has to check the key, and only the log shows it, because its record looks like any other.
+/// Returns whether an operator has to check the key. The log must name every such key, because its record may look
+/// normal.
 fn needs_check(event: &Event<'_>) -> bool {
     matches!(
         event,
@@ -171,7 +172,7 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             warn!(records = found.records, oldest_seconds = found.oldest.as_secs());
         }
 
-        // Calls of the store.
+        // Store calls.
         Event::Unreachable(cause) => warn!(cause),
         Event::Called { operation, failure: Some(failure), error, .. } if is_routine(operation, failure, error) => {
             debug!(target: TARGET, event = code, idempotency.operation = operation, "{event}");

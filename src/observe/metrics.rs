@@ -51,9 +51,9 @@ pub(crate) fn describe() {
     describe_histogram!(STORE_DURATION, Unit::Seconds, "Duration of store calls.");
     describe_gauge!(PENDING_WRITES.name_shared(), Unit::Count, "Outcomes of runs that could not be stored yet.");
     describe_counter!(PURGED_RECORDS.name_shared(), Unit::Count, "Expired records removed by purges.");
-    describe_gauge!(HALF_DONE.name_shared(), Unit::Count, "Interrupted records with steps or receipts.");
-    describe_gauge!(STUCK.name_shared(), Unit::Count, "Half-done or blocked keys that no recovery can finish.");
-    describe_gauge!(OLDEST_HALF_DONE.name_shared(), Unit::Seconds, "The age of the oldest half-done record.");
+    describe_gauge!(HALF_DONE.name_shared(), Unit::Count, "Abandoned records with steps or commits.");
+    describe_gauge!(STUCK.name_shared(), Unit::Count, "Stuck keys, which no recovery can finish.");
+    describe_gauge!(OLDEST_HALF_DONE.name_shared(), Unit::Seconds, "Age of the oldest partially completed record.");
     for key in OUTCOMES.iter().map(|(_, key)| key).chain([&TAKEOVERS, &LOST_LEASES, &PURGED_RECORDS]) {
         counter(key).increment(0);
     }

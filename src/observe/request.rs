@@ -1,4 +1,4 @@
-//! Follows one guarded request to its outcome, for its span and its counter.
+//! Tracks the outcome of a guarded request, for its span and the request counter.
 
 use std::cell::Cell;
 
@@ -54,7 +54,7 @@ pub(crate) fn identified(id: &RecordId) {
     with_request(|request| request.trace.identified(id));
 }
 
-/// Tells the span that a run begins. `attempt` is 0 if it has no record.
+/// Records in the span that a run has started. `attempt` is 0 if it has no record.
 #[cfg(feature = "tracing")]
 pub(super) fn began(warnings: &super::Throttle, attempt: u32) {
     with_request(|request| request.trace.began(warnings, attempt));

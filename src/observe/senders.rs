@@ -1,4 +1,4 @@
-//! The warnings about what senders have sent.
+//! Warnings about mistakes in the requests of clients and webhook senders.
 
 use std::error::Error;
 
@@ -21,28 +21,30 @@ impl Sent<'_> {
     pub(super) fn text(&self) -> &'static str {
         match self {
             Self::BadSignature => {
-                "a webhook has failed its signature check. If it is no forgery, the event may be lost, so check the \
-                 signing key and the clock. If the check needs the network, use `webhook_async`, which can ask for a \
-                 redelivery"
+                "a webhook failed its signature check, so the event may be lost if it was genuine. Check the signing \
+                 key and the clock, and use `webhook_async` if verification needs the network"
             }
             Self::UncheckedSignature(_) => {
-                "the signature of a webhook could not be checked, so its sender was asked to deliver it again"
+                "a webhook's signature could not be checked, so the sender was asked to redeliver it. The field \
+                 `cause` says why"
             }
             Self::UnguardedMethod(_) => {
-                "the layer has ignored the key of a request whose method it does not guard, so its retry runs again. \
-                 Unless your handlers for this method are safe to repeat, add it to `methods`"
+                "the layer ignored a request's key because it does not guard that HTTP method, so a retry would run \
+                 the handler again. Unless your handlers for this method are safe to repeat, add the method to \
+                 `methods`"
             }
             Self::UnreadHeader(_) => {
-                "a request has its key in a header that the layer does not read, so its retry runs again. Correct the \
-                 client, or add the header to `key_headers`"
+                "a request has its key in a header that the layer does not read, so a retry would run the handler \
+                 again. Correct the client, or add the header to `key_headers`"
             }
             Self::SpacesAroundKey => {
-                "a key in a body has spaces around it. They are part of the key, so a retry without them runs again. \
-                 Correct the client, or the template of the form"
+                "a key in a request body has spaces around it, which count as part of the key, so a retry without them \
+                 would run the handler again. Correct the client or the form's template"
             }
             Self::FormWithoutHttps => {
-                "a form from a page without HTTPS was refused, because its caller is unknown. Browsers drop a `Secure` \
-                 cookie there. Serve the page with HTTPS, or set the cookie without `Secure` and the prefix `__Host-`"
+                "a form from a page without HTTPS was rejected because its caller is unknown, probably because \
+                 browsers drop `Secure` cookies on such pages. Serve the page over HTTPS, or set the cookie without \
+                 `Secure` and without the `__Host-` prefix"
             }
         }
     }

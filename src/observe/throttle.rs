@@ -1,4 +1,4 @@
-//! Bounds the rate of warnings, and reports how many were left out and for which keys.
+//! Rate-limits warnings, and reports how many were suppressed and for which keys.
 
 use std::{
     mem,
@@ -17,21 +17,23 @@ use super::{Event, catch_panic, emit_to, log};
 /// The shortest time between two warnings of one kind.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// The same for warnings whose keys need a check. It is short, because a process that is killed reports nothing.
+/// The interval for warnings whose keys need a manual check. It is short, because a killed process loses what it has
+/// not reported yet.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The most key hashes in one line.
 const MAX_KEYS: usize = 100;
 
-/// The recent warnings of one layer, purge or pool, so none of these hides those of another. Clones share them.
+/// The rate limiter of one layer, purge or pool. Each has its own, so that it cannot suppress another's warnings.
+/// Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Throttle(Arc<Mutex<Vec<Arc<Logged>>>>);
 
-/// A warning that was logged, and those of its kind that have followed.
+/// A logged warning, and the later warnings of its kind that were suppressed.
 #[derive(Debug)]
 struct Logged {
     kind: String,
-    /// The end of its pause.
+    /// When the next warning of this kind may be logged.
     until: Instant,
     left_out: Mutex<LeftOut>,
 }
@@ -44,7 +46,7 @@ struct LeftOut {
     timer: Option<AbortHandle>,
 }
 
-/// Reports when its task ends, also if that is because the runtime does.
+/// Reports the suppressed warnings when its task ends, even if the runtime is shutting down.
 struct Timer(Weak<Logged>);
 
 impl Throttle {

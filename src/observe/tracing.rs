@@ -29,7 +29,7 @@ struct Fields {
     key_hash: OnceLock<String>,
     /// 0 until the record is claimed.
     attempt: AtomicU32,
-    /// Set when a run begins.
+    /// Set when a run starts.
     warnings: OnceLock<Throttle>,
 }
 
