@@ -1,4 +1,4 @@
-//! The command `apply`, which does for each line of a file what `settle-step`, `retract-step` or `resume` does.
+//! The `apply` command, which runs `settle-step`, `retract-step` or `resume` for each line of a file.
 
 use std::{
     fmt,
@@ -26,13 +26,13 @@ use crate::{
     store::{self, Backend},
 };
 
-/// After so many failures of the store in a row, each further line would only wait for its timeout.
+/// The command stops after this many store failures in a row, because each further line would only time out.
 const MOST_FAILURES: usize = 5;
 
-/// Progress is shown after so many lines, or after this time.
+/// Progress is shown after this many lines, or after this time.
 const PROGRESS: (usize, Duration) = (500, Duration::from_secs(5));
 
-/// What has become of a line.
+/// The outcome of one line.
 #[derive(Clone, Copy, PartialEq)]
 enum Outcome {
     Applied,
@@ -59,10 +59,10 @@ struct Applier {
 pub(crate) async fn apply(options: &Options, file: &str, output: &mut Output) -> Result<(), Failure> {
     let backend = store::open(options).await?;
     if file == "-" && !options.yes {
-        return Err(Failure::Usage("standard input has the findings, so it cannot confirm them; add --yes".to_owned()));
+        return Err(Failure::Usage("cannot ask for confirmation while reading standard input; add --yes".to_owned()));
     }
     let mut findings = Findings::open(file)?;
-    confirm(options, "Settled steps are never called again, and retracted ones are. Is each finding true?")?;
+    confirm(options, "Settled steps are never called again, and retracted steps will be. Is every finding correct?")?;
     let layer = IdempotencyLayer::new(Arc::clone(&backend.store));
     let mut applier = Applier { backend, layer, is_encryption_checked: false };
     let (mut counts, mut failures, mut shown_at) = (Counts::default(), 0, Instant::now());
@@ -129,7 +129,7 @@ impl Applier {
     }
 }
 
-/// Says why there is nothing to do, if an earlier run has applied the finding or the work has gone on by itself.
+/// Says why there is nothing to do, if an earlier run has applied the finding or the work has continued by itself.
 fn already_done(record: &Record, change: &Change) -> Option<String> {
     if let State::Completed(response) = &record.state {
         return Some(format!("the key is completed, with {}", response.status()));

@@ -1,4 +1,4 @@
-//! Asks the operator before a change.
+//! Asks the operator to confirm a change.
 
 use std::io::{self, IsTerminal};
 
@@ -10,7 +10,7 @@ pub(crate) fn confirm(options: &Options, question: &str) -> Result<(), Failure> 
         return Ok(());
     }
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Failure::Usage(format!("{question} There is no terminal to ask on; add --yes")));
+        return Err(Failure::Usage(format!("{question} There is no terminal to confirm on; add --yes")));
     }
     eprint!("{question} [y/N] ");
     let mut reply = String::new();

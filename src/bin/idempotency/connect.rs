@@ -42,7 +42,7 @@ where
         Ok(Ok(connection)) => drop(connection.close().await),
         Ok(Err(error)) => {
             return Err(refusal(&error).unwrap_or_else(|| match error {
-                sqlx::Error::Database(_) => format!("{server} refused the connection: {error}"),
+                sqlx::Error::Database(_) => format!("{server} rejected the connection: {error}"),
                 sqlx::Error::Tls(_) => format!("cannot use TLS with {server}: {error}. {SQL_TLS}"),
                 sqlx::Error::Configuration(_) => format!("cannot connect to {server}: {error}"),
                 error => match url::certificate_advice(&error) {
@@ -77,7 +77,7 @@ pub(crate) mod mysql {
     pub(crate) async fn connect(url: &str, max_connections: u32) -> Result<MySqlPool, String> {
         let options: MySqlConnectOptions = super::read(url)?;
         let Some(database) = options.get_database().filter(|name| !name.is_empty()).map(str::to_owned) else {
-            return Err("the address names no database; write mysql://USER:PASSWORD@HOST:PORT/DATABASE".to_owned());
+            return Err("the URL has no database name; write mysql://USER:PASSWORD@HOST:PORT/DATABASE".to_owned());
         };
         let server = format!("MySQL at {}:{}", options.get_host(), options.get_port());
         let user = options.get_username().to_owned();
@@ -130,7 +130,7 @@ pub(crate) mod redis {
     use redis::{ConnectionInfo, IntoConnectionInfo, RedisError, cluster::ClusterClient};
     use tower_idempotency::{ManagedRedis, RedisStore, store::StoreError};
 
-    const MALFORMED: &str = "the address of Redis cannot be read; write redis://USER:PASSWORD@HOST:PORT, and escape \
+    const MALFORMED: &str = "the Redis URL is invalid; write redis://USER:PASSWORD@HOST:PORT, and escape \
         special characters in the password as %XX";
 
     const NO_TLS: &str = "this build has no TLS for Redis; build with the feature redis/tokio-native-tls-comp";
@@ -144,7 +144,7 @@ pub(crate) mod redis {
             let name = format!("Redis at {}", server.addr());
             return RedisStore::connect(server).await.map_err(|error| explain(&name, &scheme, &error));
         };
-        // The credentials stand before the first node.
+        // The credentials come before the first node.
         let (credentials, nodes) = address.split_at(address.rfind('@').map_or(0, |at| at + 1));
         let nodes: Vec<_> =
             nodes.split(',').map(|node| parse(scheme, &format!("{credentials}{node}"))).collect::<Result<_, _>>()?;
@@ -154,7 +154,7 @@ pub(crate) mod redis {
         RedisStore::connect_cluster(client).await.map_err(|error| explain(&name, scheme, &error))
     }
 
-    /// The error of the driver is dropped, because it may quote the URL.
+    /// The driver's error is dropped, because it may quote the URL.
     fn parse(scheme: &str, address: &str) -> Result<ConnectionInfo, &'static str> {
         // The driver parses a scheme with TLS only if it was built with TLS.
         format!("{scheme}://host").into_connection_info().map_err(|_| NO_TLS)?;
@@ -168,10 +168,10 @@ pub(crate) mod redis {
             Some(error)
                 if error.is_io_error() && !error.is_connection_refusal() && ["redis", "valkey"].contains(&scheme) =>
             {
-                format!("cannot reach {server}: {error}; is it running? If it needs TLS, write {scheme}s for {scheme}")
+                format!("cannot reach {server}: {error}; is it running? If it needs TLS, use {scheme}s://")
             }
             Some(error) if error.is_io_error() => format!("cannot reach {server}: {error}; is it running?"),
-            Some(error) => format!("{server} refused the connection: {error}"),
+            Some(error) => format!("{server} rejected the connection: {error}"),
             None => format!("cannot use {server}: {error}"),
         }
     }

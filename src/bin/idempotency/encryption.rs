@@ -43,7 +43,7 @@ fn read(text: &str) -> Result<(u32, [u8; 32]), String> {
             .to_owned());
     }
     // The error omits the name, which may be the key in another encoding.
-    let content = fs::read(file).map_err(|error| format!("cannot read the file of the key {number}: {error}"))?;
+    let content = fs::read(file).map_err(|error| format!("cannot read encryption key {number}: {error}"))?;
     let key = <[u8; 32]>::try_from(&content[..]).ok().or_else(|| FromHex::from_hex(content.trim_ascii()).ok());
     Ok((number, key.ok_or_else(|| format!("{} must contain 32 bytes or 64 hexadecimal digits", word(file)))?))
 }

@@ -34,7 +34,7 @@ impl Failure {
             Self::Interrupted(message) => (message, 130),
             Self::Closed => return ExitCode::SUCCESS,
         };
-        // The message of a server may contain line breaks and escape sequences.
+        // A server's message may contain line breaks and escape sequences.
         let lines: Vec<_> = message.lines().map(str::trim).collect();
         print_error(format_args!("idempotency: {}", visible(&lines.join(" "))));
         ExitCode::from(code)
@@ -53,7 +53,7 @@ impl From<StoreError> for Failure {
     }
 }
 
-/// Says why the state of a record rules a command out.
+/// Returns the failure for a command that the record's state does not allow.
 pub(crate) fn refused(why: String) -> Failure {
     Failure::Unchanged(format!("{why}; nothing was changed"))
 }

@@ -1,4 +1,4 @@
-//! Reads the findings of `apply`: lines of `list --json`, to which an operator has added what to do.
+//! Parses the input of `apply`: lines of `list --json`, each with an added action.
 
 use std::{
     collections::BTreeMap,
@@ -66,7 +66,7 @@ impl Findings {
                 return Ok(Some(Err(format!("the line is longer than {LONGEST_MIB} MiB"))));
             }
             let Ok(text) = str::from_utf8(&bytes) else { return Ok(Some(Err("the line is not UTF-8".to_owned()))) };
-            // Files that were joined have a byte order mark in the middle.
+            // Concatenated files can have a byte order mark in the middle.
             match text.trim_start_matches('\u{feff}').trim() {
                 "" => {}
                 text => return Ok(Some(parse(text))),
@@ -87,12 +87,12 @@ fn parse(line: &str) -> Result<Finding, String> {
     let key = IdempotencyKey::from_stored(&required("key")?).map_err(|error| format!("`key` is invalid: {error}"))?;
     let id = RecordId::new(Scope::new(required("scope")?), key);
     if text("status")?.is_some_and(|status| status != "abandoned") {
-        return Err("the key was not abandoned when it was listed, so no lookup of it is final".to_owned());
+        return Err("the key was not abandoned when it was listed; list it and look it up again".to_owned());
     }
     let number = fields.get("attempt").map(|raw| raw.get().parse::<LookedUp>());
     let number = number.transpose().map_err(|_| "`attempt` must be a number above 0")?;
     let exact = text("attempt_id")?.map(|id| id.parse::<LookedUp>());
-    let looked_up = match (exact.transpose().map_err(|_| "`attempt_id` is not as `list` prints it")?, number) {
+    let looked_up = match (exact.transpose().map_err(|_| "`attempt_id` is invalid; copy it from `list`")?, number) {
         (Some(exact), Some(number)) if exact.attempt != number.attempt => {
             return Err("`attempt` and `attempt_id` name different attempts".to_owned());
         }
@@ -103,7 +103,7 @@ fn parse(line: &str) -> Result<Finding, String> {
         _ => None,
     };
     let step =
-        || text("step")?.or_else(only_step).ok_or("`step` is missing, and `unfinished` has not exactly one".to_owned());
+        || text("step")?.or_else(only_step).ok_or("`step` is required unless `unfinished` has exactly one".to_owned());
     let change = match (required("action")?.as_str(), fields.get("result")) {
         ("settle-step", Some(result)) => Change::Settle(step()?, (*result).to_owned()),
         ("settle-step", None) => return Err("settle-step needs a `result`; write null for no value".to_owned()),

@@ -41,7 +41,8 @@ async fn erase_scope(options: &Options, backend: Backend, scope: &Scope, output:
     let Erased { completed, in_flight, abandoned, unreadable, .. } = erased;
     if erased.left() > 0 {
         print_error(format_args!(
-            "warning: {} records were not erased: {in_flight} in flight, {abandoned} abandoned, {unreadable} unreadable",
+            "warning: {} records were not erased: {in_flight} in flight, {abandoned} abandoned, {unreadable} \
+             unreadable",
             erased.left()
         ));
     }
@@ -60,7 +61,7 @@ pub(crate) async fn forget(options: &Options, id: &RecordId, output: &mut Output
     let (store, key) = (backend.as_stored(), quote::key(id.key()));
     let token = completed(store, id).await?;
     let effect = format!("next request with {key} runs again as attempt 1");
-    confirm(options, &format!("The {effect}, and repeats all that the first one did. Forget this key?"))?;
+    confirm(options, &format!("The {effect}, and repeats all its side effects. Forget this key?"))?;
     // Forgets only the run that the operator was asked about.
     if store.forget(id, token).await? == Fenced::Lost {
         return Err(Failure::Unchanged(format!(
@@ -71,7 +72,7 @@ pub(crate) async fn forget(options: &Options, id: &RecordId, output: &mut Output
     Ok(output.print(&format!("forgotten: the {effect}"), &document)?)
 }
 
-/// Returns the token of the completed record. If there is none, this fails before the operator is asked anything.
+/// Returns the completed record's fencing token. If there is none, this fails before the operator is asked anything.
 async fn completed(store: &dyn Inspect, id: &RecordId) -> Result<Token, Failure> {
     let record = store.lookup(id).await?.ok_or_else(|| absent(id))?;
     match record.state {

@@ -1,4 +1,4 @@
-//! Finds out what an interrupted run has done, and describes its steps for `list --half-done` and `show`.
+//! Describes an interrupted run's steps and commits for `list --half-done` and `show`.
 
 use std::fmt::Write;
 
@@ -19,21 +19,21 @@ const WIDTH: usize = 108;
 pub(crate) struct HalfDone {
     steps: Option<Vec<StoredStep>>,
     receipts: Vec<Option<StoredStep>>,
-    /// What both say together.
+    /// The steps and receipts, merged.
     entries: Option<Vec<Entry>>,
-    /// The attempt that has left them, which may be later than that of the summary.
+    /// The attempt at which the record was read, which may be later than the summary's.
     attempt: Option<LookedUp>,
 }
 
 impl HalfDone {
     /// Returns `None` if the record has no step and no receipt, or is no longer abandoned. A record that cannot be read
-    /// may have some, so it counts as half done.
+    /// may have some, so it counts as partially completed.
     pub(crate) async fn of(
         store: &dyn Inspect,
         summary: &Summary,
         wanted: Option<&Scope>,
     ) -> Result<Option<Self>, Failure> {
-        // A list leaves out a long scope.
+        // A listing omits a scope that is too long.
         let Some(scope) = summary.scope.as_ref().or(wanted) else { return Ok(Some(Self::default())) };
         let id = RecordId::new(scope.clone(), summary.key.clone());
         let record = match store.lookup(&id).await {
@@ -105,7 +105,7 @@ pub(crate) fn lines(entry: &Entry) -> Vec<(&'static str, String)> {
         Stage::Finished => ("step", "finished"),
         Stage::InDoubt => ("step", "may have taken effect"),
         Stage::Unsent => ("step", "not sent"),
-        Stage::Settled => ("step", "settled; if an attempt has run since, the result does not have the step's type"),
+        Stage::Settled => ("step", "settled; if an attempt has run since then, this result has the wrong type"),
         Stage::Retracted => ("step", "retracted, so the next attempt calls it again"),
     };
     let mut lines = vec![(label, format!("{}: {state}", word(&entry.name)))];
@@ -125,7 +125,8 @@ pub(crate) fn unfinished(entries: Option<&[Entry]>) -> Value {
     entries.map_or(Value::Null, |all| all.iter().filter(|entry| entry.stage == Stage::InDoubt).map(describe).collect())
 }
 
-/// Returns the time in UTC, as RFC 3339 writes it. A damaged record may have one that it cannot write.
+/// Returns the step's start time in UTC, in RFC 3339 format. A damaged record may have a time outside that format's
+/// range.
 fn began(entry: &Entry) -> Option<String> {
     let mut text = String::new();
     write!(text, "{}", humantime::format_rfc3339_seconds(entry.began?)).ok().map(|()| text)

@@ -1,4 +1,4 @@
-//! The program `idempotency`, which operators use to list, settle, release, erase and purge the records of a store.
+//! The `idempotency` CLI, with which operators inspect, reconcile, erase and purge records.
 
 mod apply;
 mod confirm;

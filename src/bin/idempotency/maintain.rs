@@ -1,4 +1,4 @@
-//! The commands that look after a store as a whole: `purge`, `migrate` and `schema`.
+//! The maintenance commands: `purge`, `migrate` and `schema`.
 
 use std::{
     cell::Cell,

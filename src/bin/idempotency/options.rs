@@ -1,4 +1,4 @@
-//! The command line, whose help text is the reference for users.
+//! The CLI's commands and flags. Their doc comments are its help text.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use tower_idempotency::{IdempotencyKey, Scope, listing::LookedUp, store::RecordI
 use crate::quote;
 
 const AFTER: &str = "\
-Set the store with the variable IDEMPOTENCY_STORE, which other users of the machine cannot read, or with --store:
+Set the store's URL in IDEMPOTENCY_STORE, or with --store, which other users of the machine can see:
   postgres://USER:PASSWORD@HOST:PORT/DATABASE     mysql://USER:PASSWORD@HOST:PORT/DATABASE     sqlite:FILE
   redis://USER:PASSWORD@HOST:PORT                 redis+cluster://USER:PASSWORD@HOST:PORT,HOST:PORT
 For TLS write rediss:// or rediss+cluster://. You can write valkey in place of redis.
 
-Keys and scopes are printed in the form in which you can paste them into a shell.
+Keys and scopes are printed with shell quoting, so you can paste them into a command.
 
 Do not publish the output of `list`. If the application sets no scope, anyone who has a key may be able to get its
 response.
@@ -25,11 +25,11 @@ lease or expiry of null means forever; any other null means unknown.
 Exit codes:
   0    success
   1    the store failed or cannot be reached
-  2    wrong usage, or there is no terminal to ask for confirmation (add --yes)
-  3    nothing was changed, because of the state of the record or because you declined
+  2    invalid usage, or there is no terminal to ask for confirmation (add --yes)
+  3    nothing was changed, because the record's state does not allow it or because you declined
   130  interrupted";
 
-/// Lists, settles, releases, erases and purges the idempotency records of a service.
+/// Inspects, reconciles, erases and purges a service's idempotency records.
 #[derive(Debug, Parser)]
 #[command(name = "idempotency", version, after_help = AFTER)]
 pub(crate) struct Options {
@@ -44,11 +44,11 @@ pub(crate) struct Options {
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) table: Option<String>,
 
-    /// The schema of the table on PostgreSQL, or its database on MySQL [default: that of the connection].
+    /// The schema of the table on PostgreSQL, or its database on MySQL [default: the connection's].
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) schema: Option<String>,
 
-    /// The prefix of all records on Redis [default: idempotency:].
+    /// The prefix of the store's Redis keys [default: idempotency:].
     #[arg(long, global = true, value_name = "TEXT")]
     pub(crate) prefix: Option<String>,
 
@@ -69,67 +69,75 @@ pub(crate) struct Options {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create what the store needs if it does not exist: the table, its index and, on SQLite, the file. Redis needs
-    /// nothing, so only the server is checked.
+    /// Create the table, its index and, on SQLite, the file, if they do not exist. On Redis, only check the server's
+    /// configuration.
     Migrate(Tables),
     /// Print the statements that `migrate` runs, for your own migrations. Does not connect to the store.
     Schema(Tables),
     /// List records, without their responses.
     ///
-    /// LEASE shows how long a running request keeps its key if its process has died. A negative value shows how long
-    /// ago an interrupted request lost its key. The scope `-` means that the service sets no scope.
+    /// LEASE is the time left on a running request's lease. A negative value shows how long ago the key was abandoned.
+    /// RESPONSE is the stored status, or `stuck` if no recovery can finish the key. The scope `-` means that the
+    /// service sets no scope.
     List(Listing),
     /// Count the records, and show the oldest ones that are in flight or abandoned.
     Stats(Selection),
     /// Show one record.
     Show(Show),
-    /// Give an unfinished step its result, after you found out what it did. The next attempt runs the rest of the
-    /// handler. This command says whether a retry or a recovery can make that attempt.
+    /// Record the result of an unresolved step, after you have looked it up at the gateway.
     ///
-    /// If the result does not have the step's type, the service logs that type, and you can repeat this command. A running
-    /// request and a finished step are refused.
+    /// The next attempt uses this result instead of calling the step, and runs the rest of the handler. The output says
+    /// whether that attempt can come from a retry or a recovery.
+    ///
+    /// If the result has the wrong type, the service logs the expected type, and you can repeat this command. The
+    /// command fails if the request is still running or the step has finished.
     SettleStep(StepSettlement),
-    /// Say that an unfinished step never took effect and no longer can. The next attempt CALLS IT AGAIN, and
+    /// Record that an unresolved step never took effect and no longer can. The next attempt CALLS THE STEP AGAIN, and
     /// runs the rest of the handler.
     ///
-    /// That call has the same key, so a gateway that has stored an error for it repeats that error. Use `settle-step`
-    /// then. If your lookup was wrong, and the gateway has forgotten the key or takes none, the step takes effect twice.
+    /// The new call sends the same key, so a gateway that has stored an error for that key returns the error again. In
+    /// that case, use `settle-step` instead. If the step did take effect, and the gateway has forgotten the key or does
+    /// not support keys, the step takes effect twice.
     RetractStep(Step),
-    /// Let an interrupted request go on now, without changing a step.
+    /// Resume an interrupted request without changing any of its steps.
     ///
-    /// If it has a recovery, that does not wait for its pause. If no step is unfinished, one more attempt runs even if the service refuses
-    /// reruns, and repeats what the handler does outside of steps and commits.
+    /// If the key has a recovery function, its next recovery skips the backoff. If no step is unresolved, one more
+    /// attempt may run even if the service blocks retries. That attempt repeats whatever the handler does outside of
+    /// steps and commits.
     Resume(Abandoned),
-    /// Apply many findings: lines of `list --half-done --json`, each with an added "action".
+    /// Reconcile many keys from a file of findings: lines of `list --half-done --json`, each with an added "action".
     ///
-    /// The action is "settle-step" with a "result", "retract-step", or "resume". Add "step" unless the key has exactly one
-    /// unfinished step. A line needs only "scope", "key" and "attempt_id" from the list, and has at most 4 MiB.
+    /// The action is "settle-step" with a "result", "retract-step", or "resume". Add "step" unless the key has exactly
+    /// one unresolved step. A line needs only "scope", "key" and "attempt_id" from the list, and may be up to 4 MiB
+    /// long.
     ///
     /// Each line is reported as applied, skipped (nothing was left to do), rejected (for example because the step was
-    /// called after the listing), invalid, or failed (in the store). The exit code is that of the worst line: 1 if failed,
-    /// 2 if invalid, 3 if rejected. The other lines are applied all the same, and it is safe to repeat the command.
+    /// called after the listing), invalid, or failed (a store error). The exit code is that of the worst line: 1 if
+    /// failed, 2 if invalid, 3 if rejected. A bad line does not stop the others from being applied, and the command is
+    /// safe to repeat.
     Apply(Findings),
-    /// Store the response of an interrupted request, after you found out what it did. Retries get this response, and
-    /// the rest of the handler never runs.
+    /// Store a final response for an interrupted request, after you have found out what it did. Retries get this
+    /// response, and the rest of the handler never runs.
     ///
-    /// You can settle a key only if its run was interrupted. A running request is refused, and an existing response is
-    /// never changed.
+    /// Only an abandoned key can be settled. The command fails if the request is still running, and never changes a
+    /// stored response.
     Settle(Settlement),
-    /// Free the key of an interrupted request, after you found out that it did nothing. The next retry runs as attempt
-    /// 1.
+    /// Release the key of an interrupted request, after you have confirmed that it had no side effects. The next retry
+    /// runs as attempt 1.
     ///
-    /// You can release a key only if its run was interrupted. A running request is refused. So is a key that has a
+    /// Only an abandoned key can be released. The command fails if the request is still running, or if the key has a
     /// response, because its retries would run again. A key with finished steps needs --erase-steps. A key with a
-    /// receipt is never released.
+    /// committed transaction (a receipt) is never released.
     Release(Release),
-    /// Drop the response of one key, or those of a whole scope. The keys stay, so retries do not run.
+    /// Erase the stored response of one key, or of every key in a scope. The keys stay, so retries do not run the
+    /// handler.
     ///
-    /// The status stays, and retries get 409 (not-replayable) until the key expires. Running and interrupted records
+    /// The status stays, and retries get 409 (not-replayable) until the key expires. In-flight and abandoned records
     /// keep their steps. A service with a cache may replay its copy for a few more minutes.
     Erase(Erasure),
     /// Remove a completed key, so that its next request RUNS AGAIN, as attempt 1 and with all its steps.
     ///
-    /// Steps send the same keys to gateways as before. A running or interrupted key is refused.
+    /// Steps send the same keys to gateways as before. The command fails if the key is in flight or abandoned.
     Forget(Id),
     /// Remove expired records. Redis does this by itself.
     Purge,
@@ -147,13 +155,13 @@ pub(crate) struct Listing {
     #[command(flatten)]
     pub(crate) selection: Selection,
 
-    /// Include only interrupted records that have a step or a receipt, and print their names. For an unfinished step,
-    /// print when it began, and the key that it got for its gateway.
+    /// List only partially completed work: abandoned records with a step or a commit. Also print the names of the steps
+    /// and, for each unresolved step, its start time and the key that it sent to the gateway.
     #[arg(long, conflicts_with = "status")]
     pub(crate) half_done: bool,
 
-    /// On a SQL store, read only the records that resumable and recommended layers have marked in an index, however many
-    /// are completed. This omits those of plain layers and of releases before 0.1.4.
+    /// On a SQL store, use an index instead of reading every record. This finds only the unfinished records of
+    /// resumable and recommended layers, and omits records from other layers and from releases before 0.1.4.
     #[arg(long, requires = "half_done")]
     pub(crate) indexed: bool,
 }
@@ -209,7 +217,7 @@ pub(crate) struct Show {
     pub(crate) id: Id,
 
     /// Print the body of the response. Without --json, print nothing else. With --json, this also prints the results of
-    /// finished steps. All of it may contain personal data. At a terminal, control characters are escaped.
+    /// finished steps. This output may contain personal data. At a terminal, control characters are escaped.
     #[arg(long)]
     pub(crate) body: bool,
 }
@@ -220,8 +228,9 @@ pub(crate) struct Abandoned {
     #[command(flatten)]
     pub(crate) id: Id,
 
-    /// The attempt that you have looked up: its number, or its `attempt_id`, which also notices that the key was released
-    /// and has run again. Nothing is changed if the step, or else the key, may have run since.
+    /// The attempt number or `attempt_id` that you listed before your lookup. The command changes nothing if the step
+    /// (or the request, for a command without a step) may have run since. An `attempt_id` also detects that the key was
+    /// released and has run again.
     #[arg(long, value_name = "ATTEMPT")]
     pub(crate) attempt: Option<LookedUp>,
 }
@@ -275,8 +284,8 @@ pub(crate) struct Settlement {
     #[arg(long, value_name = "JSON", allow_hyphen_values = true, conflicts_with_all = ["status", "header", "body"])]
     pub(crate) result: Option<String>,
 
-    /// How long to keep the response, at least 1s. Use the retention of the service [default: as long as the service
-    /// keeps the interrupted record, and at least 24h. That is forever if it waits to be settled].
+    /// How long to keep the response, at least 1s. Use the service's retention (TTL) [default: as long as the service
+    /// keeps the abandoned record, which can be forever, and at least 24h].
     #[arg(long, value_name = "TIME", value_parser = retention)]
     pub(crate) retention: Option<Duration>,
 }
@@ -286,7 +295,7 @@ pub(crate) struct Release {
     #[command(flatten)]
     pub(crate) key: Abandoned,
 
-    /// Also erase the steps that have finished, so the next retry runs them again. Undo their effects first.
+    /// Also erase the steps that have finished, so the next retry runs them again. Undo their side effects first.
     #[arg(long)]
     pub(crate) erase_steps: bool,
 }

@@ -1,4 +1,4 @@
-//! Reads the response or the result that an operator gives, and checks that the service can read it.
+//! Reads the response or result that an operator passes, and checks that the service can parse it.
 
 use std::{
     fs,
@@ -41,7 +41,7 @@ pub(crate) fn step_result(argument: &str) -> Result<Box<RawValue>, Failure> {
     let text = read_body(argument)?;
     // Editors on Windows write a byte order mark.
     let json = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
-    serde_json::from_slice(json).map_err(|error| not_json("a step has its result as JSON in UTF-8", &error))
+    serde_json::from_slice(json).map_err(|error| not_json("a step's result must be JSON in UTF-8", &error))
 }
 
 fn read_body(argument: &str) -> Result<Vec<u8>, Failure> {
@@ -55,14 +55,15 @@ fn read_body(argument: &str) -> Result<Vec<u8>, Failure> {
     }
     if Path::new(argument).is_file() || argument.ends_with(".json") && !argument.contains([' ', ':']) {
         return Err(Failure::Usage(format!(
-            "the body looks like the name of a file; write {} for its content, or - to give this text on standard input",
+            "the body looks like the name of a file; write {} for its content, or - to give this text on standard \
+             input",
             word(&format!("@{argument}"))
         )));
     }
     Ok(argument.into())
 }
 
-/// Refuses a body that has to be JSON and is not. Returns a warning if the store does not show whether it has to be.
+/// Rejects a body that has to be JSON and is not. Returns a warning if the store does not show whether it has to be.
 pub(crate) async fn check_json(
     store: &dyn Inspect,
     id: &RecordId,
@@ -74,7 +75,7 @@ pub(crate) async fn check_json(
     let is_once = record.fingerprint.as_bytes() == &[0; 32];
     if is_once && response.status().as_u16() >= 400 {
         return Err(Failure::Usage(
-            "the key belongs to Once, which would take this error for a result; use --result".to_owned(),
+            "the key belongs to Once, which would treat this error as a successful result; use --result".to_owned(),
         ));
     }
     let reason = match headers.get(CONTENT_TYPE) {
@@ -115,10 +116,12 @@ fn expect_json(body: &[u8], reason: &str) -> Result<(), Failure> {
 }
 
 fn not_json(reason: &str, error: &serde_json::Error) -> Failure {
-    Failure::Usage(format!("{reason}, but this is not JSON: {error}. Write a text as '\"text\"', and no value as null"))
+    Failure::Usage(format!(
+        "{reason}, but this is not JSON: {error}. Write a string as '\"text\"', and no value as null"
+    ))
 }
 
-/// Returns some of the stored responses that can be read, from at most so many pages.
+/// Returns some of the stored responses that can be read, from at most `pages` pages.
 pub(crate) async fn sample(
     store: &dyn Inspect,
     filter: Filter,
@@ -127,7 +130,7 @@ pub(crate) async fn sample(
     let (filter, mut after, mut found) = (filter.completed(), None, Vec::new());
     for _ in 0..pages {
         let page = store.list(&filter, after.as_ref(), PAGE).await?;
-        // A list leaves out a long scope.
+        // A listing omits a scope that is too long.
         let id = |record: Summary| Some(RecordId::new(record.scope.or(filter.wanted_scope().cloned())?, record.key));
         let ids = page.records.into_iter().filter_map(id);
         for id in ids.take(SAMPLE - found.len()) {

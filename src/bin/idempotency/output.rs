@@ -1,4 +1,4 @@
-//! The output of the commands: lines for people or JSON for programs. Escape sequences in it cannot reach the terminal.
+//! Prints text or JSON, and keeps escape sequences from reaching the terminal.
 
 use std::{
     fmt::{self, Display, Write as _},

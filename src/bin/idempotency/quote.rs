@@ -1,4 +1,4 @@
-//! Prints the text of clients so that a shell reads it as text, and a terminal does not obey it.
+//! Quotes and escapes client-supplied text, so that neither a shell nor a terminal interprets it.
 
 use http::HeaderValue;
 use tower_idempotency::{IdempotencyKey, KeySyntax, Scope};

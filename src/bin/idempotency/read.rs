@@ -1,4 +1,4 @@
-//! The commands that change nothing: `list`, `stats` and `show`.
+//! The read-only commands: `list`, `stats` and `show`.
 
 use std::collections::HashSet;
 
@@ -178,7 +178,7 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
     line("logged as", &format!("{} (idempotency.key_hash)", id.key_hash()))?;
     line("attempt", &found.attempt.to_string())?;
     if let State::Abandoned { .. } = found.state {
-        line("lookup", &format!("--attempt {} ties a command to this attempt", LookedUp::of(&found)))?;
+        line("lookup", &format!("--attempt {} makes a command fail if your lookup is outdated", LookedUp::of(&found)))?;
     }
     let status = match &found.state {
         State::InFlight { lease_left } => {
@@ -204,10 +204,11 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
     }
     match &found.steps {
         None => {}
-        // There, a step that begins is written only with the next one that finishes.
-        Some(_) if entries.is_some() => {
-            line("note", "unless the layer is resumable or recommended, other steps may have begun later")?
-        }
+        // Other layers save the start of a step only when the next step finishes.
+        Some(_) if entries.is_some() => line(
+            "note",
+            "unless the layer is resumable or recommended, later steps may have started without being recorded",
+        )?,
         Some(steps) if steps.is_sealed() || stored.iter().any(StoredResponse::is_sealed) => {
             line("steps", "encrypted (the right --encryption-key decrypts them)")?;
         }
@@ -238,7 +239,7 @@ pub(crate) async fn stored_receipts(
 pub(crate) fn absent(id: &RecordId) -> Failure {
     let place = match id.scope().as_str() {
         "" => "without a scope; `idempotency list` shows the scopes, and --scope selects one".to_owned(),
-        "-" => "in the scope \"-\"; if `list` shows the scope as -, leave --scope out".to_owned(),
+        "-" => "in the scope \"-\"; if `list` shows the scope as -, omit --scope".to_owned(),
         scope => format!("in the scope {}", word(scope)),
     };
     Failure::Unchanged(format!("there is no record of the key {} {place}", quote::key(id.key())))

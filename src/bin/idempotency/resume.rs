@@ -1,4 +1,4 @@
-//! The commands that let an interrupted run go on: `settle-step`, `retract-step` and `resume`.
+//! The commands that resume interrupted work: `settle-step`, `retract-step` and `resume`.
 
 use std::sync::Arc;
 
@@ -22,19 +22,19 @@ use crate::{
     store,
 };
 
-/// What an operator does with a key, and with the step of this name.
+/// An operator's change to a key. The string is the step's name.
 pub(crate) enum Change {
     Settle(String, Box<RawValue>),
     Retract(String),
     Resume,
 }
 
-/// A change that fits its record.
+/// A change that has been validated against its record.
 pub(crate) struct Checked<'a> {
     id: &'a RecordId,
     record: Record,
     change: &'a Change,
-    /// The steps that are still unfinished after the change.
+    /// The steps that are still unresolved after the change.
     unfinished: Vec<String>,
     outlook: Outlook,
 }
@@ -46,7 +46,7 @@ pub(crate) async fn settle_step(
 ) -> Result<(), Failure> {
     let (name, result) = (word(&step.name), outcome::step_result(result)?);
     let question = format!(
-        "The step {name} gets this result of {} bytes, and is never called again. Is this what it did?",
+        "The step {name} gets this result of {} bytes, and is never called again. Is this its true result?",
         result.get().len()
     );
     run(options, &step.key, &Change::Settle(step.name.clone(), result), &question, output).await
@@ -55,7 +55,8 @@ pub(crate) async fn settle_step(
 pub(crate) async fn retract_step(options: &Options, step: &Step, output: &mut Output) -> Result<(), Failure> {
     let question = format!(
         "The step {} will be called again, so it may take effect twice if your lookup is wrong. A gateway that has \
-         stored an error for its key repeats that error. Are you sure that it never took effect, and no longer can?",
+         stored an error for its key repeats that error. Are you sure that the step never took effect, and no \
+         longer can?",
         word(&step.name)
     );
     run(options, &step.key, &Change::Retract(step.name.clone()), &question, output).await
@@ -140,12 +141,13 @@ impl<'a> Checked<'a> {
         Ok(Self { id, record, change, unfinished, outlook })
     }
 
-    /// Takes into account why the key is marked as stuck. Its record may name a recovery function that no service has.
+    /// Rules out a recovery if the key is marked `no-recovery`. Its record may name a recovery function that no service
+    /// has.
     pub(crate) fn note_stuck(&mut self, reason: Option<&str>) {
         self.outlook.recovery &= reason != Some("no-recovery");
     }
 
-    /// Makes the change unless the step has been called since the check, and says what follows.
+    /// Makes the change unless the step has been called since the check, and says what will continue the key.
     pub(crate) async fn perform(&self, layer: &IdempotencyLayer<Arc<dyn Inspect>>) -> Result<String, Failure> {
         let (id, layer) = (self.id, layer.as_of(&self.record));
         let (settled, done) = match self.change {
@@ -159,16 +161,16 @@ impl<'a> Checked<'a> {
             (true, true) => format!("{done}: the next retry or recovery continues {key}"),
             (false, true) => format!("{done}: the next recovery continues {key}"),
             (true, false) if self.outlook.is_nested => format!(
-                "{done}: {key} is nested in other work, so the next attempt of the work around it continues it. Make \
-                 none of its writes yourself while that work is unfinished"
+                "{done}: {key} is nested in other work, so the next attempt of the outer work continues it. Do not \
+                 make its writes manually while the outer work is unfinished"
             ),
             (true, false) => format!(
-                "{done}: only a retry continues {key}, because no recovery function has it. Have its request sent \
-                 again, or make its missing writes yourself and `settle` the key"
+                "{done}: only a retry continues {key}, because no recovery function handles it. Have the client resend \
+                 the request, or make the missing writes manually and `settle` the key"
             ),
             (false, false) => format!(
-                "{done}, but nothing continues {key}, because no client has its key and no recovery function has it. \
-                 Make its missing writes yourself or undo its side effects, and then `settle` the key"
+                "{done}, but nothing continues {key}, because no client knows this key and no recovery function \
+                 handles it. Make the missing writes manually or undo its side effects, and then `settle` the key"
             ),
         })
     }

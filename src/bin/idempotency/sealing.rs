@@ -1,4 +1,4 @@
-//! Checks that the service could decrypt what the program writes.
+//! Checks that the service could decrypt what the CLI writes.
 
 use tower_idempotency::{
     Scope, StoredResponse,
@@ -7,14 +7,14 @@ use tower_idempotency::{
 
 use crate::{failure::Failure, outcome::sample, output::print_error, store::Backend};
 
-const WRONG_FIRST: &str = "the first --encryption-key encrypts, but it does not decrypt what the service wrote, so the \
-    service may not have it; put a key first that the service writes with";
+const WRONG_FIRST: &str = "the first --encryption-key cannot decrypt the service's data, so the service may be unable \
+    to read what this command writes; pass the service's current key first";
 
-/// Refuses if only one of the two encrypts, or if their keys differ. While the service turns encryption on or rotates its
-/// keys, the store has several kinds of responses.
+/// Fails if only one of the CLI and the service encrypts, or if their keys differ. While the service turns encryption
+/// on or rotates its keys, the store has several kinds of responses.
 ///
-/// The record of the `key` usually shows what the service writes. Otherwise the responses of the scope do, or else those of
-/// other scopes. For one key, only the first page of each is read, so the cost does not grow with the store.
+/// The record of `key` usually shows how the service encrypts. If it does not, this samples the responses in the scope,
+/// and then those in other scopes. For a single key, each sample is one page, so the cost does not grow with the store.
 pub(crate) async fn check_encryption(backend: &Backend, scope: &Scope, key: Option<&RecordId>) -> Result<(), Failure> {
     let own = match key {
         Some(id) => contents(backend.as_stored(), id).await?,
@@ -48,13 +48,13 @@ pub(crate) async fn check_encryption(backend: &Backend, scope: &Scope, key: Opti
         (None, false) => return Ok(()),
         (Some(_), false) if stored.is_empty() && own.is_empty() => {
             if key.is_some() {
-                print_error("warning: nothing in the store shows whether the service has this --encryption-key");
+                print_error("warning: the store has no data to verify that the service uses this --encryption-key");
             }
             return Ok(());
         }
         (Some(_), false) => {
             return usage(
-                "the service does not encrypt its responses and cannot read an encrypted one; leave out --encryption-key",
+                "the service does not encrypt its responses and cannot read an encrypted one; omit --encryption-key",
             );
         }
     };

@@ -1,4 +1,4 @@
-//! The commands that decide about an interrupted run: `settle` and `release`.
+//! The commands that end an abandoned key manually: `settle` and `release`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,8 +23,8 @@ use crate::{
 /// The shortest retention that `settle` chooses by itself.
 const MIN_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
-const FINAL_ERROR: &str = "this error becomes final, so no retry finishes the work, and a client that sends a new key \
-    repeats what has taken effect";
+const FINAL_ERROR: &str = "this error becomes the final response, so no retry will finish the work, and a client that \
+    sends a new key will repeat any side effects";
 
 pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &mut Output) -> Result<(), Failure> {
     let id = settlement.key.id.record();
@@ -67,11 +67,11 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
     }
     let (repeats, doubt) = match finished_steps(&record) {
         None => (String::new(), "the interrupted request did nothing"),
-        Some(steps) if release.erase_steps => (format!(" and repeats {steps}"), "their effects were undone"),
+        Some(steps) if release.erase_steps => (format!(" and repeats {steps}"), "their side effects were undone"),
         Some(steps) => {
             return Err(Failure::Unchanged(format!(
-                "a retry with the key {key} would repeat {steps}; nothing was changed. To let the work go on after them, use \
-                 `resume`. Otherwise settle the key, or undo their effects and add --erase-steps"
+                "a retry with the key {key} would repeat {steps}; nothing was changed. Use `resume` to continue after \
+                 those steps, or settle the key, or undo their side effects and add --erase-steps"
             )));
         }
     };
@@ -79,7 +79,7 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
     confirm(options, &format!("The {effect}. Are you sure that {doubt}?"))?;
     expect_same(&store, &id, &record).await?;
     let outcome = if store.keeps_receipts().await? {
-        // This also notices a commit that is still under way.
+        // This also detects a commit that is still in progress.
         IdempotencyLayer::new(store).as_of(&record).release(&id).await
     } else {
         // Releases only that run. If a retry takes the key over at this moment, the retry keeps it.
@@ -98,7 +98,8 @@ fn finished_steps(record: &Record) -> Option<String> {
     (!names.is_empty()).then(|| format!("the finished steps {}", names.join(", ")))
 }
 
-/// Returns how long the service keeps this interrupted record, which is at least its retention. Only a list tells that.
+/// Returns how long the service keeps this interrupted record, which is at least its retention. Only a listing includes
+/// the expiry.
 async fn retention(store: &dyn Inspect, id: &RecordId) -> Result<Duration, Failure> {
     let page = store.list(&listing::only(id), None, 1).await?;
     match page.records.iter().find(|record| record.key == *id.key()).map(|record| (record.phase, record.expires_in)) {
@@ -107,7 +108,7 @@ async fn retention(store: &dyn Inspect, id: &RecordId) -> Result<Duration, Failu
     }
 }
 
-/// Returns the record of the interrupted run, unless another has followed the attempt that the operator has named.
+/// Returns the abandoned record. Fails if the key has run again since the attempt given in `--attempt`.
 async fn looked_up(store: &Arc<dyn Inspect>, key: &Abandoned) -> Result<Record, Failure> {
     let record = abandoned(store, &key.id.record()).await?;
     key.attempt.map_or(Ok(()), |attempt| attempt.check(&record, None, false)).map_err(refused)?;
@@ -128,8 +129,8 @@ pub(crate) fn expect_abandoned(id: &RecordId, record: Option<Record>) -> Result<
     })
 }
 
-/// Refuses if a retry ran and was interrupted while the question was open, because nobody has checked what that retry
-/// did.
+/// Fails if a retry ran and was interrupted while the confirmation prompt was open, because nobody has checked what
+/// that retry did.
 pub(crate) async fn expect_same(store: &Arc<dyn Inspect>, id: &RecordId, before: &Record) -> Result<(), Failure> {
     let now = abandoned(store, id).await?;
     if now.token == before.token && finished_steps(&now) == finished_steps(before) {
@@ -155,16 +156,16 @@ fn unchanged(id: &RecordId, outcome: Settled) -> Failure {
     match outcome {
         Settled::Absent => absent(id),
         Settled::HasReceipt => Failure::Unchanged(format!(
-            "the key {key} was not released, because it has the receipt of a committed transaction. Use `resume`, \
-             which says whether a retry or a recovery can finish it, or settle the key"
+            "the key {key} was not released, because it has the receipt of a committed transaction. Use `resume` to \
+             let a retry or a recovery finish the work, or settle the key"
         )),
         Settled::Completed => Failure::Unchanged(format!(
-            "the key {key} already has a response; nothing was changed. A completed record cannot be settled or \
-             released. A new key would run the whole request again, including the steps that have finished"
+            "the key {key} is completed and already has a response; nothing was changed. Sending a new key instead \
+             would run the whole request again, including its finished steps"
         )),
         _ => Failure::Unchanged(format!(
-            "a request with the key {key} is still running; nothing was changed. If its process died, its lease ends \
-             soon; `idempotency show` tells you when"
+            "a request with the key {key} is still running; nothing was changed. If its process has died, try again \
+             when the lease has expired; `idempotency show` prints the time left"
         )),
     }
 }

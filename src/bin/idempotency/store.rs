@@ -135,9 +135,9 @@ pub(crate) async fn schema(options: &Options, with_receipts: bool) -> Result<Str
             Ok(if with_receipts { store.ddl() + &store.receipts_ddl() } else { store.ddl() })
         }
         #[cfg(feature = "redis")]
-        Target::Redis(_) => Err(Failure::Usage(
-            "Redis has no schema; each record is a key, and nothing has to be created before".to_owned(),
-        )),
+        Target::Redis(_) => {
+            Err(Failure::Usage("Redis has no schema, so there is nothing to create in advance".to_owned()))
+        }
         #[cfg(feature = "sqlite")]
         Target::Sqlite(_) => {
             let store = sqlite(options, "")?;
@@ -190,7 +190,7 @@ fn target(options: &Options) -> Result<Target<'_>, Failure> {
         "redis" | "rediss" | "valkey" | "valkeys" => Target::Redis(url),
         "redis+cluster" | "rediss+cluster" | "valkey+cluster" | "valkeys+cluster" => Target::Redis(url),
         "sqlite" => Target::Sqlite(rest.strip_prefix("//").unwrap_or(rest)),
-        "memory" => return usage("a store in memory cannot be reached from outside of its process".to_owned()),
+        "memory" => return usage("an in-memory store cannot be reached from outside its process".to_owned()),
         other if rest.starts_with("//") && other.chars().all(|it| it.is_ascii_alphanumeric() || it == '+') => {
             return usage(format!("{other}: URLs are not supported; write {SUPPORTED}"));
         }
