@@ -208,7 +208,7 @@ impl Operator {
         true
     }
 
-    /// "Let the work go on"
+    /// "Reconcile a stuck payment"
     fn findings(key: &Listed, service: &mut impl Service) -> Vec<Command> {
         let find = |step: &Entry| match service.look_up(step) {
             Some(result) => Action::SettleStep(step.name.clone(), result),
@@ -239,7 +239,7 @@ impl Operator {
         }
     }
 
-    /// "Settle an abandoned key"
+    /// "Settle or release an abandoned key"
     async fn end(&self, key: &Listed, service: &mut impl Service, has_given_up: bool) {
         let (name, settled) = if service.scans() && !key.is_half_done() && !has_given_up {
             ("release", self.cli.as_of(&key.record).release(&key.id).await)

@@ -44,7 +44,7 @@ fn value(metrics: &str, series: &str) -> u64 {
 async fn exported() -> BTreeMap<String, String> {
     let shop = Shop::open();
     shop.order("a", "3 umbrellas").await;
-    // The gauges of half-done records come with the first search.
+    // The gauges for partially completed work appear after the first recovery scan.
     let searched = async || Some(shop.metrics().await).filter(|metrics| metrics.contains("half_done_oldest_seconds"));
     let metrics = until("the store was searched", searched).await;
     let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
@@ -118,4 +118,11 @@ async fn the_dashboard_and_the_documentation_show_every_metric_and_no_other() {
     }
     let exported: BTreeSet<_> = exported.into_keys().collect();
     assert_eq!((&shown, &named(&page)), (&exported, &exported));
+
+    let rules = read("examples/alerts.yml");
+    assert!(named(&rules).is_subset(&exported), "{:?}", named(&rules));
+    let alerts = Vec::from_iter(rules.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")));
+    let listed = page.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next());
+    assert_eq!(Vec::from_iter(listed.filter(|name| name.starts_with("Idempotency"))), alerts);
+    assert!(!alerts.is_empty());
 }

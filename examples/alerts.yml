@@ -1,0 +1,54 @@
+# Prometheus alert rules for tower-idempotency. Adjust the thresholds to your traffic.
+# docs/observability.md explains the metrics.
+groups:
+  - name: idempotency
+    rules:
+      - alert: IdempotencyLeaseLost
+        # Two runs of one key overlapped. Both may have had side effects.
+        expr: increase(idempotency_lost_leases_total[10m]) > 0
+        labels: { severity: critical }
+      - alert: IdempotencyResponsesNotStored
+        # Clients have responses that the store does not have yet.
+        # Do not restart the instance before the store is back.
+        expr: idempotency_pending_writes > 0
+        for: 2m
+        labels: { severity: critical }
+      - alert: IdempotencyUnprotected
+        # A layer that fails open (`OnOutage::Proceed`) ran a handler without a record, so a retry may run it again.
+        expr: increase(idempotency_requests_total{outcome="unprotected"}[5m]) > 0
+        labels: { severity: critical }
+      - alert: IdempotencyWorkHalfDone
+        # Work has been partially completed for 15 minutes, so a customer may be charged without an order.
+        # `idempotency list --half-done` shows the keys.
+        expr: max by (job) (idempotency_half_done_oldest_seconds) > 900
+        labels: { severity: critical }
+      - alert: IdempotencyWorkStuck
+        # No recovery will finish these keys. See "Reconcile a stuck payment" in docs/operating.md.
+        expr: max by (job) (idempotency_half_done_stuck_records) > 0
+        labels: { severity: critical }
+      - alert: IdempotencyStoreFails
+        # More than 1 % of claims fail.
+        expr: |
+          sum by (job) (rate(idempotency_store_duration_seconds_count{operation="claim", error_type!=""}[5m]))
+            / sum by (job) (rate(idempotency_store_duration_seconds_count{operation="claim"}[5m])) > 0.01
+        for: 5m
+        labels: { severity: critical }
+      - alert: IdempotencyStoreSlow
+        # The p99 latency of claims and completions is above 500 ms.
+        expr: |
+          histogram_quantile(0.99, sum by (job, le)
+            (rate(idempotency_store_duration_seconds_bucket{operation=~"claim|complete"}[5m]))) > 0.5
+        for: 10m
+        labels: { severity: warning }
+      - alert: IdempotencyRunsInterrupted
+        # Many runs are interrupted. Their keys wait for a retry, a recovery or an operator.
+        expr: |
+          sum by (job) (increase(idempotency_requests_total{outcome="abandoned"}[15m])) > 10
+            or sum by (job) (increase(idempotency_takeovers_total[15m])) > 10
+        labels: { severity: warning }
+      - alert: IdempotencyPurgeFails
+        # A `Purge` is running, and it has had errors but no success for an hour.
+        expr: |
+          sum by (job) (increase(idempotency_store_duration_seconds_count{operation="purge", error_type!=""}[1h])) > 0
+            unless sum by (job) (increase(idempotency_store_duration_seconds_count{operation="purge", error_type=""}[1h])) > 0
+        labels: { severity: warning }
