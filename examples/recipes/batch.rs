@@ -1,4 +1,4 @@
-//! A batch whose items each have a key, so a repeat runs only those that failed. `book` stands for your work.
+//! A batch with a key for each item, so that a retry runs only the failed items. `book` stands for your work.
 
 use axum::{Extension, Json, Router, extract::State, routing::post};
 use futures_util::future::join_all;
@@ -12,7 +12,7 @@ struct Order { key: String, item: String }
 #[derive(Clone)]
 struct Customer(u64);
 
-/// Returns the number of each booking, or why there is none.
+/// Returns the booking number or the error for each order.
 async fn create_orders(
     State(once): State<Once>,
     Extension(Customer(customer)): Extension<Customer>,

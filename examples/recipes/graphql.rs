@@ -1,4 +1,4 @@
-//! A mutation of async-graphql whose client repeats the argument `key` in each retry. `book` stands for your work.
+//! An async-graphql mutation whose client sends the same `key` argument in each retry. `book` stands for your work.
 
 use async_graphql::{Context, Object, Result};
 use tower_idempotency::Once;

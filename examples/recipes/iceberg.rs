@@ -1,8 +1,8 @@
 //! The layer for an Iceberg REST catalog. Advertise your `retention` as `idempotency-key-lifetime`.
 //!
-//! Iceberg's Java client takes a 409 to mean that its commit has certainly failed, so the layer must never send a 409 of
-//! its own. An interrupted commit must not run again either, because it may conflict with itself. Its retry gets 500, so
-//! the client keeps its files.
+//! Iceberg's Java client treats a 409 as proof that its commit failed, so the layer itself must never send a 409. An
+//! interrupted commit must not run again either, because it may conflict with its own first attempt. So its retry gets
+//! 500, which makes the client keep its files.
 
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::json;

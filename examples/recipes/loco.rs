@@ -1,8 +1,8 @@
 //! The layer in loco 1, with PostgreSQL.
 //!
-//! Add it to the routes of a controller. In `after_routes`, it would be outside of loco's middleware, and would store the
-//! 500 that this makes of a panic. The handler only returns its input, so plain mode is enough. A real charge needs
-//! `resumable`.
+//! Add the layer to a controller's routes. In `after_routes`, the layer would be outside loco's middleware, which turns
+//! a panic into a 500, and the layer would store that 500. The handler below only returns its input, so plain mode is
+//! enough. A real charge needs `resumable`.
 
 use loco_rs::prelude::*;
 use tower_idempotency::{IdempotencyLayer, PostgresStore};

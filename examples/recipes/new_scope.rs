@@ -1,7 +1,7 @@
 //! Changes the scope of a `Once` without running finished work again.
 //!
-//! Stop the old instances first. You can remove the look-up when all old records have expired or been settled. These
-//! records do not say whose they are, so callers share them until then.
+//! Stop the old instances first. You can remove the lookup when all old records have expired or been settled. The old
+//! records do not identify their customer, so all customers share those keys until then.
 
 use tower_idempotency::{Once, OnceKey, Store};
 

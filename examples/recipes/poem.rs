@@ -16,7 +16,7 @@ use tower_idempotency::{Body, IdempotencyLayer, Store};
 
 type PoemBody = BoxBody<bytes::Bytes, io::Error>;
 
-/// Guards an endpoint, such as a `Route`. It continues when its client disconnects.
+/// Guards an endpoint, such as a `Route`. It keeps running if its client disconnects.
 pub fn guard<S: Store>(
     layer: &IdempotencyLayer<S>,
     endpoint: impl Endpoint + 'static,

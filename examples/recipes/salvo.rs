@@ -33,7 +33,7 @@ pub fn hoop<S: Store>(layer: &IdempotencyLayer<S>) -> impl Handler {
         .compat::<ReqBody>()
 }
 
-/// Turns a function into a guarded handler. It continues when its client disconnects.
+/// Turns a function into a guarded handler. It keeps running after a disconnect.
 pub fn goal<S, F>(
     layer: &IdempotencyLayer<S>,
     handler: impl Fn(http::Request<Bytes>) -> F + Clone + Send + Sync + 'static,

@@ -1,8 +1,9 @@
-//! SeaORM 2 in transactional mode. `charge` stands for your entity. This mode is safe for it, because the handler only
-//! writes to the database of the store.
+//! SeaORM 2 in transactional mode. `charge` stands for your entity. The mode is safe here, because the handler's only
+//! side effect is a write to the store's database.
 //!
-//! It needs the crates `async-trait` and `sea-query-sqlx` 0.9. For PostgreSQL, replace `Sqlite` with `Postgres`. Write
-//! only through this adapter, because what you write through a `DatabaseConnection` stays even if the layer rolls back.
+//! The recipe needs the crates `async-trait` and `sea-query-sqlx` 0.9. For PostgreSQL, replace `Sqlite` with
+//! `Postgres`. Make all writes through this adapter, because the layer cannot roll back a write through a
+//! `DatabaseConnection`.
 
 use axum::{http::StatusCode, response::Result};
 use sea_orm::sqlx::{self, AssertSqlSafe, Sqlite, query::Query};

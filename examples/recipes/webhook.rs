@@ -1,7 +1,7 @@
 //! A webhook with `Once`, which suits deliveries with several events. `book` stands for your work.
 //!
-//! Stripe resends an event for up to three days. The body is not the input, because its field `pending_webhooks` changes
-//! between deliveries.
+//! Stripe resends an event for up to three days. The recipe does not pass the body to `input`, because the body's
+//! `pending_webhooks` field changes between deliveries.
 
 use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Compiles and runs the recipes, and has what they call but need not show.
+//! Compiles and runs the recipes, and provides the helpers that they call.
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/recipes.md"))]
 
 use std::{collections::HashMap, env, error::Error, fs, io, process, sync::Mutex, time::Duration};
@@ -39,7 +39,7 @@ pub mod charge {
     impl ActiveModelBehavior for ActiveModel {}
 }
 
-/// Checks that what a handler writes commits with a success, once, and is rolled back with an error.
+/// Checks that a handler's writes commit exactly once with a success, and are rolled back with an error.
 pub async fn check_transaction(handler: MethodRouter) -> Result<(), Box<dyn Error>> {
     let file = env::temp_dir().join(format!("recipes-{}.db", process::id()));
     let pool = SqlitePool::connect_with(SqliteStore::options(&file)).await?;
@@ -104,8 +104,9 @@ pub async fn post_json(app: Router, path: &str, body: String) {
     assert_eq!(response.expect("a response").status(), StatusCode::OK);
 }
 
-/// Lets a consumer read a message whose first consumer died after the booking, one without a number, and a new one.
-/// Then another group reads the same messages, and has to do its own work.
+/// Gives a consumer three messages: a redelivery whose first consumer crashed after the booking, a message without a
+/// number, and a new one. A second consumer group then reads the same messages, and must not get the first group's
+/// results.
 pub async fn check_consumer<F>(
     consume: fn(MultiplexedConnection, Once, &'static str) -> F,
 ) -> Result<(), Box<dyn Error>>

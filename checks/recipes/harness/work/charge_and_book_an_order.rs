@@ -1,8 +1,15 @@
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
 example!();
 
+static FAILS_NEXT_CHARGE: AtomicBool = AtomicBool::new(false);
 static CHARGES: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
 
 async fn charge_card(key: String, _cents: i64) -> Result<String> {
+    anyhow::ensure!(!FAILS_NEXT_CHARGE.swap(false, Ordering::SeqCst), "the gateway has timed out");
     CHARGES.lock().unwrap().push(key.clone());
     tokio::task::yield_now().await;
     Ok(key)
@@ -41,6 +48,22 @@ async fn main() -> Result<()> {
     })
     .await;
     assert!(report.is_safe(), "{report}");
+
+    // The message is not redelivered, so only the recovery can book this order.
+    let once = start(&pool).await?.recover_after(Duration::from_millis(100));
+    let order = sqlx::query("insert into orders (cents) values (1999)").execute(&pool).await?.last_insert_rowid();
+    FAILS_NEXT_CHARGE.store(true, Ordering::SeqCst);
+    handle(&once, &pool, order).await.unwrap_err();
+    let booked = async {
+        let payment = || sqlx::query("select 1 from payments where id = $1").bind(order);
+        while payment().fetch_optional(&pool).await.unwrap().is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), booked).await.expect("the recovery books the order");
+    assert_eq!(once.drain(Duration::from_secs(60)).await, 0);
+    drop(once);
+
     pool.close().await;
     Ok(std::fs::remove_dir_all(folder)?)
 }

@@ -29,7 +29,7 @@ pub fn hidden_field() -> String {
     format!(r#"<input type="hidden" name="key" value="{key}" autocomplete="off">"#)
 }
 
-/// Gives a browser its cookie with its first form, and says how forms are cached.
+/// Gives a new browser its visitor cookie, and sets a default `Cache-Control`.
 async fn mark_visitor(request: Request, next: Next) -> Response {
     let cookies = request.headers().get_all(header::COOKIE);
     let is_known = cookies
