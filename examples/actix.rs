@@ -8,8 +8,7 @@
 //! curl -i http://127.0.0.1:3000/v1/charges -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' --json 1999
 //! ```
 //!
-//! In an application of your own, add `futures-util`, `serde` and `tracing-subscriber`, and enable the feature `signal`
-//! of tokio.
+//! In your own application, add `futures-util`, `serde` and `tracing-subscriber`, and enable tokio's `signal` feature.
 
 use std::{env, fmt::Display, io, time::Duration};
 
@@ -51,7 +50,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .actix_recover_from("payment", async move |attempt, payment| fulfil(attempt, &pool, payment).await);
     let layer = idempotency.clone();
     let server = HttpServer::new(move || {
-        // A connection of sqlx stalls with the worker that has opened it, so each worker has a pool of its own.
+        // A sqlx connection stalls if the worker that opened it is blocked, so each worker has its own pool.
         let pool = PgPoolOptions::new().max_connections(4).connect_lazy_with((*options).clone());
         App::new()
             .app_data(Data::new(pool))
@@ -93,7 +92,7 @@ fn stop_signal() -> io::Result<impl Future<Output = ()>> {
     Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
 }
 
-/// What a recovery needs to know, because requests are not stored.
+/// The decision. It holds everything that the recovery needs, because requests are not stored.
 #[derive(Serialize, Deserialize)]
 struct Payment {
     user: i64,
@@ -120,7 +119,8 @@ async fn book(tx: &mut PgConnection, payment: &Payment, charge: &str) -> sqlx::R
     insert.bind(charge).bind(payment.user).bind(i64::from(payment.cents)).fetch_one(tx).await
 }
 
-/// Stands for your gateway. Send `key` as its idempotency key. Return `None` for a decline, and `Err` if unsure.
+/// Stands for your payment gateway. Send `key` as its idempotency key. Return `None` for a decline, and `Err` if the
+/// outcome is unknown.
 async fn charge_card(key: String, cents: u32) -> io::Result<Option<String>> {
     println!("gateway: {key} charges {cents} cents");
     Ok((cents <= 100_000).then(|| format!("ch_{key}")))
@@ -145,7 +145,7 @@ impl FromRequest for User {
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let request = request.clone();
         async move {
-            // The layer asks first, so the handler finds the user here.
+            // The layer runs this extractor first, so the handler can reuse the cached user.
             if let Some(user) = request.extensions().get() {
                 return Ok(*user);
             }

@@ -6,7 +6,7 @@
 //! curl -i http://127.0.0.1:3000/v1/charges -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' -d '19.99 EUR'
 //! ```
 //!
-//! In an application of your own, add `tracing-subscriber`, and enable the feature `signal` of tokio.
+//! In your own application, add `tracing-subscriber`, and enable tokio's `signal` feature.
 
 use std::{env, error::Error, time::Duration};
 
@@ -23,11 +23,11 @@ use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, StepError};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // In a filter, keep `tower_idempotency=warn`.
-    // This store forgets its keys at a restart. `examples/postgres` keeps them.
+    // This store loses its keys at a restart. See `examples/postgres` for a durable store.
     let idempotency = IdempotencyLayer::new(MemoryStore::new()).resumable().scope_from((), |user: User| user.name);
     let app = Router::new()
         .route("/v1/charges", post(create_charge))
-        // Call this after adding the routes, because it guards only those.
+        // Call this after adding the routes, because it guards only existing routes.
         .route_layer(idempotency.clone());
 
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
@@ -43,14 +43,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Runs once for each key, and a retry gets the same response. If a run is interrupted, the next one continues it.
+/// Runs once for each key, and a retry gets the same response. If a run is interrupted, the retry resumes it.
 async fn create_charge(user: User, attempt: Attempt, amount: String) -> Result<Response, StepError<StatusCode>> {
     let amount = attempt.decide("amount", || check(amount)).await?;
     let charge = attempt.step("charge", |key| charge_card(key, &amount)).await?;
     Ok((StatusCode::CREATED, format!("charged {amount} to {} as {charge}\n", user.name)).into_response())
 }
 
-/// Stands for your checks and prices. An error here frees the key, so the client can correct its request.
+/// Stands for your validation and pricing. An error here releases the key, so the client can correct its request.
 async fn check(amount: String) -> Result<String, StatusCode> {
     if amount.len() <= 100 { Ok(amount) } else { Err(StatusCode::UNPROCESSABLE_ENTITY) }
 }
@@ -70,9 +70,9 @@ struct User {
 impl<State: Sync> FromRequestParts<State> for User {
     type Rejection = StatusCode;
 
-    /// Yours would look the token up, or verify its signature.
+    /// A real service would look up the token, or verify its signature.
     async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, StatusCode> {
-        // The layer asks first, so the handler finds the user here.
+        // The layer runs this extractor first, so the handler can reuse the cached user.
         if let Some(user) = head.extensions.get() {
             return Ok(*user);
         }

@@ -1,4 +1,4 @@
-//! A complete store of your own, tested with the conformance kit.
+//! A complete custom store, tested with the conformance kit.
 //!
 //! Run it with `cargo run --example custom_store --features testing`.
 
@@ -64,7 +64,7 @@ impl Row {
 }
 
 impl MapStore {
-    /// Removes expired rows, and runs one step under the same lock.
+    /// Removes expired rows, and runs one operation under the same lock.
     fn step<T>(&self, work: impl FnOnce(&mut Rows, Instant) -> T) -> StoreResult<T> {
         let poisoned = |_| StoreError::unavailable("an earlier step panicked");
         let mut rows = self.rows.lock().map_err(poisoned)?;
@@ -83,7 +83,7 @@ impl Store for MapStore {
                 Some(row) if row.can_be_taken_over(claim, now) => row.attempt + 1,
                 Some(row) => return Claimed::Existing(row.read(now)),
             };
-            // The next attempt continues after the steps of the last one.
+            // A takeover keeps the steps, so the next attempt can resume.
             let steps = rows.remove(id).and_then(|row| row.steps);
             rows.insert(id.clone(), Row { steps, ..Row::claimed(claim, attempt, now) });
             Claimed::Acquired { attempt }
@@ -146,7 +146,7 @@ impl Store for MapStore {
     }
 
     async fn purge(&self, _limit: usize) -> StoreResult<usize> {
-        // Each step has already removed the expired rows.
+        // Each operation has already removed the expired rows.
         Ok(0)
     }
 }

@@ -1,6 +1,6 @@
 //! The layer in front of a tonic service. A retried charge is replayed with its trailers.
 //!
-//! This crate does not depend on tonic, so the example runs as a project of its own. Start in the crate's folder:
+//! This crate does not depend on tonic, so the example runs as a separate project. Start in the crate's folder:
 //!
 //! ```sh
 //! crate=$PWD; cd "$(mktemp -d)"; cargo init --name grpc
@@ -11,9 +11,10 @@
 //! cargo run
 //! ```
 //!
-//! The server and a client run in one process. The client charges, retries, makes four mistakes and reads, and then
-//! the example ends. The key is sent in the metadata entry `idempotency-key`. The messages and the methods are written by
-//! hand, so nothing has to be generated. With generated code, [`routes`] is `Routes::new(PaymentsServer::new(..))`.
+//! The server and a client run in one process. The client sends a charge, its retry, four invalid calls and a read, and
+//! then the example ends. The key is sent in the metadata entry `idempotency-key`. The messages and methods are
+//! handwritten, so the example needs no code generation. With generated code, [`routes`] is
+//! `Routes::new(PaymentsServer::new(..))`.
 
 use std::{error::Error, net::SocketAddr, time::Duration};
 
@@ -88,7 +89,7 @@ fn guard(routes: Routes, writes: &[&str], layer: &IdempotencyLayer<MemoryStore>)
     Routes::from(router.fallback_service(all))
 }
 
-/// Finds the caller, before each run and each replay. Yours would look the token up, or verify its signature.
+/// Authenticates the caller before each run and each replay. A real service would look up or verify the token.
 async fn authenticate(head: request::Parts) -> Result<Scope, Response<tonic::body::Body>> {
     match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
         Some(b"Bearer anna") => Ok(Scope::new("Anna")),
@@ -108,7 +109,7 @@ async fn quote(request: Request<ChargeRequest>) -> Result<tonic::Response<Charge
     Ok(tonic::Response::new(ChargeReply { id: String::new(), amount: request.get_ref().amount }))
 }
 
-/// Runs once for each key. If a run is interrupted, the next one continues it.
+/// Runs once for each key. If a run is interrupted, the retry resumes it.
 async fn charge(request: Request<ChargeRequest>) -> Result<tonic::Response<ChargeReply>, Status> {
     let attempt = request.extensions().get::<Attempt>().cloned();
     let attempt = attempt.ok_or_else(|| Status::internal("the layer does not guard this method"))?;
@@ -118,7 +119,7 @@ async fn charge(request: Request<ChargeRequest>) -> Result<tonic::Response<Charg
     Ok(tonic::Response::new(ChargeReply { id, amount }))
 }
 
-/// Stands for your checks and prices. An error here frees the key, so the client can correct its request.
+/// Stands for your validation and pricing. An error here releases the key, so the client can correct its request.
 async fn check(amount: u64) -> Result<u64, Status> {
     if amount > 0 { Ok(amount) } else { Err(Status::invalid_argument("the amount must be above 0")) }
 }
@@ -129,7 +130,7 @@ async fn charge_card(key: String, amount: u64, currency: &str) -> Result<String,
     Ok(format!("ch_{key}"))
 }
 
-/// Passes on your own error, and asks for a retry if one can help.
+/// Passes on your own error, and maps retryable errors to `Unavailable`.
 fn status(error: StepError<Status>) -> Status {
     match error {
         StepError::Failed(own) => own,
@@ -138,7 +139,7 @@ fn status(error: StepError<Status>) -> Status {
     }
 }
 
-/// The client's side: a charge, its retry, four mistakes and a read.
+/// The client's side: a charge, its retry, four invalid calls and a read.
 async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
     let mut payments = client::Grpc::new(channel);
@@ -152,7 +153,7 @@ async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     println!("retry:    {:?}, {:?}", retry.get_ref(), retry.metadata());
     assert_eq!(retry.get_ref(), first.get_ref());
     assert_eq!(retry.metadata().get("idempotent-replayed").unwrap(), "true");
-    // It came as a trailer both times, behind the message.
+    // The status arrived as a trailer both times, after the message.
     assert_eq!(retry.metadata().get("grpc-status").unwrap(), "0");
 
     let other = send(&mut payments, "anna", Some("invoice-17"), 2999).await.unwrap_err();
@@ -162,7 +163,7 @@ async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let zero = send(&mut payments, "anna", Some("invoice-18"), 0).await.unwrap_err();
     println!("invalid:  {:?}, {}", zero.code(), zero.message());
     assert_eq!(zero.code(), Code::InvalidArgument);
-    // Nothing was charged, so the key is free for the corrected request.
+    // Nothing was charged, so the key was released, and the corrected request can use it.
     assert_eq!(send(&mut payments, "anna", Some("invoice-18"), 500).await?.get_ref().amount, 500);
 
     let bare = send(&mut payments, "anna", None, 500).await.unwrap_err();

@@ -42,7 +42,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // One layer for the whole server, so that `drain` below waits for the runs of all connections.
     let layer = IdempotencyLayer::new(MemoryStore::new())
         .resumable()
-        // Other methods pass through to `place`, which refuses them. So no order is placed without `authenticate`.
+        // Other methods pass through to `place`, which rejects them. So no order is placed without `authenticate`.
         .methods([Method::POST])
         .require_key()
         .scope_async(authenticate);
@@ -90,7 +90,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Finds the caller, before each run and each replay. Yours would look the token up, or verify its signature.
+/// Authenticates the caller before each run and each replay. A real service would look up or verify the token.
 async fn authenticate(head: Parts) -> Result<Scope, Response<Full<Bytes>>> {
     match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
         Some(b"Bearer anna") => Ok(Scope::new("Anna")),
@@ -99,7 +99,7 @@ async fn authenticate(head: Parts) -> Result<Scope, Response<Full<Bytes>>> {
     }
 }
 
-/// Places an order. The body type is the one of the layer around hyper's own.
+/// Places an order. The request body is the layer's `Body`, which wraps hyper's.
 async fn place(orders: Arc<AtomicU64>, request: Request<Body<Incoming>>) -> Result<Response<Full<Bytes>>, Infallible> {
     match (request.method(), request.uri().path()) {
         (&Method::POST, "/orders") => {}
@@ -111,7 +111,7 @@ async fn place(orders: Arc<AtomicU64>, request: Request<Body<Incoming>>) -> Resu
         return Ok(response(StatusCode::BAD_REQUEST, "the body is incomplete\n"));
     };
     let wanted = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-    // The counter stands for another service, which would get the key of the step.
+    // The counter stands for another service, to which you would send the step's key.
     let number = attempt.step("order", async |_key| Ok::<_, Infallible>(orders.fetch_add(1, Ordering::Relaxed) + 1));
     let Ok(number) = number.await else { return Ok(response(StatusCode::SERVICE_UNAVAILABLE, "try again\n")) };
     println!("order {number}, attempt {}", attempt.number());

@@ -1,6 +1,6 @@
 //! A shop with metrics for Prometheus: `GET /metrics`.
 //!
-//! This crate does not depend on an exporter, so the example runs as a project of its own. Start in the crate's folder:
+//! This crate does not depend on an exporter, so the example runs as a separate project. Start in the crate's folder:
 //!
 //! ```sh
 //! crate=$PWD; cd "$(mktemp -d)"; cargo init --name shop
@@ -35,8 +35,8 @@ struct Options {
     listen: String,
 }
 
-/// The upper bounds of the buckets for store calls, in seconds. Without buckets, the exporter creates summaries, which cannot be
-/// added up over instances.
+/// The histogram buckets for store latency, in seconds. Without buckets, the exporter creates summaries, which cannot
+/// be aggregated across instances.
 const BUCKETS: [f64; 10] = [0.000_1, 0.000_5, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0];
 
 #[tokio::main]
@@ -103,7 +103,7 @@ struct User {
 impl<State: Sync> FromRequestParts<State> for User {
     type Rejection = StatusCode;
 
-    /// Yours would look the token up, or verify its signature.
+    /// A real service would look up the token, or verify its signature.
     async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, StatusCode> {
         match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
             Some(b"Bearer anna") => Ok(Self { name: "Anna" }),

@@ -52,7 +52,7 @@ for (const [store, options] of stores) {
 
       const other = await page.press("Change the amount");
       assert.deepEqual(other.sums, ["No new charge from 1 request"]);
-      assert.match(other.text, /1 × 400 refused/);
+      assert.match(other.text, /1 × 400 rejected/);
       assert.deepEqual(await server.ledger(), [charge]);
 
       const many = await page.press("50 at once");
@@ -219,7 +219,7 @@ test("on a phone, by keyboard alone, hostile input stays text and nothing is cut
       for (const button of ["50 at once", "Retry", "Change the amount", "Hang up"]) await page.press(button);
       await page.tab.getByLabel("Customer").fill("");
       const refused = await page.press("Pay");
-      assert.match(refused.text, /400 refused[^]+Send JSON with an amount in cents, .+ and a customer_id/);
+      assert.match(refused.text, /400 rejected[^]+Send JSON with an amount in cents, .+ and a customer_id/);
       const [width, needed] = await page.tab.evaluate(() => [innerWidth, document.documentElement.scrollWidth]);
       assert.equal(needed, width);
     },

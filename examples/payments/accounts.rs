@@ -1,4 +1,4 @@
-//! Who calls: an account with `Authorization: Bearer sk_…`, or else a guest.
+//! Authentication: a request with `Authorization: Bearer sk_…` is from an account, and any other from a guest.
 
 use axum::{
     extract::FromRequestParts,
@@ -22,7 +22,7 @@ pub(crate) fn api_key(headers: &HeaderMap) -> Option<&str> {
 impl<State: Sync> FromRequestParts<State> for Account {
     type Rejection = Problem;
 
-    /// Yours would look the key up.
+    /// A real service would look up the API key.
     async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, Problem> {
         match api_key(&head.headers) {
             Some("sk_anna" | "sk_anna_new") => Ok(Self { name: "Anna" }),

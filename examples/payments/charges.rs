@@ -1,6 +1,7 @@
 //! The API: `POST /v1/charges` makes a charge, `GET /v1/charges` lists all, and `GET /v1/charges/{id}` returns one.
 //!
-//! This handler also runs without a key and without the layer, for comparison. For a payment, copy that of `orders.rs`.
+//! For comparison, this handler also runs without a key and without the layer. For a real payment, copy the resumable
+//! handler in `orders.rs` instead.
 
 use std::{
     sync::Arc,
@@ -42,7 +43,7 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    /// The key stays free, so the client can correct its request and send it with the same key.
+    /// This error releases the key, so the client can correct its request and resend it with the same key.
     pub(crate) const INVALID: Problem = Problem(
         StatusCode::BAD_REQUEST,
         Outcome::NothingDone,
@@ -76,7 +77,7 @@ impl Charge {
     }
 }
 
-/// Makes a charge. The layer runs this once for each key, and sends the response again to every retry.
+/// Makes a charge. The layer runs this once for each key, and replays the response for every retry.
 pub(crate) async fn create(
     State(shop): State<Shop>,
     attempt: Option<Attempt>,
@@ -85,8 +86,8 @@ pub(crate) async fn create(
 ) -> Result<impl IntoResponse, Problem> {
     let Json(order) = order.ok().filter(|order| order.is_valid()).ok_or(Order::INVALID)?;
 
-    // This is the place to call your payment gateway. If `attempt.is_rerun()`, an earlier run was interrupted and may have
-    // charged: ask the gateway first.
+    // Call your payment gateway here. If `attempt.is_rerun()`, an earlier run was interrupted and may have charged the
+    // card, so look the charge up at the gateway first.
     sleep(shop.delay.max(requested_delay(&headers))).await;
 
     let charge = Charge::new(format!("ch_{}", Uuid::new_v4().simple()), order, attempt.as_ref());

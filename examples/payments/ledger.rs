@@ -21,13 +21,13 @@ pub(crate) trait Ledger: Send + Sync {
     /// Returns all charges, oldest first.
     async fn list(&self) -> Result<Vec<Charge>, Problem>;
 
-    /// Books the charge of an order once, or refuses it.
+    /// Books an order's charge once, or returns the business error `SoldOut`.
     async fn book(&self, attempt: &Attempt, charge: Charge, is_sold_out: bool) -> Booked {
         book_in_step(self, attempt, charge, is_sold_out).await
     }
 }
 
-/// A ledger outside of the store's database is like any other service, so it has to recognize a repeated call.
+/// A ledger outside the store's database is like any external service, so it has to deduplicate repeated calls.
 async fn book_in_step(ledger: &(impl Ledger + ?Sized), attempt: &Attempt, charge: Charge, is_sold_out: bool) -> Booked {
     let book = async |_key| match ledger.list().await?.into_iter().find(|earlier| earlier.id == charge.id) {
         Some(earlier) => Ok(Ok(earlier)),
@@ -52,8 +52,8 @@ impl Ledger for Mutex<Vec<Charge>> {
 
 /// The ledger in a database: a table with a JSON document for each charge.
 ///
-/// The type parameter stands for SQLite, PostgreSQL and MySQL. A service that has one of them does not need it: see
-/// `examples/postgres`.
+/// The type parameter lets the demo run on SQLite, PostgreSQL and MySQL. A service with one database does not need it:
+/// see `examples/postgres`.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub(crate) mod sql {
     use async_trait::async_trait;
@@ -142,7 +142,7 @@ pub(crate) mod sql {
             Ok(())
         }
 
-        /// With one kind of database, `Attempt::commit` is shorter.
+        /// A service that supports only one database can use `Attempt::commit`, which is shorter.
         async fn book(&self, attempt: &Attempt, charge: Charge, is_sold_out: bool) -> Booked {
             if !self.has_receipts {
                 return book_in_step(self, attempt, charge, is_sold_out).await;

@@ -4,9 +4,9 @@
 //! cargo run --example payments
 //! ```
 //!
-//! This prints the address of a page with buttons, and some `curl` lines. `-- --help` lists the options. [`orders`] has a
-//! resumable handler, whose payment is finished or refunded even if nobody retries it. [`charges::create`] shows what the
-//! layer does for any handler.
+//! This prints the address of a demo page, and some `curl` commands. `-- --help` lists the options. [`orders`] has a
+//! resumable handler, whose payment is finished or refunded even if the client never retries. [`charges::create`] shows
+//! what the layer does for an ordinary handler.
 //!
 //! The keys and the charges can also live in a database. Then they survive a crash:
 //!
@@ -104,12 +104,12 @@ async fn serve<S: Store>(
         served = axum::serve(listener, app).with_graceful_shutdown(stopping) => served.is_ok(),
         () = async { deadline.await; sleep(GRACE).await } => false,
     };
-    // The server has finished with its connections. Charges whose clients went away may still be running.
+    // The server has finished with its connections. Charges whose clients disconnected may still be running.
     let left = layer.drain(GRACE).await;
     Ok(if in_time { left } else { left.max(1) })
 }
 
-/// Waits for Ctrl-C, or for the SIGTERM that a container gets. Signals count from this call on.
+/// Waits for Ctrl-C, or for the SIGTERM that a container gets. Signals are caught from this call on.
 #[cfg(unix)]
 fn stop_signal() -> impl Future<Output = ()> {
     use tokio::signal::unix::{SignalKind, signal};

@@ -12,9 +12,9 @@ A small payments API in which a charge can be retried without charging twice
                       redis+cluster://…, each with the cargo feature of its name; a SQL database keeps the charges too
   --ledger URL        where the charges are kept if the keys are in memory or in Redis: memory: [default] or sqlite:FILE
   --pool N            how many connections to a SQL database the charges may use [default: 10]
-  --plain             in a SQL database, do not commit a charge together with the response of its key
-  --profile NAME      which conventions keys and refusals follow: default, ietf or stripe
-  --require-key       refuse a charge without a key
+  --plain             with a SQL store, use plain mode, which commits a charge and its response separately
+  --profile NAME      the conventions for keys and rejections: default, ietf or stripe
+  --require-key       reject a charge without a key
   --delay-ms N        how long each charge takes
   --lease-ms N        how long a crash blocks a key [default: 30000]
   --wait-ms N         how long a retry waits while the first request runs; without this, a guest gets 409 at once
@@ -39,7 +39,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Reads the arguments of this process, and ends it if they make no sense.
+    /// Reads the arguments of this process, and exits if they are invalid.
     pub(crate) fn from_args() -> Self {
         Self::parse(env::args().skip(1)).unwrap_or_else(|problem| {
             eprintln!("{problem}\n\n{HELP}");

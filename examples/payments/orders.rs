@@ -1,7 +1,7 @@
 //! Orders that survive a crash after the charge, even if the client never retries. Copy this shape for your handlers.
 //!
-//! `POST /v1/orders` decides, charges in a step, and books. The layer calls [`fulfil`] for an order that was interrupted
-//! in between. `GET /v1/orders/{key}` tells what has become of an order.
+//! `POST /v1/orders` makes a decision, charges in a step, and then books the charge. If an order is interrupted between
+//! the charge and the booking, the layer's recovery calls [`fulfil`]. `GET /v1/orders/{key}` returns an order's status.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::{
 
 const SCOPE: &str = "orders";
 
-/// How long a client has for a retry. The default is five minutes, which is too long to watch.
+/// How long the recovery waits for a retry. The default of five minutes is too long for a demo.
 const RECOVER_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

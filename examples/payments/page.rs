@@ -40,15 +40,15 @@ Send 20 requests at once with one key, and look at the charges:
     )
 }
 
-/// Returns what stands before and after a key in its header.
+/// Returns the quote that surrounds a key in its header, if the profile needs one.
 fn quote(options: &Options) -> &'static str {
     if options.profile == Profile::Ietf { "\"" } else { "" }
 }
 
-/// Serves the files of the page, and its way to crash the server if the options allow that.
+/// Serves the page's files, and the `/crash` route if `--allow-crash` is set.
 pub(crate) fn routes(options: &Options, address: SocketAddr) -> Result<Router<Shop>, Box<dyn Error>> {
     let file = |media_type: &'static str, text: String| {
-        // The browser runs the script of this page only, and asks no other server.
+        // The browser runs only this page's scripts, and contacts no other server.
         let policy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:";
         let headers = [(header::CONTENT_TYPE, media_type), (header::CONTENT_SECURITY_POLICY, policy)];
         get(async move || (headers, text).into_response())
@@ -69,7 +69,7 @@ pub(crate) fn routes(options: &Options, address: SocketAddr) -> Result<Router<Sh
     }
 }
 
-/// Ends this process a second later, as `kill -9` does, and starts the program again.
+/// Ends this process a second later, as `kill -9` does, and restarts the server.
 fn crash(headers: &HeaderMap, address: SocketAddr) -> StatusCode {
     // A page of another site cannot send this header.
     if !headers.contains_key("demo-crash") {
@@ -82,20 +82,20 @@ fn crash(headers: &HeaderMap, address: SocketAddr) -> StatusCode {
     StatusCode::ACCEPTED
 }
 
-/// Puts a shell in the place of this process, which starts the program again. Nothing is closed or flushed.
+/// Replaces this process with a shell that restarts the server. Nothing is closed or flushed.
 #[cfg(unix)]
 fn start_again(address: SocketAddr) {
     use std::os::unix::process::CommandExt;
 
     let mut shell = process::Command::new("sh");
     shell.args(["-c", r#"sleep 1; exec "$0" "$@""#]).args(std::env::args_os());
-    // The last `--listen` counts, and port 0 would be another one now.
+    // The last `--listen` wins. It names the current port, because port 0 would pick a different one.
     let error = shell.args(["--listen", &address.to_string()]).exec();
     eprintln!("cannot start again: {error}");
     process::abort()
 }
 
-/// Leaves the start to you.
+/// Aborts the process. On this platform, you have to restart the server manually.
 #[cfg(not(unix))]
 fn start_again(_: SocketAddr) {
     process::abort()

@@ -1,4 +1,4 @@
-//! Opens the store that `--store` names. Your service needs the few lines of one of them.
+//! Opens the store that `--store` names. Your service needs only the few lines for one store.
 
 use std::{
     error::Error,

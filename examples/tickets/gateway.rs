@@ -35,8 +35,8 @@ pub(crate) async fn refund(
     record(ledger, &key, &order.id, charge, -order.cents).await.map(drop)
 }
 
-/// Adds one entry for each key, and returns its ID and the number of its calls. As at
-/// a real gateway, a known key with other parameters is an error.
+/// Adds one entry for each key, and returns its ID and how often the key was sent. As
+/// at a real gateway, a known key with different parameters is an error.
 async fn record(
     ledger: &PgPool,
     key: &str,

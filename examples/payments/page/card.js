@@ -10,7 +10,7 @@ export function element(tag, properties = {}, content = []) {
 /** How many cards stay on the page. */
 const KEPT = 10;
 
-const MEANINGS = { charged: "charged", replayed: "same response again", running: "still running", failed: "refused" };
+const MEANINGS = { charged: "charged", replayed: "same response again", running: "still running", failed: "rejected" };
 
 /** Every charge that a response has named so far. */
 const known = new Set();
@@ -134,7 +134,7 @@ function details(responses) {
   const copy = element("button", { type: "button" }, "Copy as curl");
   copy.addEventListener("click", async () => {
     const command = curl(sent);
-    // Browsers lend the clipboard to secure pages only. Elsewhere the line is shown.
+    // Only secure pages can use the clipboard. On other pages, the command is shown instead.
     const isCopied = await navigator.clipboard?.writeText(command).then(
       () => true,
       () => false,

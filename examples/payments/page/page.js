@@ -109,8 +109,8 @@ async function abandon(title, refund) {
   await end(
     card,
     crashed,
-    isBooked && `The layer found the half-done order, and its recovery booked ${response.id.slice(0, 11)}.`,
-    response.refund && `The layer found the half-done order. The seat was gone, so its recovery made the refund ${response.refund.slice(0, 11)}.`,
+    isBooked && `The layer found the partially completed order, and its recovery booked ${response.id.slice(0, 11)}.`,
+    response.refund && `The layer found the partially completed order. The seat was gone, so its recovery made the refund ${response.refund.slice(0, 11)}.`,
   );
 }
 
