@@ -1,20 +1,21 @@
-//! Layers for HTTP clients that add a key to each unsafe request, and retry what is safe to retry.
+//! Client middleware that adds idempotency keys to requests and retries them safely.
 //!
-//! With reqwest, use `ReqwestMiddleware` (feature `reqwest-middleware`), which does all of this in one middleware.
+//! With reqwest, use `ReqwestMiddleware` (feature `reqwest-middleware`), which combines everything below.
 //!
-//! There are three layers, for any Tower client over HTTP, such as hyper-util's:
+//! For any other Tower HTTP client, such as hyper-util's, combine these three:
 //!
-//! * [`KeyLayer`] adds a new key to each unsafe request that has none. Put it outside of the retries, so that all
-//!   attempts have the same key.
-//! * [`RetryPolicy`], for `tower::retry::RetryLayer`, retries requests that have a key or an idempotent method. It does
-//!   so after network errors and after statuses that mean "later", and waits as long as the server asks for.
-//! * [`BufferLayer`] reads the whole response inside of the retries. So if the connection breaks during a response,
-//!   this is an error like any other, and the request is retried.
+//! * [`KeyLayer`] adds a new key to each unsafe request, such as a POST, that has none. Put it outside the retry layer,
+//!   so that all attempts have the same key.
+//! * [`RetryPolicy`], for `tower::retry::RetryLayer`, retries requests that have a key or an idempotent method. It
+//!   retries network errors and retryable statuses with exponential backoff, and honours `Retry-After`.
+//! * [`BufferLayer`] reads the whole response body. Put it inside the retry layer, so that the request is also retried
+//!   if the connection breaks in the middle of the response.
 //!
-//! A request can be retried only if it can be cloned. `http_body_util::Full<Bytes>` can be cloned, a stream cannot.
+//! A request can be retried only if its body can be cloned. `http_body_util::Full<Bytes>` can be cloned, but a stream
+//! cannot.
 //!
-//! The server has to support idempotency keys. Otherwise it executes a retried request again. For such a server, omit
-//! [`KeyLayer`], so that only requests with an idempotent method are retried.
+//! The server must support idempotency keys, or it will execute a retried request again. For a server without that
+//! support, omit [`KeyLayer`], so that only requests with an idempotent method are retried.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -46,20 +47,20 @@
 //! }
 //! ```
 //!
-//! # When it gives up
+//! # When retries are exhausted
 //!
-//! If the last attempt ends with an error, a 408, a 409, a 429 or a 5xx, it is not known whether the request was
-//! executed. The same is true for any other refusal if an earlier attempt got no response. For example, the charge may
-//! have been made before the access token expired. If you then send the request again without its key, it gets a new
-//! key, and the customer may pay twice.
+//! If the last attempt ends with an error, a 408, a 409, a 429 or a 5xx, you do not know whether the server executed
+//! the request. Any other error status is just as inconclusive if an earlier attempt got no response. For example, the
+//! first attempt may have charged the card, and the second got 401 because the access token had expired in between. If
+//! you then resend the request without its key, it gets a new key, and the customer may pay twice.
 //!
-//! After a crash, a server blocks the key for the rest of a lease. With this crate's layer, that is at most 30 s by
-//! default. The policy retries for [2 minutes](RetryPolicy::deadline), so it outlasts that. If it does give up,
-//! [`SentKey`] tells you the key, and you can send the request again later.
+//! After a server crash, the key stays blocked until its lease ends. With this crate's layer, that takes at most 30 s
+//! by default, and the policy retries for [2 minutes](RetryPolicy::deadline). If the policy does give up, get the key
+//! from [`SentKey`], and resend the request with that key later.
 //!
-//! If a second payment would be serious, choose the key before the first attempt, save it with the order, and add it to
-//! the request yourself. Then you can send the same request until you get a response, even from another process or on
-//! another day, as long as the server keeps the key:
+//! If a duplicate payment would be serious, generate the key before the first attempt, save it with the order, and add
+//! it to the request yourself. You can then resend the same request until you get a response, even from another process
+//! or on another day, for as long as the server retains the key:
 //!
 //! ```
 //! use bytes::Bytes;
@@ -107,11 +108,13 @@ pub use self::{
 };
 use crate::{key::HEADERS, random::random_uuid};
 
-/// Adds a new key to each request that has none and whose method is not safe (RFC 9110, section 9.2.1). The key is a
-/// UUID of version 4. All methods count as unsafe except GET, HEAD, OPTIONS, TRACE and QUERY (RFC 10008).
+/// Adds a random idempotency key (a version 4 UUID) to each unsafe request that has none.
 ///
-/// If you may send a request again later, for example in a job that is restarted, its key has to outlive the process.
-/// Add such a key to the request yourself. This layer does not change it. [`SentKey`] tells you the key in both cases.
+/// All methods count as unsafe except GET, HEAD, OPTIONS, TRACE (RFC 9110, section 9.2.1) and QUERY (RFC 10008).
+///
+/// If you may resend a request later, for example from a restarted job, its key must outlive the process. Add such a
+/// key to the request yourself, and this layer leaves it unchanged. In both cases, [`SentKey`] tells you which key was
+/// sent.
 ///
 /// ```
 /// use http::Request;
@@ -136,14 +139,14 @@ pub struct KeyLayer {
 }
 
 impl KeyLayer {
-    /// Uses the header `Idempotency-Key` and keys without quotes. A request with `X-Idempotency-Key` already has a key.
+    /// Creates a layer that sends unquoted keys in the `Idempotency-Key` header. It adds no key to a request that has
+    /// `X-Idempotency-Key`.
     #[must_use]
     pub fn new() -> Self {
         Self { header: HEADERS[0].clone(), is_quoted: false }
     }
 
-    /// Sets the header for the key. Default: `Idempotency-Key`. Set it on the [`RetryPolicy`] as
-    /// well.
+    /// Sets the header for the key. Default: `Idempotency-Key`. Set the same header on the [`RetryPolicy`].
     ///
     /// ```
     /// use http::HeaderName;
@@ -160,7 +163,7 @@ impl KeyLayer {
         self
     }
 
-    /// Puts keys in double quotes, as in the IETF draft. Default: no quotes, which other servers expect.
+    /// Puts keys in double quotes, as the IETF draft requires. Default: no quotes, which is what other servers expect.
     ///
     /// ```
     /// use http::Request;

@@ -1,10 +1,11 @@
-//! Tests for your handlers, and for a [`Store`](crate::Store) of your own.
+//! Test tools: crash tests, fault injection, and a conformance kit for a custom [`Store`](crate::Store).
 //!
-//! * The module [`crash`] simulates a crash of your handler at each moment, and finds what happens twice. It can retry
-//!   with the next version of your handler, so you can [test a deployment](crash#test-a-deployment).
-//! * [`Faulty`] wraps a store and makes chosen calls and commits fail, hang or take long, so you can see how your
-//!   application reacts.
-//! * The rest of this module is a conformance kit, which checks that a store keeps its contract.
+//! * The [`crash`] module simulates a crash at every point in your handler, and finds side effects that happen twice.
+//!   It can send the retry to the next version of your handler, so you can also [test a
+//!   deployment](crash#test-a-deployment).
+//! * [`Faulty`] wraps a store and injects errors, hangs and latency into the calls and commits that you choose, so you
+//!   can see how your application reacts.
+//! * The rest of this module is a conformance kit, which checks that a store implements the `Store` contract.
 //!
 //! # Checking a store
 //!
@@ -18,15 +19,17 @@
 //! ```
 //!
 //! The tests need `tokio` with the features `macros` and `rt-multi-thread` in your dev-dependencies. The expression is
-//! evaluated once in each test, and returns a [`Store`](crate::Store) or a pointer to one. If it needs a server that is
-//! not running, let it panic, because a test that passes without its server proves nothing.
+//! evaluated once in each test, and returns a [`Store`](crate::Store) or a pointer to one. If the store's server is not
+//! running, let the expression panic, because a test that passes without its server proves nothing.
 //!
-//! Each case uses random scopes and keys and deletes nothing else. So all cases can run in parallel, also on a database
-//! that others use. They leave behind at most a few megabytes of records, which expire within the hour, except for a
-//! few that never do. The cases run in real time, because only the store's clock counts. On a busy machine they are
-//! slower but still correct. If your store uses Tokio's clock, you can also test it in paused time.
+//! Each case uses random scopes and keys, and deletes no other live records. So all cases can run in parallel, even on
+//! a shared database. They leave behind at most a few megabytes of records. A few of those never expire, and the rest
+//! expire within an hour.
 //!
-//! Each case is also a function, which panics if the store fails or breaks the contract. [`CASES`] lists all of them,
+//! The cases run in real time, because leases and expiry follow the store's clock. On a busy machine they are slower
+//! but still correct. If your store uses Tokio's clock, you can also test it with paused time.
+//!
+//! Each case is also a function, which panics if the store fails or violates the contract. [`CASES`] lists all of them,
 //! so you can write your own test runner:
 //!
 //! ```
@@ -37,7 +40,7 @@
 //! # }
 //! ```
 //!
-//! If your store can do more than the required methods, run these macros too:
+//! If your store implements optional features, run these macros too:
 //!
 //! | If the store | Run |
 //! | --- | --- |
@@ -85,10 +88,10 @@ pub use self::{
 };
 use crate::store::Store;
 
-/// The cases that each store has to pass. [`store_tests!`](crate::store_tests) creates a test for each of them.
+/// The conformance cases that every store must pass. [`store_tests!`](crate::store_tests) creates a test for each.
 pub const CASES: &[Case] = crate::store_tests!(@all table());
 
-/// One case of the kit, which checks one clause of the contract.
+/// One case of the conformance kit, which checks one clause of the [`Store`] contract.
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -120,11 +123,11 @@ impl Case {
         self.name
     }
 
-    /// Checks a store.
+    /// Runs the case against a store.
     ///
     /// # Panics
     ///
-    /// Panics if the store fails or breaks the clause.
+    /// Panics if the store fails or violates the clause.
     pub async fn run(&self, store: &dyn Store) {
         (self.check)(store).await;
     }
@@ -147,6 +150,7 @@ impl fmt::Debug for Case {
 /// }
 /// # fn main() {}
 /// ```
+#[doc(alias = "conformance")]
 #[macro_export]
 macro_rules! store_tests {
     (@all $form:ident($($store:expr)?)) => {
@@ -311,13 +315,13 @@ macro_rules! transaction_tests {
 
 /// Creates one test for every case about [receipts](crate::Store::keeps_receipts), like [`store_tests!`].
 ///
-/// The expression returns an [`Application`](crate::testing::Application): the store, and transactions in the same
-/// database. The cases also check [`find_receipt`](crate::Store::find_receipt) and
-/// [`replace_token`](crate::Store::replace_token), whether your store overrides them or not.
+/// The expression returns an [`Application`](crate::testing::Application), which provides the store and opens
+/// transactions in the same database. The cases also check [`find_receipt`](crate::Store::find_receipt) and
+/// [`replace_token`](crate::Store::replace_token), whether or not your store overrides them.
 ///
-/// If your store can also erase and forget, add a second expression: an async function that takes the application and a
-/// [`RecordId`](crate::store::RecordId), and counts the receipts of that record in the database. A further case then
-/// checks that [none is left behind](crate::testing::an_erased_or_removed_record_leaves_no_receipts).
+/// If your store also implements `erase` and `forget`, add a second expression: an async function that takes the
+/// application and a [`RecordId`](crate::store::RecordId), and counts that record's receipts in the database. An extra
+/// case then checks that [no receipt is left behind](crate::testing::an_erased_or_removed_record_leaves_no_receipts).
 ///
 /// ```
 /// # use tower_idempotency::{Store, testing::{Application, ApplicationTransaction}};

@@ -1,4 +1,4 @@
-//! Reads whole responses inside of the retries, so that a broken response is an error like any other.
+//! Buffers response bodies, so that a truncated response is retried.
 
 use std::{
     any::Any,
@@ -20,11 +20,13 @@ use tower_layer::Layer;
 /// The default limit, in bytes.
 pub(super) const LIMIT: usize = 1 << 20;
 
-/// Reads each response to its end before it returns it. Put this layer inside of the retries, next to the client.
+/// Reads the whole body of each response before it returns the response.
 ///
-/// The resulting body is a [`Full`](http_body_util::Full), and trailers are dropped. If a response is longer than the
-/// limit, the caller gets an error with [`BufferError::is_too_long`]. So omit this layer if responses can have any
-/// length.
+/// Put this layer inside the retry layer, next to the HTTP client, so that a truncated response is retried.
+///
+/// The resulting body is a [`Full`](http_body_util::Full), and trailers are dropped. If a body exceeds the limit, the
+/// caller gets an error for which [`BufferError::is_too_long`] is true. So omit this layer if responses can be
+/// arbitrarily large.
 ///
 /// ```
 /// use tower_idempotency::client::BufferLayer;
@@ -38,7 +40,7 @@ pub struct BufferLayer {
 }
 
 impl BufferLayer {
-    /// Reads responses of up to 1 MiB.
+    /// Creates a layer that buffers bodies of up to 1 MiB.
     #[must_use]
     pub fn new() -> Self {
         Self { limit: LIMIT }
@@ -104,7 +106,7 @@ where
     }
 }
 
-/// The error for a response that did not arrive, or not completely.
+/// The error of a [`BufferLayer`]: the response did not arrive, was truncated, or exceeded the limit.
 pub struct BufferError {
     cause: BoxError,
     head: Option<Box<Parts>>,
@@ -115,7 +117,7 @@ impl BufferError {
         Self { cause: cause.into(), head: None }
     }
 
-    /// Returns whether the response was longer than the limit. A retry of the same request would get it again.
+    /// Returns whether the response body exceeded the limit. A retry would get the same response.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
         self.cause.is::<LengthLimitError>()
@@ -127,7 +129,7 @@ impl BufferError {
         self.head.as_deref()
     }
 
-    /// Finds this error in the error of a service: the error itself, or a boxed one as in Tower's layers.
+    /// Finds a `BufferError` in a service's error, also if another Tower layer has boxed or wrapped it.
     pub(super) fn find(error: &dyn Any) -> Option<&Self> {
         let boxed = error.downcast_ref::<BoxError>().map(|error| &**error as &(dyn StdError + 'static));
         let mut causes = iter::successors(boxed, |error| (**error).source());
@@ -145,7 +147,11 @@ impl fmt::Debug for BufferError {
 
 impl fmt::Display for BufferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_too_long() { "the response is too long" } else { "there is no complete response" })
+        f.write_str(if self.is_too_long() {
+            "the response body exceeds the buffer limit"
+        } else {
+            "no complete response was received"
+        })
     }
 }
 

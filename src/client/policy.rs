@@ -1,4 +1,4 @@
-//! Decides which requests are retried, after which results, and when.
+//! The retry policy: which requests are retried, with what backoff and limits.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -15,32 +15,38 @@ use crate::key::HEADERS;
 /// Four times the server's default lease, which leaves time for a restart and a slow handler.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A request without a key has no lease to outlast, so it fails early.
+/// A request without a key never has to wait for a lease to end, so it can fail fast.
 const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 
-/// Retries requests that are safe to retry, for `tower::retry::RetryLayer`.
+/// A policy for `tower::retry::RetryLayer` that retries only requests that are safe to repeat.
 ///
-/// A request is safe to retry if it has a non-empty key or an idempotent method (RFC 9110, section 9.2.2). It is
-/// retried after an error of the service, such as a failed or broken connection or a timeout. It is also retried after
-/// 408, 425, 429, any 5xx except 501 and 505, and a 409 with `Retry-After`, which means that the first request is still
-/// running. If the server says `true` or `false` in `Stripe-Should-Retry` or `X-Should-Retry`, that decides.
+/// A request is safe to repeat if it has a non-empty key or an idempotent method (RFC 9110, section 9.2.2). These
+/// results are retryable:
 ///
-/// A replayed response (`Idempotent-Replayed: true`) is final and not retried. Neither is a mismatch (400 or 422) or
-/// any other status. A response that is too long for a [`BufferLayer`](super::BufferLayer) is not retried either,
-/// because it would be too long again. The policy recognizes this by a [`BufferError`], also if it is inside of a boxed
-/// error, as in Tower's layers.
+/// * An error from the service, such as a failed or broken connection or a timeout.
+/// * 408, 425, 429, and any 5xx except 501 and 505.
+/// * A 409 with `Retry-After`, which means that the first request is still in flight.
 ///
-/// Between two attempts, the policy waits as long as the server asks for in `Retry-After`, in seconds or as a date. It
-/// waits at least 100 ms, 200 ms, 400 ms and so on, up to 10 s, each reduced by a random part of up to a half.
+/// Any other status is non-retryable, including the 400 or 422 for a key that was used for a different request. A
+/// `Stripe-Should-Retry` or `X-Should-Retry` header of `true` or `false` overrides the status.
 ///
-/// A request with a key is retried for 2 minutes, which outlasts a crash of the server and a slow handler. A request
-/// without a key has 5 attempts. [`deadline`](Self::deadline), [`max_attempts`](Self::max_attempts) and
-/// [`budget`](Self::budget) set other bounds. If a request is not retried any more, the caller gets the last response
-/// or error unchanged.
+/// A replayed response (`Idempotent-Replayed: true`) is never retried. A response that exceeds the limit of a
+/// [`BufferLayer`](super::BufferLayer) is retried only if its status is retryable, because the retry would otherwise
+/// get the same body. The policy detects that case by its [`BufferError`], even if another Tower layer has boxed the
+/// error.
+///
+/// The delay between attempts is an exponential backoff with jitter: 100 ms, 200 ms, 400 ms and so on up to 10 s, each
+/// randomly reduced by up to half. If `Retry-After` asks for a longer delay, in seconds or as a date, the policy waits
+/// that long instead.
+///
+/// A request with a key is retried for 2 minutes, which is long enough for a server crash and a slow handler. A request
+/// without a key gets 5 attempts. Change these limits with [`deadline`](Self::deadline),
+/// [`max_attempts`](Self::max_attempts) and [`budget`](Self::budget). When retries are exhausted, the caller gets the
+/// last response or error unchanged.
 ///
 /// # Cancel safety
 ///
-/// If the request is dropped while it waits, the policy gives up. The server may have executed the request.
+/// If you drop the call between attempts, the retries end. The server may have executed the request.
 ///
 /// ```
 /// use std::time::Duration;
@@ -103,20 +109,21 @@ impl RetryPolicy {
         self
     }
 
-    /// Sets how long after the first attempt the last one may begin. Default: 2 minutes, or no limit if you set
-    /// [`max_attempts`](Self::max_attempts).
+    /// Sets the total time for retries, from the start of the first attempt to the start of the last. Default: 2
+    /// minutes, or no limit if you set [`max_attempts`](Self::max_attempts).
     ///
     /// The policy does not interrupt an attempt, so a call takes at most this time plus your timeout for one attempt.
-    /// To outlast a crash, choose more than the server's [lease](crate::IdempotencyLayer::lease).
+    /// To survive a server crash, choose a deadline longer than the server's [lease](crate::IdempotencyLayer::lease).
     ///
     /// ```
     /// use std::time::Duration;
     /// use tower_idempotency::client::RetryPolicy;
     ///
-    /// // A job in the background can wait for a longer outage.
+    /// // A background job can wait for a longer outage.
     /// let policy = RetryPolicy::new().deadline(Duration::from_secs(15 * 60));
     /// # let _ = policy;
     /// ```
+    #[doc(alias = "max_elapsed_time")]
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
@@ -126,34 +133,37 @@ impl RetryPolicy {
     /// Sets the maximum number of attempts, including the first one and those that get a 409. Default: 5 for a request
     /// without a key, and as many as the [deadline](Self::deadline) allows for one with a key.
     ///
-    /// This replaces the default deadline. If you set both, the first bound that is reached ends the retries.
+    /// This setting removes the default deadline. If you set both, retries end at whichever limit is reached first.
     ///
     /// # Panics
     ///
     /// Panics if the number is 0.
+    #[doc(alias = "max_retries")]
     #[must_use]
     #[track_caller]
     pub fn max_attempts(mut self, attempts: u32) -> Self {
-        assert!(attempts > 0, "a request is sent at least once");
+        assert!(attempts > 0, "`max_attempts` must be at least 1");
         self.max_attempts = Some(attempts);
         self
     }
 
-    /// Sets the first pause, which doubles after each attempt, and the longest one. Default: 100 ms to 10 s.
+    /// Sets the initial and the maximum delay of the exponential backoff. The delay doubles after each attempt.
+    /// Default: 100 ms to 10 s.
     ///
     /// # Panics
     ///
-    /// Panics if the first pause is longer than the longest.
+    /// Panics if the initial delay is longer than the maximum.
+    #[doc(alias("backoff", "jitter"))]
     #[must_use]
     #[track_caller]
     pub fn pauses(mut self, pauses: std::ops::RangeInclusive<Duration>) -> Self {
-        assert!(!pauses.is_empty(), "the first pause must not be longer than the longest");
+        assert!(!pauses.is_empty(), "the initial delay must not be longer than the maximum delay");
         (self.shortest_pause, self.longest_pause) = pauses.into_inner();
         self
     }
 
-    /// Sets the longest accepted `Retry-After`. If the server asks for more, the caller gets the response. Default:
-    /// 60 s.
+    /// Sets the longest `Retry-After` that the policy waits for. If the server asks for a longer delay, the caller gets
+    /// that response instead of a retry. Default: 60 s.
     ///
     /// ```
     /// use std::time::Duration;
@@ -163,19 +173,20 @@ impl RetryPolicy {
     /// let policy = RetryPolicy::new().longest_retry_after(Duration::from_secs(5));
     /// # let _ = policy;
     /// ```
+    #[doc(alias = "max_retry_after")]
     #[must_use]
     pub fn longest_retry_after(mut self, longest: Duration) -> Self {
         self.longest_retry_after = longest;
         self
     }
 
-    /// Sets the budget that limits the retries of all requests together. Default: a fifth of the requests of the last
-    /// 10 s, plus 10 per second.
+    /// Sets the retry budget, which limits the total number of retries across all requests. Default: 20% of the
+    /// requests of the last 10 s, plus 10 retries per second.
     ///
-    /// When a budget that you have set is spent, no request is retried. When the default budget is spent, only requests
-    /// without a key are given up. Requests with a key may have been executed, so they are still retried, after the
-    /// [longest pause](Self::pauses). A retry after a 409 spends no budget, because that response shows that the server
-    /// is working.
+    /// When your own budget is exhausted, no request is retried. When the default budget is exhausted, only requests
+    /// without a key stop. A request with a key may already have been executed, so it is still retried, with the
+    /// [maximum delay](Self::pauses). A retry after a 409 uses no budget, because a 409 shows that the server is
+    /// healthy.
     ///
     /// ```
     /// use std::time::Duration;
@@ -198,7 +209,8 @@ impl RetryPolicy {
 
     /// Notes that an attempt begins, and returns whether its request is safe to retry.
     pub(super) fn begin(&mut self, method: &Method, headers: &HeaderMap) -> bool {
-        // Tower calls this for a new request before it clones the policy, so an earlier start is that of another one.
+        // Tower calls this for a new request before it clones the policy, so an existing start time belongs to an
+        // earlier request.
         if self.attempts == 1 {
             self.start = Some(Instant::now());
         }
@@ -273,7 +285,7 @@ where
         let reason = match &*result {
             Ok(response) => Reason::of(response.status(), response.headers()),
             Err(_) => {
-                // The head may ask for a retry even if the body was too long or broke off.
+                // The status may be retryable even if the body was too long or truncated.
                 let asked = error.and_then(BufferError::head).and_then(|head| Reason::of(head.status, &head.headers));
                 if error.is_some_and(BufferError::is_too_long) { asked } else { asked.or(Some(Reason::BROKEN)) }
             }

@@ -1,4 +1,4 @@
-//! Reads from a response whether it asks for a retry, and when.
+//! Decides whether a response is retryable, and parses `Retry-After`.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,7 +7,7 @@ use http::{HeaderMap, StatusCode, header};
 /// Why a request should be sent again, and how long the server asks to wait before that.
 #[derive(Clone, Copy)]
 pub(super) enum Reason {
-    /// The server works, and an earlier attempt still owns the key.
+    /// The server is healthy, and an earlier attempt is still in flight.
     Running(Duration),
     /// The server or the network has failed.
     Failed(Duration),
@@ -17,7 +17,7 @@ impl Reason {
     /// No complete response arrived.
     pub(super) const BROKEN: Self = Self::Failed(Duration::ZERO);
 
-    /// Returns why a response asks for a retry, or `None` if it is final.
+    /// Returns why a response is retryable, or `None` if it is non-retryable.
     pub(super) fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         let says = |name: &str, text: &str| {
             headers.get(name).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(text.as_bytes()))

@@ -1,4 +1,4 @@
-//! The key, the retries, a timeout and a buffer as one middleware for reqwest.
+//! Middleware for reqwest that combines keys, retries, a timeout and buffering.
 
 mod attempt;
 
@@ -12,10 +12,10 @@ use tokio::time::sleep;
 use self::attempt::Limits;
 use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
 
-/// Adds a key to each unsafe request and retries by a [`RetryPolicy`], for `reqwest-middleware`.
+/// Middleware for `reqwest-middleware` that adds a key to each unsafe request, and retries with a [`RetryPolicy`].
 ///
-/// It chooses keys as [`KeyLayer`](super::KeyLayer) does, and keeps a key that you set. The server has to support
-/// idempotency keys. Otherwise it executes a retried request again.
+/// The middleware generates keys as [`KeyLayer`](super::KeyLayer) does, and keeps any key that you set. The server must
+/// support idempotency keys, or it will execute a retried request again.
 ///
 /// ```no_run
 /// use reqwest::redirect::Policy;
@@ -33,19 +33,22 @@ use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
 /// # }
 /// ```
 ///
-/// The response to an unsafe request is [read](Self::buffer_limit) within the retries, so one that breaks off is
-/// requested again. Responses to safe requests, such as downloads, and event streams are returned when their headers
-/// arrive. A request whose body is a stream or a multipart form cannot be cloned, so it gets a key and is sent once.
+/// The response to an unsafe request is [buffered](Self::buffer_limit) as part of each attempt, so a truncated response
+/// is retried. Event streams and responses to safe requests, such as downloads, are returned as soon as their headers
+/// arrive. A request with a streaming or multipart body cannot be cloned, so it gets a key but is never retried.
 ///
-/// If the middleware gives up, you get the last response or error. To learn the key, pass a [`SentKey`] to
-/// `RequestBuilder::with_extension`. An invalid URL, a refused redirect and an error of another middleware are not
-/// retried, unless a failed connection caused that error.
+/// When retries are exhausted, you get the last response or error. To learn the key, pass a [`SentKey`] to
+/// `RequestBuilder::with_extension`. An invalid URL and a redirect error are not retried. An error from other
+/// middleware is retried only if a network failure caused it.
 ///
 /// # With other middleware
 ///
-/// Use it instead of `reqwest-retry`. If you have both, in either order, all attempts still have the same key, but the
-/// numbers of their attempts multiply. To keep the key the same, this middleware leaves it in the extensions of a
-/// request that may be repeated. So if you call `execute_with_extensions`, pass new extensions for each new request.
+/// Use this middleware instead of `reqwest-retry`. If you use both, in either order, all attempts still have the same
+/// key, but the two retry counts multiply.
+///
+/// To keep the key stable when outer middleware retries, this middleware saves the key in the request's extensions. So
+/// if you call `execute_with_extensions`, pass new extensions for each new request, or the request may reuse an old
+/// key.
 ///
 /// # Cancel safety
 ///
@@ -57,13 +60,15 @@ pub struct ReqwestMiddleware {
     limits: Limits,
 }
 
-/// The keys of requests that outer middleware may send again. It clones them before they have their key, but gives all
-/// attempts the same extensions. It may send other requests too, for example to get an access token.
+/// The keys of requests that outer middleware may resend. Outer middleware clones a request before the key is added,
+/// but gives all attempts the same extensions. It may also send other requests with them, for example for an access
+/// token.
 #[derive(Clone, Default)]
 struct OpenKeys(HashMap<(Method, Url), HeaderValue>);
 
 impl ReqwestMiddleware {
-    /// Uses the default policy, so a call with a key takes at most 2 minutes plus 45 s for its last attempt.
+    /// Creates the middleware with the default policy. A call with a key then takes at most 2 minutes, plus 45 s for
+    /// its last attempt.
     #[must_use]
     pub fn new() -> Self {
         let limits = Limits { timeout: Duration::from_secs(45), buffer: LIMIT };
@@ -78,18 +83,20 @@ impl ReqwestMiddleware {
         self
     }
 
-    /// Puts new keys in double quotes, as in the IETF draft. Default: no quotes, which other servers expect.
+    /// Puts new keys in double quotes, as the IETF draft requires. Default: no quotes, which is what other servers
+    /// expect.
     #[must_use]
     pub fn quoted(mut self) -> Self {
         self.is_quoted = true;
         self
     }
 
-    /// Sets how long one attempt may take. Default: 45 s, because a server with the
-    /// [recommended](crate::IdempotencyLayer::recommended) set-up lets a retry wait for up to 35 s.
+    /// Sets the timeout of each attempt. Default: 45 s, because a server with the
+    /// [recommended](crate::IdempotencyLayer::recommended) configuration can keep a retry waiting for up to 35 s.
     ///
-    /// A timeout on the request replaces this one. A timeout on reqwest's client applies as well. When this one ends
-    /// the last attempt, you get `Error::Middleware` with an [`io::Error`](std::io::Error) of the kind `TimedOut`.
+    /// A timeout on the request overrides this setting, and a timeout on the reqwest client applies in addition. If the
+    /// middleware's own timeout ends the last attempt, you get `Error::Middleware` with an
+    /// [`io::Error`](std::io::Error) of kind `TimedOut`.
     ///
     /// # Panics
     ///
@@ -97,15 +104,16 @@ impl ReqwestMiddleware {
     #[must_use]
     #[track_caller]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        assert!(!timeout.is_zero(), "an attempt needs some time");
+        assert!(!timeout.is_zero(), "the timeout of an attempt must not be zero");
         self.limits.timeout = timeout;
         self
     }
 
-    /// Sets how many bytes of a response are read within the retries. Default: 1 MiB (1,048,576).
+    /// Sets how many bytes of a response body are buffered as part of each attempt. Default: 1 MiB (1,048,576).
     ///
-    /// You still get all of a longer response, but you read the rest from the connection. If that breaks, or is silent
-    /// for as long as the [timeout](Self::timeout), the body ends with an error and is not requested again.
+    /// You still get the whole of a longer body, but the rest is streamed from the connection. If the connection then
+    /// breaks, or is idle for the length of the [timeout](Self::timeout), the body ends with an error, and the request
+    /// is not retried.
     #[must_use]
     pub fn buffer_limit(mut self, bytes: usize) -> Self {
         self.limits.buffer = bytes;
@@ -142,7 +150,7 @@ impl Middleware for ReqwestMiddleware {
             return self.send(request, extensions, next).await;
         }
         // Outer middleware may sign each attempt anew, so neither the query nor the body identifies the request. If
-        // they differ, a server that refuses the key is better than one that charges twice.
+        // they differ, it is better that the server rejects the key than that it charges twice.
         let mut target = (request.method().clone(), request.url().clone());
         target.1.set_query(None);
         let OpenKeys(keys) = extensions.get_or_insert_default();

@@ -9,11 +9,11 @@ use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 
 use super::find_key;
 
-/// Tells you the key of a request, so you can send it again after the client gave up.
+/// Reports the key that a request was sent with, so that you can resend the request after retries are exhausted.
 ///
-/// Create one for each request, and put a clone in the request's extensions. [`KeyLayer`](super::KeyLayer) and
-/// `ReqwestMiddleware` fill it in before the first attempt, with their key or with yours. So you have the key after a
-/// failed response, after an error of any type, and after a timeout of your own has dropped the call.
+/// Create a `SentKey` for each request, and put a clone in the request's extensions. [`KeyLayer`](super::KeyLayer) and
+/// `ReqwestMiddleware` fill it in before the first attempt, whether they generated the key or you did. So the key is
+/// available after an error response, after any other error, and after your own timeout has dropped the call.
 ///
 /// ```
 /// use http::{Request, Response};
@@ -28,7 +28,7 @@ use super::find_key;
 /// let request = Request::post("/v1/charges").extension(key.clone()).body("100 EUR")?;
 /// assert!(client.oneshot(request).await.is_err());
 ///
-/// // The charge may have been made, so only this key is safe for another try.
+/// // The charge may have been made, so a retry must use the same key.
 /// let key = key.get().expect("a POST has a key");
 /// let again =
 ///     Request::post("/v1/charges").header("Idempotency-Key", key).body("100 EUR")?;
@@ -52,7 +52,7 @@ impl SentKey {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Gives the key in these headers to the caller, if it asked for it.
+    /// Copies the key from the headers to the `SentKey` in the extensions, if there is one.
     pub(super) fn report(extensions: &Extensions, headers: &HeaderMap, header: &HeaderName) {
         if let Some(Self(key)) = extensions.get() {
             *key.lock().unwrap_or_else(PoisonError::into_inner) = find_key(headers, header).cloned();

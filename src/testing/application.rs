@@ -1,4 +1,4 @@
-//! What the cases about receipts need from the author of a store: transactions of an application.
+//! The traits through which the receipt cases open an application's transactions.
 
 use std::{future::Future, pin::pin, time::Duration};
 
@@ -17,10 +17,11 @@ use crate::{
 /// is only slow, the case checks less but is still correct.
 pub(super) const HEAD_START: Duration = Duration::from_millis(300);
 
-/// A store that keeps [receipts](crate::Attempt::commit_once), and an application that has its own transactions in the
-/// same database.
+/// A test fixture for a store that keeps [receipts](crate::Attempt::commit_once). It provides the store, and opens
+/// transactions in the same database as an application would.
 ///
-/// [`receipt_tests!`](crate::receipt_tests) tests it. The kit cannot execute SQL, so you do that with your driver.
+/// Pass your implementation to [`receipt_tests!`](crate::receipt_tests). The kit cannot execute SQL itself, so your
+/// implementation does that with your database driver.
 ///
 /// ```
 /// # #[cfg(feature = "postgres")]
@@ -69,11 +70,11 @@ pub(super) const HEAD_START: Duration = Duration::from_millis(300);
 /// ```
 #[async_trait]
 pub trait Application: Send + Sync {
-    /// Returns the store to check. It is set up for receipts.
+    /// Returns the store to test, which must be configured for receipts.
     fn store(&self) -> &dyn Store;
 
-    /// Begins a transaction and reads a table of the application in it, so that it has its snapshot. Panics if that
-    /// fails.
+    /// Begins a transaction and reads one of the application's tables, so that the transaction takes its snapshot.
+    /// Panics if that fails.
     ///
     /// A case has up to two transactions at a time. If the database has only one writer, wait here for the write lock,
     /// as `begin immediate` does in SQLite. Run the cases once for each isolation level that your database has.
@@ -117,7 +118,7 @@ pub(super) const PAUSES: [Pause; 2] = [Pause::BeforeStatement, Pause::BeforeComm
 pub(super) struct Race<T> {
     pub(super) commit: Result<(), StoreError>,
     pub(super) other: T,
-    /// Whether the other call had returned before the transaction went on.
+    /// Whether the other call had returned before the transaction continued.
     pub(super) was_overtaken: bool,
 }
 
@@ -135,7 +136,7 @@ impl Entry {
 /// Claims a new record, and asks about receipts first, as a run does.
 pub(super) async fn run_of(application: &dyn Application, lease: Lease) -> Holder<'_> {
     let keeps_receipts = application.store().keeps_receipts().await.expect("keeps_receipts");
-    assert!(keeps_receipts, "`keeps_receipts` returns false; set the store up for receipts");
+    assert!(keeps_receipts, "`keeps_receipts` returns false; configure the store for receipts");
     held(application.store(), lease).await
 }
 

@@ -1,4 +1,4 @@
-//! Cases about claims and takeovers: who owns a record, and what a holder can still do after a takeover.
+//! Conformance cases for claims, takeovers and fencing.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub async fn of_concurrent_claims_exactly_one_is_acquired(store: &dyn Store) {
     }
 }
 
-/// `claim`: otherwise nothing changes, and the record is returned as the first claim wrote it.
+/// `claim`: a second claim changes nothing, and returns the record as the first claim wrote it.
 pub async fn a_second_claim_reports_the_record_and_changes_nothing(store: &dyn Store) {
     let first = held(store, LONG).await;
     let before = first.record().await;
@@ -109,7 +109,7 @@ async fn each_is_a_record_of_its_own(store: &dyn Store, pairs: &[(String, String
     for (scope, key) in pairs {
         let holder = Holder::of(store, id(scope.as_str(), key), LONG);
         if let Claimed::Existing(_) = holder.claim().await {
-            panic!("scope {scope:?} with key {key:?} is taken for another pair");
+            panic!("scope {scope:?} with key {key:?} collides with another pair");
         }
         holders.push(holder);
     }

@@ -1,4 +1,4 @@
-//! Cases about the end of a claim, by a stored response or a released key, and about calls that are dropped early.
+//! Conformance cases for completing and releasing records, and for cancel safety.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -64,7 +64,7 @@ pub async fn a_repeated_completion_is_applied_and_changes_nothing(store: &dyn St
     }
 }
 
-/// `complete`: the record may be abandoned, so its lease may have ended.
+/// `complete`: succeeds for an abandoned record, although its lease has ended.
 pub async fn the_holder_of_an_abandoned_record_may_complete_it(store: &dyn Store) {
     let holder = abandoned(store).await;
     assert_eq!(holder.complete(&response("late"), RETENTION).await, Fenced::Applied);
@@ -88,7 +88,7 @@ pub async fn completing_an_absent_record_is_lost(store: &dyn Store) {
     assert_eq!(nobody.lookup().await, None);
 }
 
-/// "Atomic": of concurrent completions and releases with one token, either the response is stored or the key is free.
+/// "Atomic": if completions and releases with one token race, either the response is stored or the key is released.
 pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
     for _ in 0..5 {
         let (holder, turn) = (held(store, LONG).await, AtomicUsize::new(0));
@@ -160,7 +160,7 @@ pub async fn a_dropped_claim_blocks_its_key_for_its_lease_at_most(store: &dyn St
         let finished = dropped_after(polls, holder.claim()).await;
         // The dropped claim has taken full effect or none, so the next claim is the first one or takes over. A dropped
         // call may reach the server after the lookup.
-        holder.until("free or abandoned", |record| record.is_none() || is_abandoned(record)).await;
+        holder.until("absent or abandoned", |record| record.is_none() || is_abandoned(record)).await;
         let (next, waiting) = (holder.successor(LONG), Waiting::start());
         while let Claimed::Existing(_) = next.claim().await {
             waiting.for_what("free").await;
@@ -181,7 +181,7 @@ pub async fn a_dropped_completion_can_be_repeated(store: &dyn Store) {
         assert_eq!(record.token, holder.claim.token);
         assert!(
             is_in_flight(Some(&record)) || record.state == State::Completed(stored.clone()),
-            "a dropped completion left something half done: {record:?}"
+            "a dropped completion was partially applied: {record:?}"
         );
         assert_eq!(holder.complete(&stored, RETENTION).await, Fenced::Applied);
         assert_eq!(holder.record().await.state, State::Completed(stored.clone()));

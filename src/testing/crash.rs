@@ -1,9 +1,9 @@
-//! The crash test: is *your* handler safe to retry?
+//! Crash tests, which check that your handler is safe to retry.
 //!
-//! [`test()`] runs your handler many times and simulates a crash at a different moment each time: at each `await` that
-//! has to wait, in any task, and before and after each write to the store. The client then retries until it has a
-//! response, and your check looks for anything that happened twice or not at all. The report names the moments at which
-//! a crash did harm.
+//! [`test()`] runs your handler many times, and simulates a crash at a different point each time: at each `await` that
+//! yields, in any task, and before and after each write to the store. After the crash, a simulated client retries until
+//! it accepts a response. Your check then asserts that each side effect happened exactly once. The report lists the
+//! crash points at which the check failed. One such run, with its retries and its check, is a [`Trial`].
 //!
 //! ```
 //! # #[cfg(feature = "memory")] {
@@ -33,7 +33,7 @@
 //! }
 //!
 //! let report = crash::test(|process| {
-//!     // Everything is new for each crash.
+//!     // Each crash gets a new gateway and a new store.
 //!     let gateway = Gateway::default();
 //!     let once = Once::new(process.watch(MemoryStore::new())).resumable();
 //!     let charges = Arc::clone(&gateway);
@@ -55,17 +55,17 @@
 //! `send` sends the request once. It returns `true` if the client accepts the response, and `false` if it would retry.
 //! For an HTTP handler, send a request to your router and return [`is_final(response.status())`](is_final).
 //!
-//! If your test simulates a service, let it wait before and after its effect, as a real one does.
-//! `tokio::task::yield_now().await` is enough. Leases end at once after a crash, so the test does not wait for them. If
-//! your handler sleeps, call `tokio::time::pause()` in `send`.
+//! If your test fakes an external service, make the fake yield before and after its side effect, as a network call
+//! does. `tokio::task::yield_now().await` is enough. Leases end immediately after a simulated crash, so the test does
+//! not wait for them. If your handler sleeps, call `tokio::time::pause()` in `send`.
 //!
 //! Within `#[tokio::test]`, use [`test_async`], which has an example with PostgreSQL.
 //!
 //! # Test a deployment
 //!
-//! A deployment interrupts runs of one version, and their retries reach the next. [`Trial::retry_with`] sends each try
-//! after the crash to that version. Here, each version is safe alone, but the new one has renamed an item and refunds
-//! twice:
+//! A deployment interrupts runs of the old version, and their retries reach the new version. To test that, pass the new
+//! version's `send` to [`Trial::retry_with`], which uses it for every retry after the crash. In this example, each
+//! version is safe by itself, but the new one has renamed an item, so it refunds twice:
 //!
 //! ```
 //! # #[cfg(feature = "memory")] {
@@ -101,29 +101,30 @@
 //! ```
 //!
 //! Swap the two versions to test a rollback. If a step was renamed, the report says that the client got no final
-//! response. Each of its 20 tries [waits 5 seconds](crate::Attempt::step) for the missing step, unless you pause
-//! time.
+//! response. Each of the client's 20 tries then [waits 5 seconds](crate::Attempt::step) for the missing step, unless
+//! you pause time.
 //!
 //! # What crashes
 //!
-//! Each call of `send` is one process: a Tokio runtime of its own, with every task that is spawned on it. So start your
-//! server or consumer in `send`, and open its connections there. Start simulated services outside of `send`.
+//! Each call of `send` simulates one process. It runs on its own Tokio runtime, and a crash drops every task on that
+//! runtime. So start your server or consumer in `send`, and open its connections there. Start fake services outside
+//! `send`, so that they survive the crash.
 //!
 //! # What it cannot see
 //!
-//! * A crash between two effects that have no waiting `await` between them.
+//! * A crash between two side effects if no `await` yields between them.
 //! * A crash within `spawn_blocking`, another thread or another runtime. That work runs to its end.
-//! * Work that relies on destructors, such as a lock file that only `Drop` removes. They run here, but not after
-//!   `kill -9`.
-//! * What a task does long after the response. The process ends once all tasks wait for a timer or for I/O, or have
-//!   had 100 more turns.
-//! * Two crashes for one request, concurrent requests, and a store that fails. For the last, use
+//! * Code that relies on destructors, such as a lock file that only `Drop` removes. Destructors run in a simulated
+//!   crash, but not after `kill -9`.
+//! * What a task does long after the response. The simulated process ends once all its tasks are waiting for a timer or
+//!   for I/O, or have each been polled 100 more times.
+//! * Two crashes during one request, concurrent requests, and store failures. To test store failures, use
 //!   [`Faulty`](super::Faulty).
 //! * A recovery. The watched store hides its records from the recovery scan, so ignore the layer's warning that the
 //!   store cannot list them.
 //!
-//! With real I/O, the number of waits varies, so the test may skip one. It always crashes before and after each write
-//! to the store.
+//! With real I/O, the number of yields varies between runs, so the test may skip a crash point. It always crashes
+//! before and after each write to the store.
 
 mod process;
 mod report;
@@ -145,12 +146,14 @@ pub use self::{
     watched::Watched,
 };
 
-/// Simulates a crash at each moment of a trial, and reports where your check failed. `world` is called anew for each
-/// crash, and creates the store, the handler and the services that the handler calls.
+/// Simulates a crash at every point of a trial, and reports where your check failed.
+///
+/// `world` is called again for each crash. It creates the store, the handler and the fake services that the handler
+/// calls, and returns the [`Trial`].
 ///
 /// # Panics
 ///
-/// Panics if `world` or the handler does. It also panics if you call it in async code, so use [`test_async`] there.
+/// Panics if `world` or the handler panics. It also panics if you call it from async code, so use [`test_async`] there.
 pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
     let mut search = Search::new();
     while let Some(process) = search.next_process() {
@@ -163,10 +166,10 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
     search.report
 }
 
-/// Like [`test()`], with an async set-up and an async check. It works within `#[tokio::test]`.
+/// Runs a crash test like [`test()`], but with an async setup and an async check. It works within `#[tokio::test]`.
 ///
-/// `world` and the check run on your runtime, which does not crash, so they can share a pool. `send` needs a pool of
-/// its own, because connections end with the process that opened them. The [guide](crate::guide::existing#test-it)
+/// `world` and the check run on your runtime, which does not crash, so they can share a pool. `send` needs its own
+/// pool, because connections end with the process that opened them. The [guide](crate::guide::existing#test-it)
 /// shows a `send` that connects asynchronously.
 ///
 /// ```no_run
@@ -216,13 +219,13 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
 ///
 /// # Panics
 ///
-/// Panics if `world` or the handler does, and outside of a Tokio runtime.
+/// Panics if `world` or the handler panics, or if you call it outside a Tokio runtime.
 pub async fn test_async(mut world: impl AsyncFnMut(Process) -> AsyncTrial) -> Report {
     let mut search = Search::new();
     while let Some(process) = search.next_process() {
         let AsyncTrial { versions, check } = world(process.clone()).await;
         let serving = process.clone();
-        // They come back, because they may own what the check reads, such as a temporary folder.
+        // The closures are returned, because they may own something that the check reads, such as a temporary folder.
         let served = spawn_blocking(move || (serving.serve(&versions), versions)).await;
         let (served, _versions) = served.unwrap_or_else(|error| resume_unwind(error.into_panic()));
         if search.needs_verdict(&process) {
@@ -233,7 +236,7 @@ pub async fn test_async(mut world: impl AsyncFnMut(Process) -> AsyncTrial) -> Re
     search.report
 }
 
-/// Returns whether a client accepts this status. Clients usually retry after 409, 425, 429 and every 5xx.
+/// Returns whether a status is non-retryable. Clients usually retry after 409, 425, 429 and every 5xx.
 #[must_use]
 pub fn is_final(status: StatusCode) -> bool {
     let is_early = [StatusCode::CONFLICT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS].contains(&status);

@@ -1,4 +1,4 @@
-//! A wrapper around a store that injects faults.
+//! A store wrapper for fault injection.
 
 use std::{
     collections::VecDeque,
@@ -18,11 +18,12 @@ use crate::{
     },
 };
 
-/// Wraps a store, and makes chosen calls fail, hang or take long.
+/// A store wrapper that injects errors, hangs and latency into the calls that you choose.
 ///
-/// You can plan faults for each operation while the store is in use: [`fail_next`](Self::fail_next) affects a single
-/// call, and [`fail_all`](Self::fail_all) all calls until [`heal`](Self::heal). Share the wrapper as `Arc<Faulty<S>>`,
-/// which is a store too. An injected failure is [`StoreError::is_unavailable`].
+/// You can schedule faults for each [`Operation`] while the store is in use. [`fail_next`](Self::fail_next) affects a
+/// single call, and [`fail_all`](Self::fail_all) affects every call until you call [`heal`](Self::heal). To keep a
+/// handle for that, give your layer an `Arc<Faulty<S>>`, which is a store too. An injected error looks like an outage:
+/// [`StoreError::is_unavailable`] returns true.
 ///
 /// ```
 /// # use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store};
@@ -44,9 +45,10 @@ use crate::{
 ///
 /// # Transactions
 ///
-/// If the store is a [`TransactionalStore`] or implements [`Inspect`], so does the wrapper. The commit of a run's
-/// transaction is its completion, so the faults of [`Operation::Complete`] apply to it. With [`Fault::BeforeEffect`],
-/// the handler's writes are rolled back. With [`Fault::AfterEffect`], they are committed, and the reply is lost.
+/// The wrapper implements [`TransactionalStore`] and [`Inspect`] if the wrapped store does. In transactional mode, the
+/// commit also completes the record, so faults for [`Operation::Complete`] apply to the commit. With
+/// [`Fault::BeforeEffect`], the handler's writes are rolled back. With [`Fault::AfterEffect`], the writes are
+/// committed, but the reply is lost.
 ///
 /// ```
 /// # #[cfg(feature = "sqlite")]
@@ -60,15 +62,16 @@ use crate::{
 /// # }
 /// ```
 ///
-/// Your own transactions with [receipts](crate::Attempt::commit_once) do not pass through the store. Only the read
-/// after them does, which is an [`Operation::Lookup`].
+/// Transactions that write a [receipt](crate::Attempt::commit_once) use your own connection, so the wrapper cannot
+/// inject faults into them. It sees only the read that follows each of them, as an [`Operation::Lookup`].
+#[doc(alias("fault_injection", "chaos"))]
 #[derive(Debug)]
 pub struct Faulty<S> {
     inner: S,
     plans: Plans,
 }
 
-/// The operations of a store.
+/// A group of store methods into which [`Faulty`] can inject a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// [`Store::claim`] and [`Store::replace_token`].
@@ -89,11 +92,11 @@ pub enum Operation {
 /// The way in which a call fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The call fails, and nothing was done.
+    /// The call returns an error, and changes nothing.
     BeforeEffect,
     /// The call takes effect, but its reply is lost, so the caller gets an error.
     AfterEffect,
-    /// The call takes effect after this time.
+    /// The call is delayed by this time before it reaches the store.
     DelayBefore(Duration),
     /// The call takes effect at once, and its reply arrives after this time.
     DelayAfter(Duration),
@@ -121,18 +124,19 @@ struct Plan {
 }
 
 impl<S> Faulty<S> {
-    /// Wraps a store. No call fails yet.
+    /// Wraps a store, with no faults scheduled.
     #[must_use]
     pub fn new(inner: S) -> Self {
         Self { inner, plans: Plans::default() }
     }
 
-    /// Makes the next call of the operation fail. If several faults are planned, each affects one call, in order.
+    /// Makes the next call of the operation fail. If you schedule several faults, each affects one call, in order.
     pub fn fail_next(&self, operation: Operation, fault: Fault) {
         self.plans.plan(operation, |plan| plan.next.push_back(fault));
     }
 
-    /// Makes every call of the operation fail that has no fault from `fail_next`.
+    /// Makes every call of the operation fail until you call [`heal`](Self::heal). Faults from
+    /// [`fail_next`](Self::fail_next) take precedence.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -148,7 +152,7 @@ impl<S> Faulty<S> {
         self.plans.plan(operation, |plan| plan.all = Some(fault));
     }
 
-    /// Removes all planned faults. Calls that are already hanging continue to hang.
+    /// Removes all scheduled faults. Calls that are already hanging continue to hang.
     pub fn heal(&self) {
         for plan in self.plans.lock().iter_mut() {
             plan.next.clear();
@@ -162,7 +166,7 @@ impl<S> Faulty<S> {
         self.plans.plan(operation, |plan| plan.calls)
     }
 
-    /// Returns the wrapped store, whose calls have no faults.
+    /// Returns the wrapped store. Calls on it bypass the faults.
     #[must_use]
     pub fn inner(&self) -> &S {
         &self.inner
@@ -180,14 +184,18 @@ impl Plans {
             plan.next.pop_front().or(plan.all)
         });
         match fault {
-            Some(Fault::BeforeEffect) => return Err(StoreError::unavailable("an injected fault, before the effect")),
+            Some(Fault::BeforeEffect) => {
+                return Err(StoreError::unavailable("an injected fault, before the call took effect"));
+            }
             Some(Fault::HangBefore) => pending().await,
             Some(Fault::DelayBefore(delay)) => tokio::time::sleep(delay).await,
             _ => {}
         }
         let outcome = call.await;
         match fault {
-            Some(Fault::AfterEffect) => return Err(StoreError::unavailable("an injected fault, after the effect")),
+            Some(Fault::AfterEffect) => {
+                return Err(StoreError::unavailable("an injected fault, after the call took effect"));
+            }
             Some(Fault::HangAfter) => pending().await,
             Some(Fault::DelayAfter(delay)) => tokio::time::sleep(delay).await,
             _ => {}

@@ -1,4 +1,4 @@
-//! Cases about receipts when a record changes its token: the receipts stay, and the old token adds none.
+//! Conformance cases for receipts when a record's fencing token changes.
 
 use std::{pin::pin, time::Duration};
 
@@ -10,7 +10,8 @@ use crate::store::{Claimed, Fenced, Lease, State};
 
 const ENDED: Lease = Lease { term: Duration::ZERO, ..LONG };
 
-/// The new owner reads the receipts and cannot repeat them. The old one can neither read nor add any.
+/// After a takeover, the new owner can read the receipts but cannot repeat them. The old owner can neither read nor add
+/// receipts.
 pub async fn a_takeover_keeps_the_receipts_and_fences_the_old_token(application: &dyn Application) {
     let old = run_of(application, LONG).await;
     let entry = old.add(application).await;
@@ -20,7 +21,7 @@ pub async fn a_takeover_keeps_the_receipts_and_fences_the_old_token(application:
     assert_handed_over(application, &old, &new, &entry).await;
 }
 
-/// Otherwise both runs would commit the same work.
+/// No receipt of the old owner commits after a takeover. Otherwise both runs would commit the same work.
 pub async fn no_receipt_commits_after_a_takeover(application: &dyn Application) {
     for pause in PAUSES {
         let old = run_of(application, SHORT).await;
@@ -28,7 +29,7 @@ pub async fn no_receipt_commits_after_a_takeover(application: &dyn Application) 
         let new = old.successor(LONG);
         let take_over = async {
             let waiting = Waiting::start();
-            // A store may wait for the transaction, or refuse the claim for now.
+            // A store may wait for the transaction, or temporarily reject the claim.
             while let Claimed::Existing(record) = until_available(|| new.store.claim(&new.id, &new.claim)).await
                 && record.token != new.claim.token
             {
@@ -39,7 +40,8 @@ pub async fn no_receipt_commits_after_a_takeover(application: &dyn Application) 
     }
 }
 
-/// Otherwise the writes would commit, and the key would be free to run again.
+/// No receipt commits after its record is released. Otherwise the application's writes would commit, and the released
+/// key could run again.
 pub async fn no_receipt_commits_after_a_release(application: &dyn Application) {
     for pause in PAUSES {
         let old = run_of(application, LONG).await;
@@ -72,7 +74,7 @@ pub async fn a_new_token_keeps_the_steps_and_receipts_and_fences_the_old_one(app
     }
 }
 
-/// So a call whose reply was lost can be sent again.
+/// A repeated `replace_token` succeeds and changes nothing, so a call whose reply was lost can be retried.
 pub async fn a_repeated_new_token_is_applied_and_changes_nothing(application: &dyn Application) {
     let new = run_of(application, LONG).await.with_new_token();
     assert_eq!(new.replace_token().await, Fenced::Applied);
@@ -100,7 +102,8 @@ pub async fn a_new_token_needs_the_old_token_of_an_unfinished_record(application
     assert_eq!(absent.lookup().await, None, "a record was created");
 }
 
-/// This is how a run resolves a commit in doubt: a receipt that it does not read afterwards never commits.
+/// A receipt that is not visible after `replace_token` never commits. A run relies on this to resolve a commit whose
+/// outcome is unknown.
 pub async fn no_receipt_commits_after_a_new_token(application: &dyn Application) {
     for pause in PAUSES {
         let old = run_of(application, LONG).await;
@@ -110,7 +113,8 @@ pub async fn no_receipt_commits_after_a_new_token(application: &dyn Application)
     }
 }
 
-/// A database with one writer passes, because there the transaction itself delays all other records.
+/// While `replace_token` waits for a transaction, calls for other records are not delayed. A database with a single
+/// writer also passes, because there the transaction itself delays all other records.
 pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn Application) {
     let (old, other) = (run_of(application, LONG).await, run_of(application, LONG).await);
     let renew_other = || until_available(|| other.store.renew(&other.id, other.claim.token, LONG, None));

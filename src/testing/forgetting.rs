@@ -1,4 +1,4 @@
-//! Cases about erasing and forgetting completed records.
+//! Conformance cases for `erase` and `forget`.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -41,7 +41,7 @@ pub async fn an_erased_record_ends_with_its_retention(store: &dyn Store) {
     acquired(holder.rival(LONG).claim().await, 1);
 }
 
-/// A store that removes a record and writes it again has to do both in one step.
+/// No claim acquires a key during `erase`. A store that deletes and rewrites the record must do both atomically.
 pub async fn no_claim_is_acquired_while_a_record_is_erased(store: &dyn Store) {
     let (holder, calls) = (completed(store, RETENTION).await, AtomicUsize::new(0));
     at_once(1, || async {

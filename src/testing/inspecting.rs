@@ -1,4 +1,4 @@
-//! Cases about lists and counts of records.
+//! Conformance cases for listing and counting records.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,4 +1,4 @@
-//! Cases about time: how long a lease lasts, what remains after it, when a record expires, and the purge.
+//! Conformance cases for leases, expiry and the purge.
 
 use std::time::Duration;
 
@@ -110,7 +110,7 @@ pub async fn renewing_for_no_time_abandons_the_record_at_once(store: &dyn Store)
     assert_eq!(record.token, holder.claim.token);
 }
 
-/// "Fenced": an expired lease alone does not fence its holder, who can still renew it.
+/// "Fenced": the holder can still renew a lease that has ended, as long as nobody has taken over the record.
 pub async fn the_holder_of_an_abandoned_record_may_renew_it(store: &dyn Store) {
     let holder = abandoned(store).await;
     assert_eq!(holder.renew(LONG).await, Fenced::Applied);
@@ -264,7 +264,7 @@ pub async fn a_purge_removes_at_most_its_limit(store: &dyn Store) {
     }
 }
 
-/// A result below `limit` means that no more records are due now.
+/// A result below `limit` means that no more expired records can be removed now.
 async fn purge_everything(store: &dyn Store) {
     const LIMIT: usize = 1000;
     let waiting = Waiting::start();

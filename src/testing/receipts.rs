@@ -1,4 +1,4 @@
-//! Cases about adding and reading receipts: each name commits once, and stays as long as its record.
+//! Conformance cases for adding and reading receipts.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub async fn a_new_record_has_no_receipts(application: &dyn Application) {
     }
 }
 
-/// Names that differ in one digit are different, and a receipt may contain any byte.
+/// Receipts are returned byte for byte, whatever they contain. Names that differ in one digit are distinct.
 pub async fn committed_receipts_are_byte_identical(application: &dyn Application) {
     let holder = run_of(application, LONG).await;
     let mut entries = [0, 1, 1 << 127, u128::MAX - 1, u128::MAX].map(|name| Entry::named(&format!("{name:032x}")));
@@ -41,7 +41,7 @@ pub async fn committed_receipts_are_byte_identical(application: &dyn Application
     holder.assert_has(&entries.each_ref()).await;
 }
 
-/// A store that cannot keep a receipt says so in `receipt_statement`. It never cuts one.
+/// If a receipt is too large for the store, `receipt_statement` returns an error. A receipt is never truncated.
 pub async fn a_large_receipt_is_refused_or_kept_whole(application: &dyn Application) {
     let holder = run_of(application, LONG).await;
     let entry = Entry { receipt: response(fresh().repeat(30_000)), ..Entry::new() };
@@ -51,13 +51,14 @@ pub async fn a_large_receipt_is_refused_or_kept_whole(application: &dyn Applicat
     }
 }
 
-/// The data is in the parameter, so a driver prepares the statement once, and logs show no key.
+/// A receipt's data is in the statement's parameter, not its SQL. So a driver prepares the statement once, and query
+/// logs show no key.
 pub async fn the_sql_of_a_receipt_contains_no_data(application: &dyn Application) {
     let (one, other) = (run_of(application, LONG).await, run_of(application, LONG).await);
     assert_eq!(one.statement(&Entry::new()).sql, other.statement(&Entry::new()).sql);
 }
 
-/// Until the commit, no read shows the receipt. After a rollback, its name is still new.
+/// No read shows a receipt before its commit. After a rollback, its name can be used again.
 pub async fn a_receipt_counts_only_with_its_commit(application: &dyn Application) {
     let (holder, first) = (run_of(application, LONG).await, Entry::new());
     let mut transaction = application.begin().await;
@@ -71,7 +72,8 @@ pub async fn a_receipt_counts_only_with_its_commit(application: &dyn Application
     holder.assert_has(&[&second]).await;
 }
 
-/// The statement fails, and does not just insert nothing, because then the writes of the application would commit.
+/// Without the current fencing token of an existing record, the receipt's statement fails. It must not just insert
+/// nothing, because the application's writes would then commit.
 pub async fn a_receipt_needs_the_token_of_an_existing_record(application: &dyn Application) {
     let holder = run_of(application, LONG).await;
     let strangers = [("a foreign token", holder.rival(LONG)), ("no record", Holder::new(holder.store, LONG))];
@@ -98,7 +100,8 @@ pub async fn a_name_commits_only_once(application: &dyn Application) {
     assert!(holder.try_to_add(application, &second).await.is_err(), "a name committed again after the completion");
 }
 
-/// The name has to be new at the commit, and not only in the snapshot of the transaction.
+/// Of two concurrent transactions with the same receipt name, exactly one commits. The name must be unique at commit
+/// time, not only in the transaction's snapshot.
 pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: &dyn Application) {
     for pause in PAUSES {
         let (holder, one) = (run_of(application, LONG).await, Entry::new());
@@ -126,14 +129,14 @@ pub async fn each_record_has_its_own_receipts(application: &dyn Application) {
     }
 }
 
-/// An ended lease alone does not fence its holder.
+/// The holder can still add and read receipts after its lease has ended, as long as nobody has taken over the record.
 pub async fn the_holder_of_an_abandoned_record_may_add_and_read_receipts(application: &dyn Application) {
     let holder = run_of(application, SHORT).await;
     holder.until_abandoned().await;
     holder.assert_has(&[&holder.add(application).await]).await;
 }
 
-/// Leases are renewed while a slow transaction is open, and steps are written beside it.
+/// Renewing the lease or saving steps during an open transaction neither fails that transaction nor changes a receipt.
 pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(application: &dyn Application) {
     for pause in PAUSES {
         let holder = run_of(application, LONG).await;
@@ -146,7 +149,8 @@ pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(applica
     }
 }
 
-/// `None` tells a run that it has lost its record. An empty list would tell it to run its transactions again.
+/// Reading receipts returns `None` unless the token belongs to an unfinished record. `None` tells a run that it has
+/// lost its record, whereas an empty list would make it repeat its transactions.
 pub async fn receipts_are_read_only_with_the_token_of_an_unfinished_record(application: &dyn Application) {
     let assert_lost = async |holder: &Holder<'_>, entry: &Entry, what: &str| {
         assert_eq!(holder.receipts().await, None, "`receipts` with {what}");

@@ -1,4 +1,4 @@
-//! Shared by all cases: unique names, waiting for a condition, many calls at once, and comparing records.
+//! Helpers for the conformance cases: unique names, polling, concurrency and record comparison.
 
 use std::{
     future::{Future, poll_fn},
@@ -54,13 +54,15 @@ pub(super) fn response(body: impl Into<Bytes>) -> StoredResponse {
 #[track_caller]
 pub(super) fn acquired(outcome: Claimed, expected: u32) {
     let Claimed::Acquired { attempt } = outcome else { panic!("the claim should have been acquired: {outcome:?}") };
-    assert_eq!(attempt, expected, "the claim was acquired as a wrong attempt");
+    assert_eq!(attempt, expected, "the claim was acquired with the wrong attempt number");
 }
 
 /// Checks that a claim found an existing record, and returns it.
 #[track_caller]
 pub(super) fn existing(outcome: Claimed) -> Record {
-    let Claimed::Existing(record) = outcome else { panic!("the claim should have met a record: {outcome:?}") };
+    let Claimed::Existing(record) = outcome else {
+        panic!("the claim should have found an existing record: {outcome:?}")
+    };
     record
 }
 
@@ -185,7 +187,7 @@ pub(super) async fn until_available<T, F: Future<Output = Result<T, StoreError>>
     loop {
         match call().await {
             Err(error) if error.is_unavailable() => waiting.for_what(&format!("available: {error:?}")).await,
-            outcome => return outcome.expect("a call beside a transaction"),
+            outcome => return outcome.expect("a call during an open transaction failed"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Cases about transactions of handlers: their writes and the completed record are committed together, or not at all.
+//! Conformance cases for transactional mode: writes and response commit atomically.
 
 use std::{future::Future, pin::Pin};
 
@@ -11,9 +11,10 @@ use crate::{
     store::{Claimed, Committed, Fenced, Lease, State, StoreError, StoreTransaction, TransactionalStore},
 };
 
-/// A [`TransactionalStore`], and a table in the same database to which a handler writes.
+/// A test fixture that provides a [`TransactionalStore`], and a table in the same database to which a handler writes.
 ///
-/// [`transaction_tests!`](crate::transaction_tests) tests it. Each entry is a text that is written once.
+/// Pass your implementation to [`transaction_tests!`](crate::transaction_tests). Each entry in the table is a string
+/// that is written only once.
 ///
 /// ```
 /// # #[cfg(feature = "sqlite")]
@@ -132,7 +133,7 @@ pub async fn a_commit_makes_the_writes_and_the_completion_durable(ledger: &dyn L
     assert!(!run.has_entry().await, "a write can be seen before the commit");
     let response = response("done");
     assert_eq!(run.commit(&response).await, Committed::Applied);
-    assert!(run.has_entry().await, "the write is gone");
+    assert!(run.has_entry().await, "the write was not committed");
     run.assert_completed_with(&response).await;
 }
 
@@ -142,7 +143,7 @@ pub async fn a_rollback_undoes_the_writes_and_the_run_can_be_completed_without_t
     run.write().await;
     run.transaction.rollback().await;
     run.assert_ends_with(&response("declined")).await;
-    assert!(!run.has_entry().await, "the write stands");
+    assert!(!run.has_entry().await, "the write was not rolled back");
 }
 
 /// `StoreTransaction`: if it is dropped before it has ended, it is rolled back.
@@ -152,7 +153,7 @@ pub async fn a_dropped_transaction_is_rolled_back(ledger: &dyn Ledger) {
     let Prepared { holder, entry, extensions, transaction, .. } = run;
     drop((transaction, extensions));
     assert_eq!(holder.release().await, Fenced::Applied);
-    assert!(!ledger.has(&entry).await, "the write stands");
+    assert!(!ledger.has(&entry).await, "the write was not rolled back");
 }
 
 /// `Committed::Untouched`: the handler never used the transaction, and the completion still has to be written.
@@ -175,8 +176,11 @@ pub async fn a_transaction_is_over_with_its_run(ledger: &dyn Ledger) {
             run.transaction.rollback().await;
         }
         let late = fresh();
-        assert!(ledger.write(&run.extensions, &late).await.is_err(), "a write after the end was taken");
-        assert!(!ledger.has(&late).await, "a write after the end stands");
+        assert!(
+            ledger.write(&run.extensions, &late).await.is_err(),
+            "a write was accepted after the transaction ended"
+        );
+        assert!(!ledger.has(&late).await, "a write after the transaction ended was committed");
     }
 }
 
@@ -186,7 +190,7 @@ pub async fn a_holder_whose_lease_ended_may_commit(ledger: &dyn Ledger) {
     run.write().await;
     let response = response("late");
     assert_eq!(run.commit(&response).await, Committed::Applied);
-    assert!(run.has_entry().await, "the write is gone");
+    assert!(run.has_entry().await, "the write was not committed");
     run.assert_completed_with(&response).await;
 }
 
@@ -197,17 +201,17 @@ pub async fn a_holder_that_was_taken_over_cannot_commit(ledger: &dyn Ledger) {
     let before = run.holder.record().await;
     run.write().await;
     assert_eq!(run.commit(&response("late")).await, Committed::Lost);
-    assert!(!run.has_entry().await, "the write stands");
+    assert!(!run.has_entry().await, "the write was not rolled back");
     assert_unchanged(&before, &run.holder.record().await);
 }
 
-/// `Committed::Lost`: the same holds after a release.
+/// `Committed::Lost`: after a release, everything is rolled back and nothing is changed.
 pub async fn a_holder_that_released_its_key_cannot_commit(ledger: &dyn Ledger) {
     let mut run = Prepared::claim(ledger, LONG).await;
     assert_eq!(run.holder.release().await, Fenced::Applied);
     run.write().await;
     assert_eq!(run.commit(&response("late")).await, Committed::Lost);
-    assert!(!run.has_entry().await, "the write stands");
+    assert!(!run.has_entry().await, "the write was not rolled back");
     assert_eq!(run.holder.lookup().await, None);
 }
 

@@ -1,4 +1,4 @@
-//! Sends a request once, and reads its response within the limits of time and memory.
+//! Sends one attempt, and buffers its response within time and size limits.
 
 use std::{error::Error as StdError, io, iter, mem, time::Duration};
 
@@ -21,7 +21,7 @@ pub(super) struct Limits {
     pub(super) buffer: usize,
 }
 
-/// Returns the result of one attempt, and the reason to make another one.
+/// Returns the result of one attempt, and the reason for a retry if the result is retryable.
 pub(super) async fn run(
     request: Request,
     extensions: &mut Extensions,
@@ -30,7 +30,7 @@ pub(super) async fn run(
 ) -> (Result<Response>, Option<Reason>) {
     limits.timeout = request.timeout().copied().unwrap_or(limits.timeout);
     let is_safe = is_safe(request.method());
-    // The head may ask for a pause even if the body breaks off.
+    // The status and `Retry-After` apply even if the body is truncated.
     let mut asked = None;
     let attempt = async {
         let response = next.run(request, extensions).await?;
@@ -51,7 +51,7 @@ pub(super) async fn run(
 /// Reads the body until it ends or exceeds the limit, and returns a response that still has all of it.
 async fn buffer(mut response: Response, limits: Limits) -> reqwest::Result<Response> {
     // reqwest keeps the URL in an extension that only this builder can create.
-    let mut whole = http::Response::builder().url(response.url().clone()).body(()).expect("a URL cannot be refused");
+    let mut whole = http::Response::builder().url(response.url().clone()).body(()).expect("setting a URL cannot fail");
     *whole.status_mut() = response.status();
     *whole.version_mut() = response.version();
     *whole.headers_mut() = mem::take(response.headers_mut());
@@ -67,7 +67,7 @@ async fn buffer(mut response: Response, limits: Limits) -> reqwest::Result<Respo
     Ok(whole.map(|()| start).into())
 }
 
-/// Joins what was read with the rest of the body, which fails if it is silent for too long.
+/// Chains the buffered bytes and the rest of the body, which fails if the connection is idle for too long.
 fn with_rest(start: [Bytes; 2], rest: Response, patience: Duration) -> Body {
     let rest = stream::try_unfold(rest, move |mut rest| async move {
         let chunk = timeout(patience, rest.chunk()).await.map_err(|_| timed_out())??;
@@ -83,7 +83,7 @@ fn is_event_stream(response: &Response) -> bool {
     start.is_some_and(|start| start.eq_ignore_ascii_case(TYPE))
 }
 
-/// Returns whether the network is to blame for an error, which inner middleware may have wrapped.
+/// Returns whether a network failure caused an error, which inner middleware may have wrapped.
 fn is_transient(error: &Error) -> bool {
     match error {
         Error::Reqwest(error) => is_from_network(error),

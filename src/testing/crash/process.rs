@@ -1,4 +1,4 @@
-//! The simulated process: it serves a client's tries, and dies at a chosen moment.
+//! The simulated process, which serves requests and crashes at a chosen point.
 
 use std::{
     fmt,
@@ -66,11 +66,11 @@ pub(super) struct Death {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Write {
     Claim,
-    /// Records that this step is about to begin.
+    /// Records the intent to run this step.
     Intent(String),
     /// Saves the result of this step.
     Step(String),
-    /// Saves the steps without beginning or finishing one.
+    /// Saves the steps without starting or finishing one.
     Progress,
     /// The read that follows each commit of a receipt. The process dies on both sides of it.
     Receipt,
@@ -118,7 +118,7 @@ impl Process {
         self.write_if(name, write, |_| true).await
     }
 
-    /// The same for a call whose result says whether it has written anything.
+    /// Like `write`, for a call whose result says whether it has written anything.
     pub(super) async fn write_if<T>(
         &self,
         name: Write,

@@ -27,9 +27,9 @@ const DEPLOYED: &str = "The next version got the retry. If the test passes witho
                         `StepError::Changed`. Give a new field `#[serde(default)]`, and guard a new step with such a \
                         field of the decision.";
 
-/// The result of a crash test. Print it to see the moments at which a crash does harm.
+/// The result of a crash test. Print it to see the crash points at which your check failed, with advice for each.
 ///
-/// It has at most one finding between any two writes to the store.
+/// The report has at most one finding between any two consecutive writes to the store.
 #[derive(Debug)]
 pub struct Report {
     /// What is written to the store if no process dies.
@@ -59,7 +59,8 @@ pub(super) enum Harm {
 }
 
 impl Report {
-    /// Returns whether no crash does any harm, apart from [what the test cannot see](super#what-it-cannot-see).
+    /// Returns whether your check passed after every simulated crash. Some bugs are [beyond this
+    /// test](super#what-it-cannot-see).
     #[must_use]
     pub fn is_safe(&self) -> bool {
         self.findings.is_empty()

@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Handle};
 
 use crate::task::RuntimeId;
 
-/// How many more turns each task gets after the main future has finished. Some tasks never rest.
+/// How many more times each task is polled after the main future has finished. Some tasks are never idle.
 const LAST_TURNS: usize = 100;
 
 /// Runs one main future, and the tasks that it spawns.
@@ -86,7 +86,7 @@ impl Scheduler {
         self.running.get().is_some_and(|(id, _)| Handle::try_current().is_ok() && RuntimeId::current() == *id)
     }
 
-    /// Gives each ready task a turn, and returns how many there were.
+    /// Polls each ready task once, and returns how many there were.
     async fn poll_ready_tasks(&self, checkpoint: impl Fn() -> ControlFlow<()>) -> ControlFlow<(), usize> {
         let (marker, mut polls) = (tokio::spawn(async {}), 0);
         loop {

@@ -1,4 +1,4 @@
-//! The order of trials: one without a crash, then one for each moment, until a process outlives its request.
+//! Orders the trials: one without a crash, then one for each crash point.
 
 use super::{
     process::{Moment, Process},

@@ -21,22 +21,24 @@ pub(super) struct Versions<S: ?Sized> {
     pub(super) next: Option<Box<S>>,
 }
 
-/// The request that a client sends, and the check at the end.
+/// One scenario of a crash test: how the client sends its request, and what to check afterwards.
 pub struct Trial {
     pub(super) versions: Versions<dyn Fn() -> LocalFuture<bool>>,
     check: Box<dyn Fn()>,
 }
 
 impl Trial {
-    /// `send` sends the request once, and returns whether the client accepts the response. `check` panics if something
-    /// happened twice, or not at all.
+    /// Creates a trial.
+    ///
+    /// `send` sends the request once, and returns whether the client accepts the response. `check` must panic if a side
+    /// effect happened twice or not at all.
     #[must_use]
     pub fn new<F: Future<Output = bool> + 'static>(send: impl Fn() -> F + 'static, check: impl Fn() + 'static) -> Self {
         Self { versions: Versions { first: Box::new(move || Box::pin(send())), next: None }, check: Box::new(check) }
     }
 
-    /// Sends each try after the crash with this function, so the next version of your handler finishes what the first
-    /// one began. Both have to use the same store. See [Test a deployment](super#test-a-deployment).
+    /// Uses this function for every retry after the crash, so that the next version of your handler finishes what the
+    /// first version started. Both versions must use the same store. See [Test a deployment](super#test-a-deployment).
     #[must_use]
     pub fn retry_with<F: Future<Output = bool> + 'static>(mut self, send: impl Fn() -> F + 'static) -> Self {
         self.versions.next = Some(Box::new(move || Box::pin(send())));
@@ -61,8 +63,11 @@ pub struct AsyncTrial {
 }
 
 impl AsyncTrial {
-    /// `send` sends the request once, and returns whether the client accepts the response. It runs in the process that
-    /// crashes. `check` runs on your runtime, and panics if something happened twice, or not at all.
+    /// Creates a trial with an async check.
+    ///
+    /// `send` sends the request once, and returns whether the client accepts the response. It runs in the simulated
+    /// process that crashes. `check` runs on your runtime, and must panic if a side effect happened twice or not at
+    /// all.
     #[must_use]
     pub fn new<F: Future<Output = bool> + 'static>(
         send: impl Fn() -> F + Send + 'static,
@@ -75,7 +80,7 @@ impl AsyncTrial {
         }
     }
 
-    /// Sends each try after the crash with this function, like [`Trial::retry_with`].
+    /// Uses this function for every retry after the crash, like [`Trial::retry_with`].
     #[must_use]
     pub fn retry_with<F: Future<Output = bool> + 'static>(mut self, send: impl Fn() -> F + Send + 'static) -> Self {
         self.versions.next = Some(Box::new(move || Box::pin(send())));

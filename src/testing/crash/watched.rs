@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// A store in a crash test. [`Process::watch`] creates it.
+/// A store wrapper that reports each write to a crash test. [`Process::watch`] creates it.
 #[derive(Debug)]
 pub struct Watched<S> {
     store: Arc<S>,
@@ -23,7 +23,8 @@ pub struct Watched<S> {
 }
 
 impl Process {
-    /// Wraps a store, whose records outlive the process. Give the result to your layer.
+    /// Wraps a store, so that the test can crash before and after each write. Pass the result to your layer or `Once`.
+    /// The store's records survive the simulated crash.
     pub fn watch<S: Store>(&self, store: S) -> Watched<S> {
         Watched { store: Arc::new(store), process: self.clone() }
     }
@@ -40,7 +41,8 @@ impl<S: Store> Watched<S> {
         Ok(is_dead)
     }
 
-    /// Names a write of the steps by the step that it finishes, or else begins. Decisions and commits only ride along.
+    /// Names a write after the step that it finishes, or else after the step that it starts. Decisions and commits are
+    /// ignored, because they are only saved along with another write.
     fn name_write(&self, stored: &StoredResponse) -> Write {
         let (steps, written) = (decode(stored).unwrap_or_default(), self.process.writes());
         let calls = steps.iter().filter(|step| !step.flags.has(Flag::Decision) && !step.flags.has(Flag::Receipt));
@@ -146,7 +148,7 @@ impl<S: Store> Store for Watched<S> {
         self.store.forget(id, token).await
     }
 
-    /// A search in the background would change the order of the calls that a trial repeats.
+    /// A background recovery scan would change the order of the calls that a trial repeats.
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         None
     }
