@@ -1,7 +1,7 @@
 //! Removes expired records, once or in the background.
 //!
-//! A purge deletes rows instead of dropping partitions. In a table that is partitioned by time, a key would be unique
-//! only within one partition.
+//! A purge deletes rows instead of dropping partitions, because in a table that is partitioned by time, a key would be
+//! unique only within one partition.
 
 use std::{
     future::Future,
@@ -23,17 +23,17 @@ use crate::{
     timeout::with_timeout,
 };
 
-/// Removes expired records from a store in batches, so that the table stays small and no statement takes long.
+/// Removes expired records from a store, in batches that keep each statement short.
 ///
-/// A [`recommended`](crate::IdempotencyLayer::recommended) layer or `Once` does this by itself, unless you call
-/// [`without_purge`](crate::IdempotencyLayer::without_purge).
+/// A [`recommended`](crate::IdempotencyLayer::recommended) layer or `Once` purges its store automatically, unless you
+/// call [`without_purge`](crate::IdempotencyLayer::without_purge).
 ///
-/// Expired records count as absent whether or not they have been purged, so a purge only frees space. It never removes
-/// a record in flight. Any number of instances can purge one store at the same time.
+/// A purge only reclaims space, because an expired record counts as absent whether or not it has been purged. It never
+/// removes a record that is in flight. Any number of instances can purge the same store concurrently.
 ///
-/// After each batch, a purge pauses for four times as long as the batch took, so the store has time for requests.
-/// While it has a backlog, that pause halves after every ten batches, down to the time of a batch. A batch fails
-/// if it takes longer than five minutes or if the store panics.
+/// After each batch, the purge sleeps for four times as long as the batch took, which leaves the store time for
+/// requests. While there is a backlog, the sleep is halved after every ten batches, until it is as long as one batch. A
+/// batch fails if it takes longer than five minutes or if the store panics.
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -45,7 +45,7 @@ use crate::{
 /// let store = MemoryStore::new();
 /// let purge = Purge::new(store).every(Duration::from_secs(300));
 ///
-/// // Once, until no more records are due:
+/// // Once, until no expired records are left:
 /// let removed = purge.run().await?;
 /// # assert_eq!(removed, 0);
 ///
@@ -59,6 +59,7 @@ use crate::{
 /// # #[cfg(not(feature = "memory"))]
 /// # fn main() {}
 /// ```
+#[doc(alias("cleanup", "gc", "reaper"))]
 #[derive(Debug, Clone)]
 pub struct Purge {
     store: Arc<dyn Store>,
@@ -68,20 +69,20 @@ pub struct Purge {
     warnings: Throttle,
 }
 
-/// How long to pause after a batch, as a multiple of the time that it took. This leaves time for requests.
+/// How long to sleep after a batch, as a multiple of the batch's duration. This leaves the store time for requests.
 const REST: u32 = 4;
 
-/// That pause halves after so many full batches in a row, because they show a backlog, and it does so at most this often.
+/// That many consecutive full batches show a backlog, and halve the sleep. It is halved at most `HALVINGS` times.
 const BATCHES_PER_HALVING: usize = 10;
 const HALVINGS: usize = 2;
 
-/// The time limit for a batch. A working store needs a few seconds, and one that hangs must not stop the purge forever.
+/// The timeout of a batch. A healthy store needs a few seconds, and a hung call must not stop the purge forever.
 const LONGEST: Duration = Duration::from_secs(300);
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Purge {
-    /// Creates a purge of this store with the default configuration.
+    /// Creates a purge for `store`, with the default configuration.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
         observe::describe();
@@ -107,12 +108,14 @@ impl Purge {
         self
     }
 
-    /// Sets the pause of the background task after no more records were due. The pause varies by up to a quarter, so
-    /// that instances do not purge at the same time. Default: 60 s.
+    /// Sets how long the background task sleeps once no expired records are left. Default: 60 s.
+    ///
+    /// The task adds a jitter of up to 25%, so that instances do not all purge at the same time.
     ///
     /// # Panics
     ///
-    /// Panics if the time is below 1 ms.
+    /// Panics if `pause` is below 1 ms.
+    #[doc(alias = "interval")]
     #[must_use]
     #[track_caller]
     pub fn every(mut self, pause: Duration) -> Self {
@@ -121,26 +124,31 @@ impl Purge {
         self
     }
 
-    /// Limits the background task to a time of day, given as time since midnight UTC. If the end is before the start,
-    /// it is on the next day. Outside of this window the task waits for the next start, whatever [`every`](Self::every)
-    /// says. Default: any time. [`run`](Self::run) ignores this setting.
+    /// Restricts the background task to a daily time window. Default: any time.
+    ///
+    /// `start` and `end` are durations since midnight UTC. If `end` is before `start`, the window ends on the next day.
+    /// Outside the window, the task sleeps until the next `start`, regardless of [`every`](Self::every).
+    /// [`run`](Self::run) ignores this setting.
     ///
     /// # Panics
     ///
-    /// Panics if one of them is a day or longer, or if they are equal.
+    /// Panics if `start` or `end` is 24 hours or more, or if they are equal.
     #[must_use]
     #[track_caller]
     pub fn between(mut self, start: Duration, end: Duration) -> Self {
-        assert!(start < DAY && end < DAY && start != end, "a window from {start:?} to {end:?} is not within a day");
+        assert!(
+            start < DAY && end < DAY && start != end,
+            "a purge window needs a start and an end that differ and are within a day, not {start:?} and {end:?}"
+        );
         self.window = Some((start, end));
         self
     }
 
-    /// Purges until no more records are due, and returns how many were removed.
+    /// Purges until no expired records are left, and returns how many it removed.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. Records that were already removed stay removed.
+    /// Fails if a batch fails. The records of earlier batches stay removed.
     ///
     /// # Cancel safety
     ///
@@ -149,7 +157,7 @@ impl Purge {
         self.run_with(|_| ()).await
     }
 
-    /// Purges like [`run`](Self::run), and reports after each batch how many records have been removed so far.
+    /// Purges as [`run`](Self::run) does, and calls `progress` after each batch with the total removed so far.
     ///
     /// ```
     /// # #[cfg(feature = "memory")]
@@ -195,7 +203,7 @@ impl Purge {
         }
     }
 
-    /// Purges in the background until the current Tokio runtime ends, or until [`PurgeHandle::stop`].
+    /// Purges in a background task, until the current Tokio runtime shuts down or you call [`PurgeHandle::stop`].
     ///
     /// As with `tokio::spawn`, the purge continues if you drop the handle.
     ///
@@ -222,7 +230,7 @@ impl Purge {
         Ok((removed, start.elapsed()))
     }
 
-    /// Returns the pause after a full batch. So many records have been removed since the last one that was not full.
+    /// Returns the sleep after a full batch. `backlog` is the number of records removed by consecutive full batches.
     fn rest(&self, took: Duration, backlog: usize) -> Duration {
         took * REST / (1 << HALVINGS.min(backlog / self.batch / BATCHES_PER_HALVING))
     }
@@ -264,8 +272,9 @@ impl Purge {
     }
 }
 
-/// A purge in the background. Use it to check the status and to stop the purge. If you drop the handle, the purge
-/// continues.
+/// A handle to a background purge, which reports its status and can stop it.
+///
+/// If you drop the handle, the purge continues.
 #[derive(Debug)]
 pub struct PurgeHandle {
     status: watch::Receiver<PurgeStatus>,
@@ -273,7 +282,7 @@ pub struct PurgeHandle {
     task: JoinHandle<()>,
 }
 
-// Its channel loses these traits if any crate enables the feature `parking_lot` of Tokio, as actix-web does.
+// The handle's channel loses these traits if any crate enables Tokio's `parking_lot` feature, as actix-web does.
 impl std::panic::UnwindSafe for PurgeHandle {}
 impl std::panic::RefUnwindSafe for PurgeHandle {}
 
@@ -284,11 +293,11 @@ impl PurgeHandle {
         self.status.borrow().clone()
     }
 
-    /// Stops the purge and returns its status. Waits for the current batch, but not for a pause.
+    /// Stops the purge and returns its status. This waits for the current batch, but interrupts a sleep.
     ///
     /// # Cancel safety
     ///
-    /// The purge stops as soon as this is called. If the future is dropped, only the waiting ends.
+    /// Calling this method is enough to stop the purge. If you drop the future, you only stop waiting for the status.
     pub fn stop(self) -> impl Future<Output = PurgeStatus> + Send {
         self.stop.notify_one();
         async move {
@@ -299,13 +308,13 @@ impl PurgeHandle {
     }
 }
 
-/// The status of a purge in the background.
+/// The status of a background purge.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct PurgeStatus {
-    /// The number of removed records.
+    /// The number of records removed so far.
     pub removed: u64,
-    /// The error of the last batch, if it failed. The purge continues after a pause.
+    /// The error of the last batch, if that batch failed. The purge sleeps and then tries again.
     pub last_error: Option<Arc<StoreError>>,
 }
 

@@ -1,9 +1,9 @@
-//! The [`Store`] trait and its types, for writing a store of your own or for reading records.
+//! The [`Store`] trait and its types, for writing a custom store or reading records.
 //!
-//! You do not need this module to use one of the [stores of this crate](crate::guide::stores). To write your own,
-//! implement [`Store`], and check it with the conformance kit in the module `testing`. Two further traits are optional:
-//! [`Inspect`] lists records, and [`TransactionalStore`] adds transactional mode. The [glossary](crate#glossary)
-//! explains the terms.
+//! You do not need this module to use one of the [built-in stores](crate::guide::stores). To write your own, implement
+//! [`Store`], and test it with the conformance kit in the `testing` module. Two more traits are optional: [`Inspect`]
+//! lists records, and [`TransactionalStore`] adds transactional mode. The [glossary](crate::guide::concepts)
+//! defines the terms.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -57,35 +57,43 @@ pub use record::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, Token};
 pub use steps::StoredStep;
 pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 
-/// Stores the records: who owns a key, and the response to its request.
+/// A storage backend for records, which say who owns each idempotency key and hold its response.
 ///
-/// A record is identified by its [`RecordId`]. It is in one of four states: absent, in flight (claimed, and the lease
-/// is running), abandoned (claimed, but the lease ended without a response) or completed. An expired record counts as
-/// absent, even if it has not been purged yet.
+/// A record is identified by its [`RecordId`], and is in one of four states:
+///
+/// * **Absent:** there is no record. An expired record counts as absent, even if it has not been purged yet.
+/// * **In flight:** the record is claimed, and its [`Lease`] has not ended.
+/// * **Abandoned:** the record is claimed, but its lease ended before a response was stored.
+/// * **Completed:** the response is stored.
 ///
 /// # Contract
 ///
-/// * **Atomic.** Each method is one atomic step. Of any number of concurrent claims of one record, in any number of
-///   processes, exactly one acquires it. So [`claim`](Store::claim) decides and writes in one statement. Never read
-///   first and write later.
-/// * **Fenced.** Every write after the claim carries the [`Token`] of that claim. If the record has a different token,
-///   the method returns [`Fenced::Lost`] and leaves the record byte-identical. An expired lease alone does not fence
-///   its holder: until another claim takes over the abandoned record, the holder can still complete, renew or release
-///   it.
-/// * **One clock.** Only the store's clock decides about leases and expiry. Methods take and return durations, exact to
-///   the millisecond. A duration that is too long for the store's clock means forever. It must not overflow or wrap.
-/// * **Durable.** If a write reports success, the record survives everything that the store promises to survive.
-/// * **No policy.** A store does not compare fingerprints and knows nothing about HTTP. It retries only its own
-///   transient conflicts and calls whose connection broke.
-/// * **Cancel safe.** The layer may drop any of these futures at any time. A dropped call has taken full effect or
-///   none. It must not leave a broken connection behind, or block a record for longer than its lease.
+/// * **Atomic.** Each method is one atomic operation. If any number of callers, in any number of processes, claim the
+///   same record concurrently, exactly one of them acquires it. [`claim`](Store::claim) must therefore check and write
+///   in one statement. Never read first and write later.
+/// * **Fenced.** Every write after a claim carries that claim's fencing token, a [`Token`]. If the record has a
+///   different token, the method returns [`Fenced::Lost`] and leaves the record byte-identical. The end of a lease does
+///   not invalidate its token: until another claim takes over the abandoned record, the token's holder can still
+///   complete, renew or release it.
+/// * **One clock.** Only the store's clock decides when leases end and records expire. Methods take and return
+///   durations, with millisecond precision. A duration that is too long for the store's clock means forever, and must
+///   not overflow or wrap around.
+/// * **Durable.** Once a write has reported success, the record survives every failure that the store promises to
+///   survive.
+/// * **No policy.** A store does not compare fingerprints and knows nothing about HTTP. It retries a call only after a
+///   transient conflict of its own, such as a deadlock, or after the call's connection broke.
+/// * **Cancel safe.** The layer may drop the future of any method at any time. A dropped call takes effect either
+///   completely or not at all. It must not leave a broken connection behind, or block a record for longer than the
+///   record's lease.
 ///
-/// The conformance kit in the module `testing`, which needs the feature of the same name, checks this contract.
+/// The conformance kit in the `testing` module (feature `testing`) checks this contract.
 ///
 /// # Errors
 ///
 /// Every method reports a failure as a [`StoreError`]. A failed call may still have taken effect, for example if only
-/// the reply was lost. Repeating it with the same token is always safe.
+/// the reply was lost. It is always safe to repeat the call with the same token.
+///
+/// # Example
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -134,6 +142,7 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 /// # #[cfg(not(feature = "memory"))]
 /// # fn main() {}
 /// ```
+#[doc(alias("backend", "storage"))]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a store for idempotency keys",
     label = "this is not a store",
@@ -143,29 +152,34 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 )]
 #[async_trait]
 pub trait Store: Send + Sync + fmt::Debug + 'static {
-    /// Claims a record, or returns the existing record that prevents it.
+    /// Claims a record for a new owner, or returns the existing record that prevents the claim.
     ///
-    /// * If the record is absent, it is created in flight, with attempt 1 and the claim's token and fingerprint. The
-    ///   claim is acquired.
-    /// * If the record is abandoned and `claim.replaces` is its token, it becomes in flight again, with the claim's
-    ///   token and fingerprint and the attempt number raised by one. The claim is acquired. This is a takeover.
-    /// * Otherwise nothing changes, and the record is returned. This also applies to a record that already has the
-    ///   claim's own token. That happens if the reply to a claim was lost and the claim was sent again, and the caller
-    ///   recognizes its token.
+    /// * If the record is absent, the store creates it in flight, with attempt 1 and the claim's token and fingerprint.
+    ///   The result is [`Claimed::Acquired`].
+    /// * If the record is abandoned and its token equals `claim.replaces`, the claim is a *takeover*. The record is in
+    ///   flight again, gets the claim's token and fingerprint, and its attempt number increases by one. The result is
+    ///   [`Claimed::Acquired`].
+    /// * In every other case nothing changes, and the result is [`Claimed::Existing`] with the record. This includes a
+    ///   record that already has the claim's own token, which happens if a claim is resent after its reply was lost.
+    ///   The caller then recognizes its own token in the record.
     ///
-    /// The record expires after the lease's term plus [`Lease::unsettled`].
+    /// An acquired record expires after [`Lease::term`] plus [`Lease::unsettled`].
+    #[doc(alias("lock", "acquire"))]
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError>;
 
-    /// Extends the lease to `lease.term` from now. A term of zero ends the lease at once and abandons the record.
+    /// Renews the lease, so that it ends `lease.term` from now.
     ///
-    /// `steps` is what the run has [done so far](crate::Attempt::step). It replaces the [steps](Record::steps) of the
-    /// record, which a takeover keeps. `None` keeps them as they are.
+    /// A term of zero ends the lease immediately, which makes the record abandoned.
     ///
-    /// If the record has newer steps than `steps`, the stores of this crate keep the newer ones, so a write that
-    /// arrives late erases nothing.
+    /// `steps` is the encoded list of the run's [steps](crate::Attempt::step) so far. `Some` replaces the record's
+    /// [steps](Record::steps), and `None` leaves them unchanged. A takeover keeps the record's steps.
     ///
-    /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. Otherwise (absent,
-    /// completed or another token) returns [`Fenced::Lost`].
+    /// If the record already has a newer list than `steps`, the built-in stores keep the newer list, so a delayed write
+    /// cannot erase a step.
+    ///
+    /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. Returns [`Fenced::Lost`]
+    /// if the record is absent, is completed or has another token.
+    #[doc(alias = "heartbeat")]
     async fn renew(
         &self,
         id: &RecordId,
@@ -174,11 +188,11 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError>;
 
-    /// Stores the response and ends the claim. The record expires after `retention`.
+    /// Stores the response and ends the claim. The record then expires after `retention`, its TTL.
     ///
-    /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. If it is already
-    /// completed with this token, nothing changes and the result is `Applied` too, so a completion can be repeated if
-    /// its reply was lost. Otherwise returns [`Fenced::Lost`].
+    /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. If the record is already
+    /// completed with this token, nothing changes and the result is also `Applied`, so the caller can repeat a
+    /// completion whose reply was lost. Otherwise returns [`Fenced::Lost`].
     async fn complete(
         &self,
         id: &RecordId,
@@ -187,35 +201,43 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         retention: Duration,
     ) -> Result<Fenced, StoreError>;
 
-    /// Removes the record, so the next claim creates it anew.
+    /// Releases the key by removing its record, so the next claim creates a new record.
     ///
-    /// Returns [`Fenced::Applied`] if the record was in flight or abandoned and had this token. A completed record is
-    /// never released. Otherwise returns [`Fenced::Lost`].
+    /// Returns [`Fenced::Applied`] if the record was in flight or abandoned and had this token. Otherwise returns
+    /// [`Fenced::Lost`]. In particular, this method never removes a completed record.
+    #[doc(alias = "unlock")]
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError>;
 
-    /// Reads a record without changing it.
+    /// Reads a record without changing it. Returns `None` if the record is absent.
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError>;
 
     /// Removes at most `limit` expired records, and returns how many it removed.
     ///
-    /// A result below `limit` means that no more records are due now. In-flight records are never removed.
+    /// A result below `limit` means that there are no more records to remove at the moment. This method never removes a
+    /// record that is in flight.
     async fn purge(&self, limit: usize) -> Result<usize, StoreError>;
 
-    /// Returns whether the store is set up for [receipts](crate::Attempt::commit_once). Default: `false`.
+    /// Returns whether the store is configured to keep [receipts](crate::Attempt::commit_once). Default: `false`.
     ///
-    /// Receipts are added and read only after this method has returned `true`. It is called for each receipt, so cache
-    /// a result of `true`. A wrapper around a store has to forward all methods for receipts.
+    /// The layer adds and reads receipts only after this method has returned `true`. It calls the method for every
+    /// receipt, so cache the result once it is `true`. A store that wraps another store must forward all receipt
+    /// methods.
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// Returns the statement with which a transaction of the application adds a receipt to a record.
+    /// Returns the statement that the application executes in its own transaction to add a receipt to a record.
     ///
-    /// The statement must fail unless the record has this token and no receipt with this `name_hash` (32 hexadecimal
-    /// digits). Both must still hold when the transaction commits, at any isolation level. A receipt never changes once
-    /// it is written. A takeover keeps the receipts of a record, and a record that is created anew has none.
+    /// The statement must fail unless both of these conditions hold:
     ///
-    /// The layer may ask for a statement at any time without executing it, so this method must change nothing.
+    /// * The record has this token.
+    /// * The record has no receipt with this `name_hash` (32 hexadecimal digits).
+    ///
+    /// Both conditions must still hold when the transaction commits, at any isolation level. A receipt never changes
+    /// once it is written. A takeover keeps the record's receipts, and a newly created record has none, even if its key
+    /// was used before.
+    ///
+    /// The layer may request a statement at any time and never execute it, so this method must change nothing.
     ///
     /// # Errors
     ///
@@ -231,15 +253,19 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         Err(receipts::unsupported())
     }
 
-    /// Reads the committed receipts of a record, in any order. Returns `None` unless the record is in flight or
-    /// abandoned and has this token. [`StoredStep::from_receipt`] decodes them.
+    /// Reads the committed receipts of a record, in any order.
+    ///
+    /// Returns `None` unless the record is in flight or abandoned and has this token. [`StoredStep::from_receipt`]
+    /// decodes a receipt.
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
         let _ = (id, token);
         Err(receipts::unsupported())
     }
 
-    /// Reads like [`receipts`](Store::receipts), but may leave out the receipts with another `name_hash`. It is called
-    /// after each commit, so reading only one receipt saves work if a record has many. The default reads all of them.
+    /// Reads receipts as [`receipts`](Store::receipts) does, but may omit those with a different `name_hash`.
+    ///
+    /// The layer calls this method after each commit, so reading only the requested receipt saves work if a record has
+    /// many. The default implementation reads all of them.
     async fn find_receipt(
         &self,
         id: &RecordId,
@@ -250,56 +276,62 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         self.receipts(id, token).await
     }
 
-    /// Replaces the token and the lease of a record with those of the claim, if the record has the token
-    /// `claim.replaces`. Its steps and receipts stay. A run calls this before it reads whether a transaction has
-    /// committed, so that the transaction cannot commit later.
+    /// Replaces a record's token and lease with those of `claim`, if the record has the token `claim.replaces`.
     ///
-    /// If an open transaction has added a receipt, the call waits for that transaction to end, without delaying other
-    /// records. Afterwards, every statement with the old token fails, at any isolation level.
+    /// The record keeps its steps and receipts. A run that needs to know whether a transaction has committed calls this
+    /// method before it reads the receipts, so that the transaction cannot commit after the read.
     ///
-    /// Returns [`Fenced::Applied`] if the record was in flight or abandoned and had the old token. If it has the new
-    /// token already, nothing changes and the result is `Applied` too. Otherwise returns [`Fenced::Lost`].
+    /// If an open transaction has added a receipt to the record, the call waits for that transaction to end, without
+    /// delaying calls for other records. After the call, every receipt statement with the old token fails, at any
+    /// isolation level.
     ///
-    /// The default is not atomic: it ends the lease and takes the record over, which raises the attempt number. Another
-    /// claim may come first, and after an error the record may be abandoned. The SQL stores need one write, and keep
-    /// the attempt number.
+    /// Returns [`Fenced::Applied`] if the record was in flight or abandoned and had the old token. If the record
+    /// already has the new token, nothing changes and the result is also `Applied`. Otherwise returns [`Fenced::Lost`].
+    ///
+    /// The default implementation is not atomic. It ends the lease and then takes over the record, which increases the
+    /// attempt number. Another claim may take over the record between those two writes, and an error may leave the
+    /// record abandoned. The SQL stores use a single write, and keep the attempt number.
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         receipts::take_over_own_record(self, id, claim).await
     }
 
-    /// Replaces the response of a completed record, and removes its receipts. The token, the fingerprint, the attempt
-    /// and the expiry stay as they are, and no claim finds the record absent meanwhile.
+    /// Replaces the response of a completed record with `replacement`, and removes the record's receipts.
     ///
-    /// `replacement` contains only the status of the response. Returns [`Fenced::Applied`] if the record is completed
-    /// and has this token. Otherwise returns [`Fenced::Lost`].
+    /// `replacement` contains only the status of the original response. The record's token, fingerprint, attempt number
+    /// and expiry do not change, and a concurrent claim must never find the record absent.
     ///
-    /// The default returns [`StoreError::rejected`]. A wrapper around a store has to forward the call.
+    /// Returns [`Fenced::Applied`] if the record is completed and has this token. Otherwise returns [`Fenced::Lost`].
+    ///
+    /// The default implementation fails with [`StoreError::rejected`]. A store that wraps another store must forward
+    /// the call.
     async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
         let _ = (id, token, replacement);
         Err(StoreError::rejected("this store cannot erase responses"))
     }
 
-    /// Removes a completed record with its receipts, so the next claim creates it anew.
+    /// Removes a completed record and its receipts, so the next claim creates a new record.
     ///
     /// Returns [`Fenced::Applied`] if the record was completed and had this token. Otherwise returns [`Fenced::Lost`].
     ///
-    /// The default returns [`StoreError::rejected`]. A wrapper around a store has to forward the call.
+    /// The default implementation fails with [`StoreError::rejected`]. A store that wraps another store must forward
+    /// the call.
     async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
         let _ = (id, token);
         Err(StoreError::rejected("this store cannot forget keys"))
     }
 
-    /// Returns the store that lists the records of this one, which is how half-done work is found. Default: `None`.
+    /// Returns this store as an [`Inspect`], if it can list its records. Default: `None`.
     ///
-    /// If your store implements [`Inspect`], return `Some(self)`. A wrapper forwards the call.
+    /// The recovery scan lists records to find partially completed work. If your store implements [`Inspect`], return
+    /// `Some(self)`. A store that wraps another store must forward the call.
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         None
     }
 
-    /// Returns whether the records are only in the memory of this process, so a restart forgets them. A
-    /// [`recommended`](crate::IdempotencyLayer::recommended) layer warns of such a store. Default: `false`.
+    /// Returns whether the records exist only in this process's memory, and are lost on a restart. Default: `false`.
     ///
-    /// A wrapper forwards the call.
+    /// A [`recommended`](crate::IdempotencyLayer::recommended) layer logs a warning if this is `true`. A store that
+    /// wraps another store must forward the call.
     fn is_in_memory(&self) -> bool {
         false
     }

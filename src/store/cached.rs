@@ -1,9 +1,9 @@
-//! A wrapper around a store that caches the responses of this process.
+//! A store wrapper that caches the responses that this process has stored.
 //!
-//! The cache contains only responses that the store is known to have. So `CachedStore` caches a completion only if its
-//! first call was applied, with the fingerprint and attempt of its own claim. If a call fails or is dropped, nothing is
-//! cached, because the repeated call may carry a different response than the store has. A cached copy expires before
-//! its record does, because its time counts from before the call.
+//! The cache contains only responses that the inner store is known to have. `CachedStore` therefore caches a completion
+//! only if the first call for it was applied, and takes the fingerprint and attempt number from its own claim. If a
+//! call fails or is dropped, nothing is cached, because the repeated call may carry a different response than the store
+//! has. A cached copy expires before its record does, because the copy's TTL starts before the call.
 
 use std::{
     fmt,
@@ -24,18 +24,19 @@ use crate::{
     },
 };
 
-/// Answers retries of requests that this process completed, without asking the store again.
+/// A store wrapper that replays responses from an in-process cache, without a call to the inner store.
 ///
-/// This is safe because no request changes a completed record. So a cached copy gives the same result as
-/// the store, with the same token, fingerprint and response. Everything else still goes to the store: claims of new
-/// keys, records that are in flight or abandoned, and requests that other instances completed. The cache is worth its
-/// memory if the store is remote and retries usually reach the instance that sent the first response.
+/// The cache holds only the records that this process has completed. That is safe because no request changes a
+/// completed record, so a cached copy has the same token, fingerprint and response as the store. Everything else still
+/// goes to the inner store: claims of new keys, records that are in flight or abandoned, and requests that other
+/// instances completed. The cache is worth its memory if the store is remote, and retries usually reach the instance
+/// that sent the first response.
 ///
-/// A copy is kept for as long as its record, but for [`max_age`](Self::max_age) at most. Erasing or forgetting a key
-/// through this store removes its copy. If another process erases or forgets the key, the copy is still replayed until
-/// it expires.
+/// A copy expires with its record or after [`max_age`](Self::max_age), whichever comes first. Erasing or forgetting a
+/// key through this store removes the copy. If another process erases or forgets the key, this process keeps replaying
+/// its copy until the copy expires.
 ///
-/// The cache uses at most [`max_bytes`](Self::max_bytes). Clones share it.
+/// The cache uses at most [`max_bytes`](Self::max_bytes) of memory. Clones share the cache.
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -53,7 +54,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Calls fail if the inner store does. While that store is down, retries with a cached response still succeed.
+/// A call fails if the inner store fails. While the inner store is down, retries with a cached response still succeed.
 ///
 /// # Cancel safety
 ///
@@ -66,21 +67,24 @@ pub struct CachedStore<S> {
 }
 
 impl<S> CachedStore<S> {
-    /// Caches up to 64 MiB for at most five minutes.
+    /// Wraps `store` with a cache of up to 64 MiB, which keeps each response for at most five minutes.
     #[must_use]
     pub fn new(store: S) -> Self {
         Self { store, known: Arc::new(Known::new(64 << 20)), max_age: Duration::from_secs(300) }
     }
 
-    /// Limits the size of the cache. Each record counts with the length of its scope, key and encoded response, plus
-    /// 256 bytes. Default: 64 MiB. This call empties the cache.
+    /// Limits the size of the cache, in bytes. Default: 64 MiB.
+    ///
+    /// The size of a record is the length of its scope, key and encoded response, plus 256 bytes. This call empties the
+    /// cache.
     #[must_use]
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         self.known = Arc::new(Known::new(bytes));
         self
     }
 
-    /// Sets how long a copy is used at most. Default: 5 minutes. Zero turns the cache off.
+    /// Sets the maximum time for which a cached copy is used. Default: 5 minutes. Zero disables the cache.
+    #[doc(alias = "ttl")]
     #[must_use]
     pub fn max_age(mut self, age: Duration) -> Self {
         self.max_age = age;
@@ -258,19 +262,19 @@ impl StoreTransaction for RememberingTransaction {
     }
 }
 
-/// The approximate size of an entry without its texts and its response, in bytes.
+/// The approximate size of an entry without its scope, key and response, in bytes.
 const OVERHEAD: u64 = 256;
 
-/// Limited by size. The least used entries are removed first.
+/// The cache, which is bounded by size and evicts the least used entries first.
 #[derive(Debug)]
 struct Known {
     records: Cache<RecordId, Entry, Bytes>,
-    /// How often a record was erased or forgotten. A completion that overlaps with that is not cached, because its
-    /// reply may arrive after its response was erased.
+    /// How many times a record was erased or forgotten. A completion that overlaps with such a call is not cached,
+    /// because its reply may arrive after its response was erased.
     evictions: RwLock<u64>,
 }
 
-/// Removes the copy of a record when a call that may have changed the record ends, fails or is dropped.
+/// A guard that evicts a record's copy when a call that may have changed the record returns, fails or is dropped.
 struct Evicting<'a>(&'a Known, &'a RecordId);
 
 impl Drop for Evicting<'_> {
@@ -281,13 +285,13 @@ impl Drop for Evicting<'_> {
     }
 }
 
-/// A claim whose completion is on its way.
+/// A claim whose completion is being sent.
 struct Completing {
     entry: Entry,
     evictions: u64,
 }
 
-/// A record that was claimed here, so that its completion knows the claim, or a copy of a completed record.
+/// Either a copy of a completed record, or a claim of this process, which supplies the fields for that copy later.
 #[derive(Debug, Clone)]
 struct Entry {
     record: Record,
@@ -328,7 +332,7 @@ impl Known {
         self.records.insert(id.clone(), Entry { record, until: Instant::now() });
     }
 
-    /// Called before a completion is sent, so its record exists for at least `age` from now.
+    /// Prepares to cache a completion. This runs before the completion is sent, so the record outlives `age` from now.
     ///
     /// This removes the claim from the cache. If the completion fails or is dropped, its result is unknown, and the
     /// repeated call may carry a different response than the store has.

@@ -1,7 +1,7 @@
-//! A wrapper around a store that encrypts responses.
+//! A store wrapper that encrypts responses.
 //!
-//! An encrypted response has its own kind in the stored format, and is never replayed as it is. If a layer finds one
-//! but its store lacks the wrapper, `decide` reports that the record cannot be read, and the request does not run.
+//! An encrypted response has its own kind in the stored format, so ciphertext is never replayed. If a layer without the
+//! wrapper finds an encrypted response, `decide` reports the record as unreadable, and the request does not run.
 //! `EncryptedStore` binds each ciphertext to its scope, key, token and status.
 
 use std::{sync::Arc, time::Duration};
@@ -23,43 +23,49 @@ mod cipher;
 pub use cipher::EncryptionKeys;
 use cipher::RecordCipher;
 
-/// Encrypts responses before another store saves them, because responses often contain personal data.
+/// A store wrapper that encrypts responses and the results of steps before the inner store saves them.
 ///
-/// Each response is encrypted with XChaCha20-Poly1305 and a random nonce of 192 bits. So there is no counter to keep,
-/// and any number of instances can share a key. The ciphertext is bound to its scope, its key and its claim. Even with
-/// write access to the database, an attacker cannot change a response, or move it to another key, another tenant or an
-/// earlier time.
+/// Use it if your responses contain personal data.
 ///
-/// A response that cannot be decrypted is never replayed, and its request never runs again. Until the right encryption
-/// key is available, the client gets 500 with the problem type `record-damaged`.
+/// Each response is encrypted with XChaCha20-Poly1305 and a random 192-bit nonce. There is no counter to maintain, so
+/// any number of instances can share an encryption key. The ciphertext is bound to its scope, idempotency key and
+/// claim. Even with write access to the database, an attacker cannot modify a response, or move it to another key,
+/// another tenant or an earlier time.
 ///
-/// Each stored response grows by 65 bytes. Encryption runs in the request's task.
+/// If a response cannot be decrypted, it is not replayed and its request does not run again. The client gets a 500 with
+/// the problem type `record-damaged` until the right encryption key is available.
+///
+/// Encryption adds 65 bytes to each stored response, and runs in the request's task.
 ///
 /// # What it does not hide
 ///
-/// These values are not encrypted: scope, key, status, attempt, times, the length of the response, the number of steps,
-/// and the fingerprint, which is a SHA-256 of the request. With the fingerprint, an attacker can confirm a guess of the
-/// whole request. The body of a request is never stored, with or without this wrapper. With write access to the
-/// database, an attacker can still delete records and forge claims.
+/// These values are not encrypted: the scope, the idempotency key, the status, the attempt number, the timestamps, the
+/// response's length, the number of steps and the fingerprint. The fingerprint is a SHA-256 digest of the request, so
+/// an attacker who guesses the whole request can confirm the guess. A request's body is never stored, with or without
+/// this wrapper. With write access to the database, an attacker can still delete records and forge claims.
 ///
 /// # Keys and rotation
 ///
-/// A key is 32 random bytes from a key management service or a secret of your deployment. Never derive it from a
-/// password. The number of the key is stored in plain text with each response. To rotate keys, deploy three times:
+/// An encryption key is 32 random bytes, from a key management service or one of your deployment's secrets. Never
+/// derive it from a password. The key's number is stored in plain text with each response. To rotate keys, deploy three
+/// times:
 ///
-/// 1. Add the new key to all instances for reading ([`EncryptionKeys::also_read`]).
-/// 2. Write with the new key, and keep the old one for reading.
-/// 3. Remove the old key when the retention has passed.
+/// 1. Add the new key to all instances for decryption only, with [`EncryptionKeys::also_read`].
+/// 2. Encrypt with the new key, and keep the old key for decryption.
+/// 3. Remove the old key once the retention (TTL) has passed.
 ///
-/// An abandoned record that waits to be settled can outlive the retention. If you remove the key that its steps were
-/// encrypted with, its retries get `record-damaged`, but you can still settle or release it.
+/// An abandoned record that is waiting to be settled can outlive the retention. If you remove the encryption key of its
+/// steps, retries get `record-damaged`, but you can still settle or release the record.
 ///
-/// To turn encryption on in a running service, also deploy three times, because an instance without the wrapper cannot
-/// read encrypted responses:
+/// # Enable encryption in a running service
 ///
-/// 1. Install the wrapper on all instances with [`write_plain`](Self::write_plain).
-/// 2. Replace that with [`accept_plain`](Self::accept_plain).
-/// 3. Remove that when the retention has passed.
+/// An instance without the wrapper cannot read encrypted responses, so this also takes three deployments:
+///
+/// 1. Add the wrapper to all instances, with [`write_plain`](Self::write_plain).
+/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain).
+/// 3. Remove `accept_plain` once the retention has passed.
+///
+/// # Example
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -74,12 +80,13 @@ use cipher::RecordCipher;
 ///
 /// # Errors
 ///
-/// Calls fail if the inner store does. A record [counts as damaged](StoreError::is_damaged) if its response was
-/// changed, is not encrypted, or was encrypted with an unknown key.
+/// A call fails if the inner store fails. A record [counts as damaged](StoreError::is_damaged) if its response was
+/// modified, is not encrypted, or was encrypted with an unknown key.
 ///
 /// # Cancel safety
 ///
 /// Calls are as safe to cancel as those of the inner store.
+#[doc(alias = "encryption_at_rest")]
 #[derive(Debug, Clone)]
 pub struct EncryptedStore<S> {
     store: S,
@@ -89,21 +96,22 @@ pub struct EncryptedStore<S> {
 }
 
 impl<S> EncryptedStore<S> {
-    /// Encrypts the responses that `store` saves.
+    /// Wraps `store`, and encrypts the responses that it saves with `keys`.
     #[must_use]
     pub fn new(store: S, keys: EncryptionKeys) -> Self {
         Self { store, keys: Arc::new(keys), accept_plain: false, write_plain: false }
     }
 
-    /// Also replays responses that are not encrypted. Use it while there are records from before you turned on
-    /// encryption. Default: such responses count as damaged, because an attacker with write access to the database
-    /// could have added them.
+    /// Also replays responses that are not encrypted.
+    ///
+    /// Use this option while the store still has records from before you enabled encryption. Default: unencrypted
+    /// responses count as damaged, because an attacker with write access to the database could have added them.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
     /// use tower_idempotency::{EncryptedStore, EncryptionKeys, MemoryStore};
     ///
-    /// // For the first day, while there are responses from before:
+    /// // For the first day, while unencrypted responses remain:
     /// # let secret = [1; 32];
     /// let store = EncryptedStore::new(MemoryStore::new(), EncryptionKeys::new(1, secret))
     ///     .accept_plain();
@@ -116,11 +124,12 @@ impl<S> EncryptedStore<S> {
         self
     }
 
-    /// Reads both kinds of responses, but writes them without encryption. Default: responses are encrypted.
+    /// Writes responses unencrypted, and reads both encrypted and unencrypted ones. Default: responses are encrypted.
     ///
-    /// This is the first stage of turning encryption on, because instances without the wrapper can still read
-    /// everything. To turn encryption off, first deploy [`accept_plain`](Self::accept_plain). Then deploy this option,
-    /// and remove the wrapper when the retention has passed.
+    /// This is the first stage of enabling encryption, because instances without the wrapper can still read everything.
+    ///
+    /// To disable encryption, first deploy [`accept_plain`](Self::accept_plain). Then deploy this option, and remove
+    /// the wrapper once the retention has passed.
     #[must_use]
     pub fn write_plain(mut self) -> Self {
         self.write_plain = true;
@@ -143,7 +152,7 @@ impl<S> EncryptedStore<S> {
         }
     }
 
-    /// Like steps, a receipt that cannot be decrypted stays sealed.
+    /// Decrypts receipts. As with steps, a receipt that cannot be decrypted is returned sealed.
     fn decrypt_receipts(&self, id: &RecordId, receipts: &[StoredResponse]) -> Vec<StoredResponse> {
         let decrypt = |receipt: &StoredResponse| {
             self.decrypt(id, receipts_token(), receipt)
@@ -152,7 +161,7 @@ impl<S> EncryptedStore<S> {
         receipts.iter().map(decrypt).collect()
     }
 
-    /// The version stays readable, because the inner store compares it.
+    /// Encrypts a list of steps. Its version stays readable, because the inner store compares versions.
     fn encrypt_steps(&self, id: &RecordId, steps: &StoredResponse) -> Result<StoredResponse, StoreError> {
         let sealed = self.encrypt(id, steps_token(), steps)?;
         Ok(match steps.version() {
@@ -161,8 +170,8 @@ impl<S> EncryptedStore<S> {
         })
     }
 
-    /// Steps that cannot be decrypted are an error only if they are needed. Otherwise they come back sealed, so no run
-    /// can use them, but their record can still be settled or released.
+    /// Decrypts a record. Steps that cannot be decrypted are an error only if `needs_steps` is set. Otherwise they are
+    /// returned sealed, so that no run can use them, but the record can still be settled or released.
     fn decrypt_record(&self, id: &RecordId, mut record: Record, needs_steps: bool) -> Result<Record, StoreError> {
         if let State::Completed(response) = &mut record.state {
             *response = self.decrypt(id, record.token, response)?;
@@ -172,7 +181,7 @@ impl<S> EncryptedStore<S> {
                 Ok(decrypted) => *steps = decrypted,
                 Err(error) if needs_steps => return Err(error),
                 Err(_) if steps.is_sealed() => {}
-                // Plain steps may be forged.
+                // Unencrypted steps may be forged.
                 Err(_) => *steps = StoredResponse::sealed(steps.status(), &[]),
             }
         }
@@ -180,12 +189,12 @@ impl<S> EncryptedStore<S> {
     }
 }
 
-/// Steps outlive the claim under which they were done, so they are bound to their record only.
+/// The token to which steps are bound. It is constant, because steps outlive the claim that wrote them.
 fn steps_token() -> Token {
     Token::from_uuid(Uuid::nil())
 }
 
-/// The same for receipts.
+/// The constant token to which receipts are bound, for the same reason.
 fn receipts_token() -> Token {
     Token::from_uuid(Uuid::max())
 }
@@ -195,7 +204,8 @@ fn receipts_token() -> Token {
 impl<S: Store> Store for EncryptedStore<S> {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         Ok(match self.store.claim(id, claim).await? {
-            // Each retry begins with a claim that replaces nothing, and settling never does.
+            // Only a retry needs the steps. A retry's first claim replaces no token, whereas the claim for settling
+            // always does.
             Claimed::Existing(record) => {
                 Claimed::Existing(self.decrypt_record(id, record, claim.replaces.is_none())?)
             }

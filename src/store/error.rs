@@ -4,13 +4,15 @@ use std::{error::Error as StdError, fmt, sync::Arc};
 
 /// The error of a failed store call.
 ///
-/// The kind tells the caller what to do. The cause is available through [`source`](StdError::source).
+/// The error is of one of four kinds, which tells the caller how to react: [`unavailable`](Self::unavailable),
+/// [`full`](Self::full), [`rejected`](Self::rejected) or [`damaged`](Self::damaged). The underlying cause is available
+/// through [`source`](StdError::source).
 ///
 /// ```
 /// use std::io;
 /// use tower_idempotency::store::StoreError;
 ///
-/// /// How a store of your own can convert a failed write to a file.
+/// /// Converts the I/O errors of a custom store that writes to a file.
 /// fn failed(error: io::Error) -> StoreError {
 ///     match error.kind() {
 ///         io::ErrorKind::StorageFull => StoreError::full(),
@@ -38,46 +40,50 @@ enum Kind {
     Damaged,
 }
 
-/// What the batcher can do about a failed write before it reports the failure.
+/// How the batcher may retry a failed write before it reports the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store has some of them")]
 pub(crate) enum Retry {
-    /// Nothing, because every call would fail in the same way.
+    /// No retry, because every call would fail in the same way.
     Never,
-    /// A conflict such as a deadlock. Nothing was done, and the sender retries a few times.
+    /// A conflict such as a deadlock. Nothing was written, and the sender retries a few times.
     Conflict,
-    /// One call of the batch caused the failure, so each call is sent alone.
+    /// One call in the batch caused the failure, so each call is resent on its own.
     SplitBatch,
-    /// Something else holds a lock on the record, and nothing was done. The call is sent again outside of the batches,
-    /// so it delays no other call.
+    /// Another session has locked the record, and nothing was written. The call is resent outside the batches, so that
+    /// it delays no other call.
     RowLocked,
-    /// The connection broke, or the call needs another command. The call is sent once more with the next batch.
+    /// The connection broke, or the call needs a different command. The call is resent once, with the next batch.
     Resend,
 }
 
 impl StoreError {
-    /// The store cannot be reached, did not respond in time, or failed.
+    /// Creates the error for a store that is unreachable, has timed out or has failed in another way.
     #[must_use]
     pub fn unavailable(cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self::new(Kind::Unavailable, cause.into())
     }
 
-    /// The store has no room for another record. Nothing was written.
+    /// Creates the error for a store that has no space for another record, and has written nothing.
     #[must_use]
     pub fn full() -> Self {
         Self { kind: Kind::Full, source: None, retry: Retry::Never }
     }
 
-    /// The store can never accept this write, for example because the response is too long. The layer then stores only
-    /// that the request was completed. If a claim is rejected, the client is told not to retry, so never use this for a
-    /// fault that can be repaired.
+    /// Creates the error for a write that the store can never accept, such as a response that is too large.
+    ///
+    /// If the store rejects a response, the layer stores only the fact that the request was completed. If the store
+    /// rejects a claim, the client is told not to retry. So never use this kind for a failure that is temporary or can
+    /// be fixed.
     #[must_use]
     pub fn rejected(cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self::new(Kind::Rejected, cause.into())
     }
 
-    /// The record exists but cannot be read, because it is damaged or has a newer format. Its request must not run
-    /// again.
+    /// Creates the error for a record that exists but cannot be read, because it is corrupt or has a newer format.
+    ///
+    /// The record's request must not run again.
+    #[doc(alias = "corrupt")]
     #[must_use]
     pub fn damaged(cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self::new(Kind::Damaged, cause.into())
@@ -97,7 +103,7 @@ impl StoreError {
         self.retry
     }
 
-    /// Makes a rejection temporary. After a failed transaction, the same write may succeed in a new one.
+    /// Makes a rejection retryable. After a transaction has failed, the same write may succeed in a new transaction.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn into_unavailable(self) -> Self {
         Self { kind: Kind::Unavailable, ..self }
@@ -118,13 +124,13 @@ impl StoreError {
         }
     }
 
-    /// Returns whether the store could not be reached or failed.
+    /// Returns whether the store was unreachable, timed out or failed in another way.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
         self.kind == Kind::Unavailable
     }
 
-    /// Returns whether the store had no room.
+    /// Returns whether the store had no space for another record.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.kind == Kind::Full
@@ -143,7 +149,7 @@ impl StoreError {
     }
 }
 
-/// Why an operator's command does not fit a record. As the cause of an error, it is also its text.
+/// Why an operator's command does not apply to a record. A `StoreError` with this cause displays this text.
 #[derive(Debug)]
 pub(crate) struct Unfit(pub(crate) String);
 

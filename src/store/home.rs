@@ -1,11 +1,12 @@
-//! Where a store works: on the runtime of its callers, or on a separate thread if they have several.
+//! Moves a store's work to a dedicated thread if several runtimes call it.
 //!
-//! A task runs only on its own runtime, and a socket is served only by the runtime that has opened it. So if runtimes
-//! shared batches and connections, one that blocks or ends would stall the others. That is how the workers of actix-web
-//! run. As soon as a store is called from a second runtime, it therefore moves for good to a thread that runs no handler.
-//! It starts there with new queues and connections, because the first runtime may be blocked already.
+//! A task runs only on its own runtime, and a socket is driven only by the runtime that opened it. If runtimes shared
+//! batches and connections, a runtime that blocks or shuts down would stall the others. This matters for actix-web,
+//! which has one runtime per worker. So as soon as a second runtime calls a store, the store moves permanently to a
+//! thread that runs no handlers. It starts there with new queues and connections, because the first runtime may already
+//! be blocked.
 //!
-//! A program with one runtime never pays for the change of threads.
+//! A program with one runtime never pays for switching threads.
 
 use std::{
     future::pending,
@@ -27,7 +28,7 @@ use tokio::{
 use super::StoreError;
 use crate::task::RuntimeId;
 
-/// Knows whether a store has moved.
+/// Tracks whether a store has moved to the store thread.
 #[derive(Debug)]
 pub(crate) struct Home {
     first: OnceLock<Option<RuntimeId>>,
@@ -47,7 +48,7 @@ impl Default for Home {
 }
 
 impl Home {
-    /// Notes the runtime of a caller, and returns whether the store has moved.
+    /// Records the caller's runtime, and returns whether the store has moved.
     pub(crate) fn enter(&self) -> bool {
         if !self.has_moved()
             && let Ok(runtime) = Handle::try_current()
@@ -64,18 +65,18 @@ impl Home {
         self.has_moved.load(Ordering::Relaxed)
     }
 
-    /// Notes the runtime of a caller, and returns the thread if the store has moved there.
+    /// Records the caller's runtime, and returns the store thread if the store has moved there.
     pub(crate) fn thread(&self) -> Option<StoreThread> {
         self.enter().then(StoreThread::get)
     }
 
-    /// Starts a task where the store works.
+    /// Spawns a task on the runtime that the store currently uses.
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         self.thread().map_or_else(Handle::current, |thread| thread.0).spawn(work)
     }
 
-    /// Awaits work where the store works. If this is dropped, so is the work.
-    // Boxed, or the compiler would prove for each caller anew that the work is `Send`.
+    /// Runs `work` on the runtime that the store currently uses. Dropping the returned future cancels the work.
+    // Boxed, so that the compiler does not have to prove for every caller that the work is `Send`.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
@@ -90,9 +91,9 @@ impl Home {
 }
 
 impl StoreThread {
-    /// Starts the thread on first use. If that fails, the caller's runtime stands in until the next call.
+    /// Returns the thread, and starts it on first use. If that fails, the caller's runtime is used until the next call.
     pub(crate) fn get() -> Self {
-        // With the ID of its process, because a fork does not copy threads.
+        // The process ID is stored too, because a fork does not copy threads.
         static THREAD: Mutex<Option<(u32, Handle)>> = Mutex::new(None);
         let process = process::id();
         let mut thread = THREAD.lock().unwrap_or_else(PoisonError::into_inner);
@@ -103,7 +104,7 @@ impl StoreThread {
         Self(thread.as_ref().map_or_else(Handle::current, |(_, runtime)| runtime.clone()))
     }
 
-    /// Awaits work on the thread. If this is dropped, so is the work.
+    /// Runs `work` on the thread. Dropping the returned future cancels the work.
     pub(crate) fn run<T, F>(self, work: F) -> impl Future<Output = Result<T, StoreError>>
     where
         T: Send + 'static,

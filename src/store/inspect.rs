@@ -1,4 +1,4 @@
-//! Lists the records of a store for operators, page by page and without their responses, and counts them.
+//! Lists and counts a store's records for operators, without reading their responses.
 
 use std::{
     fmt,
@@ -19,9 +19,9 @@ use crate::key::{IdempotencyKey, Scope};
 /// The number of records that [`Stats::of`] reads with one call.
 const PAGE: usize = 1000;
 
-/// A [`Store`] that can list its records, for an operator's tool, an admin page or a test.
+/// A [`Store`] that can list its records, for example for an operator's tool, an admin page or a test.
 ///
-/// All stores of this crate support this. [`Stats::of`] counts the records.
+/// All built-in stores implement this trait. To count records, use [`Stats::of`].
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -32,7 +32,7 @@ const PAGE: usize = 1000;
 ///     store::{Filter, Inspect, StoreError},
 /// };
 ///
-/// /// Prints the keys that wait for a retry or have to be settled.
+/// /// Prints the keys that are waiting for a retry or have to be settled.
 /// async fn print_abandoned(store: &dyn Inspect) -> Result<(), StoreError> {
 ///     let mut after = None;
 ///     loop {
@@ -58,24 +58,27 @@ const PAGE: usize = 1000;
 /// ```
 #[async_trait]
 pub trait Inspect: Store {
-    /// Reads about `limit` records after a cursor, in an order that the store chooses, and returns those that match the
-    /// filter. A page can be empty even if others follow.
+    /// Reads a page of about `limit` records after the cursor, and returns those that match the filter.
     ///
-    /// A record that exists during the whole listing is returned exactly once, whatever else is written in the
-    /// meantime. Redis is an exception: it may return a record twice while its hash table shrinks, and miss one while a
-    /// cluster moves its slot.
+    /// The store chooses the order of the records. A page can be empty even though more pages follow, so continue until
+    /// [`Page::next`] is `None`.
     ///
-    /// Requests continue to run during a listing, and the SQL stores take no locks for it. In memory and on Redis, a
+    /// A record that exists throughout the listing is returned exactly once, regardless of concurrent writes. Redis is
+    /// an exception: it may return a record twice while its hash table shrinks, and may miss a record while a cluster
+    /// migrates the record's slot.
+    ///
+    /// Requests keep running during a listing. The SQL stores take no locks for it. With the memory store and Redis, a
     /// claim may have to wait while a few hundred records are read.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the cursor does not belong to
-    /// this store.
+    /// Fails if the store cannot be read. If the cursor does not belong to this store, the error [is a
+    /// rejection](StoreError::is_rejected).
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError>;
 
-    /// Keeps a record for `unsettled` from the end of its lease, if it is abandoned and has this token. Unlike a renewal,
-    /// it leaves the lease as it is. Returns `None` if the store cannot do that. This is not part of the API.
+    /// Sets a record to expire `unsettled` after the end of its lease, if it is abandoned and has this token. Unlike a
+    /// renewal, this does not change the lease. Returns `None` if the store does not support it. Not part of the public
+    /// API.
     #[doc(hidden)]
     fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
         let _ = (id, token, unsettled);
@@ -91,22 +94,25 @@ pub(crate) type Keeping<'a> = BoxFuture<'a, Result<Fenced, StoreError>>;
 pub struct Page {
     /// The records that match the filter.
     pub records: Vec<Summary>,
-    /// The number of expired records on this page, which the next purge removes.
+    /// The number of expired records that were read for this page. The next purge removes them.
     pub expired: u64,
-    /// The number of unreadable records on this page. They are damaged, or another program wrote them.
+    /// The number of unreadable records that were found for this page. They are damaged, or another program wrote them.
     pub unreadable: u64,
     /// The cursor for the next page, or `None` at the end.
     pub next: Option<Cursor>,
-    /// Whether the store marks records for the search, and knows [`Part::PurgedIn`].
+    /// Whether the store marks records for the recovery scan, and supports [`Part::PurgedIn`].
     pub(crate) has_marks: bool,
 }
 
 impl Page {
-    /// Adds a record that the store has read. `None` means that it has expired.
+    /// Adds a record that the store has read to the page, if it matches the filter.
+    ///
+    /// `Ok(None)` counts as an [`expired`](Self::expired) record, and a [damaged](StoreError::is_damaged) record counts
+    /// as [`unreadable`](Self::unreadable).
     ///
     /// # Errors
     ///
-    /// Returns the error, unless it concerns only this record.
+    /// Returns any other error in `record`, because it does not concern that record alone.
     pub fn add(&mut self, filter: &Filter, record: Result<Option<Summary>, StoreError>) -> Result<(), StoreError> {
         match record {
             Ok(Some(record)) if filter.admits(&record) => self.records.push(record),
@@ -119,14 +125,15 @@ impl Page {
     }
 }
 
-/// A position among the records of a store. Its text can be passed on, for example in the link to the next page.
+/// A position in the listing of a store's records.
 ///
-/// The text contains the key of a record, so `Debug` does not print it.
+/// You can pass the cursor on as text, for example in a link to the next page. The text can contain a record's key, so
+/// `Debug` does not print it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Cursor(Arc<str>);
 
 impl Cursor {
-    /// Creates a cursor from its text. The store checks it when you use it.
+    /// Creates a cursor from its text. The store validates the cursor when you use it.
     #[must_use]
     pub fn new(text: impl Into<Arc<str>>) -> Self {
         Self(text.into())
@@ -149,38 +156,43 @@ impl fmt::Debug for Cursor {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
-    /// The scope of the key. `None` if it is longer than 512 bytes, because SQL stores then save only a digest.
+    /// The scope of the key. SQL stores return `None` for a scope longer than 512 bytes, because they save only its
+    /// digest.
     pub scope: Option<Scope>,
     /// The key that the client sent.
     pub key: IdempotencyKey,
-    /// The number of claims that the record has seen, starting at 1.
+    /// The attempt number: how many claims have acquired the record, starting at 1.
     pub attempt: u32,
-    /// The state of the latest claim.
+    /// Whether the record is in flight, abandoned or completed.
     pub phase: Phase,
-    /// The time since the record was created. `None` if the store does not save it, as on Redis.
+    /// The time since the record was created. `None` if the store does not save the creation time, as with Redis.
     pub age: Option<Duration>,
-    /// The time until the record expires if nothing changes it. [`Duration::MAX`] means never.
+    /// The time until the record expires, unless a write changes it. [`Duration::MAX`] means never.
+    #[doc(alias = "ttl")]
     pub expires_in: Duration,
-    /// The mark that a recovery scan has left.
+    /// Why the key is stuck, if a recovery scan has marked it.
     pub(crate) stuck: Option<Stuck>,
 }
 
 impl Summary {
-    /// Creates a summary, for a store that has read a record.
+    /// Creates a summary. A store calls this with the values that it has read.
     #[must_use]
     pub fn new(scope: Option<Scope>, key: IdempotencyKey, attempt: u32, phase: Phase, expires_in: Duration) -> Self {
         let stuck = Stuck::of(phase, expires_in);
         Self { scope, key, attempt, phase, age: None, expires_in: stuck.map_or(expires_in, |_| Duration::MAX), stuck }
     }
 
-    /// Adds the time since the record was created.
+    /// Sets the time since the record was created.
     #[must_use]
     pub fn with_age(mut self, age: Duration) -> Self {
         self.age = Some(age);
         self
     }
 
-    /// Returns the minimum age of the record: its age if that is known, and otherwise the time since it was abandoned.
+    /// Returns a lower bound for the record's age.
+    ///
+    /// This is [`age`](Self::age) if the store knows it. Otherwise it is the time since the record was abandoned, or
+    /// `None` if the record is not abandoned.
     #[must_use]
     pub fn known_age(&self) -> Option<Duration> {
         match self.phase {
@@ -195,7 +207,7 @@ impl Summary {
 pub enum Phase {
     /// A run owns the record, and its lease has not ended.
     InFlight {
-        /// The time until the lease ends, which is above zero.
+        /// The time until the lease ends. It is always above zero.
         lease_left: Duration,
     },
     /// The lease ended, but the record was neither completed nor released.
@@ -207,8 +219,8 @@ pub enum Phase {
     Completed {
         /// The status of the response.
         status: StatusCode,
-        /// The size of the stored response in bytes. `None` if the store would have to read the response to know, as on
-        /// MySQL.
+        /// The size of the stored response in bytes. `None` if the store would have to read the response to measure it,
+        /// as with MySQL.
         bytes: Option<u64>,
     },
 }
@@ -243,7 +255,7 @@ macro_rules! forward {
 
 forward!(Arc<S>, Box<S>);
 
-/// Selects the records of a list. A new filter matches all records, and each condition excludes some.
+/// Selects which records a listing returns. A new filter matches all records, and each condition narrows it.
 ///
 /// ```
 /// use std::time::Duration;
@@ -264,13 +276,13 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Matches every record.
+    /// Creates a filter that matches every record.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Matches only keys of this scope. SQL stores find them by an index.
+    /// Matches only the keys in this scope. SQL stores use an index to find them.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);
@@ -291,15 +303,16 @@ impl Filter {
         self
     }
 
-    /// Matches records that have a response. Combine it with other states to match any of them.
+    /// Matches completed records, which have a response. Combine it with other states to match any of them.
     #[must_use]
     pub fn completed(mut self) -> Self {
         self.completed = true;
         self
     }
 
-    /// Matches only records that are known to be at least this old; see [`Summary::known_age`]. If the store does not
-    /// save when a record was created, only abandoned records match.
+    /// Matches only records whose [`Summary::known_age`] is at least `age`.
+    ///
+    /// If the store does not save when a record was created, only abandoned records can match.
     #[must_use]
     pub fn older_than(mut self, age: Duration) -> Self {
         self.least_age = age;
@@ -310,14 +323,16 @@ impl Filter {
         Self { part, ..self }
     }
 
-    /// Returns the requested scope, for a store that can search by scope.
+    /// Returns the requested scope, so that a store can restrict its query to that scope.
     #[must_use]
     pub fn wanted_scope(&self) -> Option<&Scope> {
         self.scope.as_ref()
     }
 
-    /// Returns whether a record matches. If the record has no scope, the scope is not compared, because the store has
-    /// then found the record by the digest of its scope.
+    /// Returns whether a record matches the filter.
+    ///
+    /// If the summary has no scope, the scopes are not compared, because the store has already selected the record by
+    /// the digest of its scope.
     #[must_use]
     pub fn admits(&self, record: &Summary) -> bool {
         let is_named = match record.phase {
@@ -335,7 +350,10 @@ impl Filter {
     }
 }
 
-/// The number of records in a store by state. They are counted page by page, each in its state at that moment.
+/// The number of records in each state.
+///
+/// The records are counted page by page, so the result is not a snapshot: each record counts in the state that it had
+/// when its page was read.
 ///
 /// ```
 /// # #[cfg(feature = "memory")]
@@ -357,7 +375,7 @@ pub struct Stats {
     pub in_flight: u64,
     /// The number of abandoned records.
     pub abandoned: u64,
-    /// The number of records with a response.
+    /// The number of completed records.
     pub completed: u64,
     /// The number of expired records that have not been purged yet.
     pub expired: u64,
@@ -373,13 +391,13 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Counts the records that match the filter, and all expired ones.
+    /// Counts the records that match the filter, and all expired records.
     ///
-    /// This reads every record, so it takes a while if there are millions. It keeps only one page in memory.
+    /// This reads every record, so it is slow if there are millions. It keeps only one page in memory.
     ///
     /// # Errors
     ///
-    /// Fails if the store does.
+    /// Fails if [`Inspect::list`] fails.
     pub async fn of(store: &dyn Inspect, filter: &Filter) -> Result<Self, StoreError> {
         let mut stats = Self { response_bytes: Some(0), ..Self::default() };
         let (mut in_flight, mut abandoned) = (None, None);
@@ -415,7 +433,7 @@ impl Stats {
     }
 }
 
-/// Keeps the oldest record. It compares times instead of ages, because the last page may be read minutes after the
+/// Keeps the oldest record. It compares timestamps instead of ages, because the last page may be read minutes after the
 /// first.
 fn see(oldest: &mut Option<(SystemTime, Summary)>, record: &Summary, since: Option<SystemTime>) {
     let Some(since) = since else { return };

@@ -1,4 +1,4 @@
-//! A store in the memory of this process: sharded, bounded, and without a background task.
+//! An in-memory store that is sharded, bounded and needs no background task.
 
 mod content;
 #[cfg(all(test, shuttle))]
@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// The number of locks for all records. Under shuttle there are only a few, so that it tries interleavings that matter.
+/// The number of shards, each with its own lock. Shuttle gets only two, so that it explores contended interleavings.
 const SHARDS: usize = if cfg!(shuttle) { 2 } else { 64 };
 
 /// The number of expired records that a claim removes from its own shard, and again from one other shard.
@@ -38,31 +38,37 @@ const PER_CLAIM: usize = 8;
 /// The number of records that are removed or listed under one lock.
 const PER_LOCK: usize = 128;
 
-/// Stores records in the memory of this process.
+/// Stores records in this process's memory.
 ///
-/// Use it for a service with one instance, for tests and for development. The records are lost when the process ends,
-/// and other instances do not see them. Share the store as `Arc<MemoryStore>`.
+/// Use it for tests, for development, and for a service with a single instance. The records are lost when the process
+/// exits, and other instances do not see them. To share the store, wrap it in an `Arc`.
 ///
 /// # Bounds
 ///
-/// If a new record does not fit within [`max_records`](Self::max_records) and [`max_bytes`](Self::max_bytes), its claim
-/// first removes expired records. If there is still no room, it fails with [`StoreError::full`]. So no request runs
-/// unprotected, and no response is forgotten early. Retries and takeovers need no room. The response to an accepted
-/// claim is always stored, so the total can exceed `max_bytes` by the responses of the claims that were in flight
-/// together. [`scope_share`](Self::scope_share) limits each tenant, and [`when_full`](Self::when_full) allows eviction.
+/// If a new record would exceed [`max_records`](Self::max_records) or [`max_bytes`](Self::max_bytes), the store first
+/// removes expired records. If there is still no space, the claim fails with [`StoreError::full`]. That way, no request
+/// runs unprotected and no response is evicted early. Retries and takeovers need no additional space.
+///
+/// Once a claim has been accepted, its response is always stored. The total size can therefore exceed `max_bytes` by
+/// the responses of the claims that were in flight at the same time.
+///
+/// Use [`scope_share`](Self::scope_share) to limit each tenant, and [`when_full`](Self::when_full) to allow eviction.
 ///
 /// # Memory and time
 ///
 /// A record takes at most 256 bytes in addition to its scope, key and response. An empty store takes about 20 KiB.
 /// There is no background task. Instead, each claim removes a few expired records, and [`purge`](Store::purge) removes
-/// the rest. So a store without new claims keeps its memory until you purge it.
+/// the rest. A store that gets no new claims therefore keeps its memory until you purge it.
 ///
-/// Time is monotonic, exact to the nanosecond, and follows Tokio's paused clock in tests. The store needs no runtime.
+/// The store's clock is monotonic, has nanosecond precision, and follows Tokio's paused clock in tests. The store needs
+/// no runtime.
 ///
 /// # Cancel safety
 ///
-/// Every method except `purge` does its work in the first poll. A dropped `purge` has removed some of the expired
-/// records.
+/// Every method except `purge` does all its work in the first poll. A dropped `purge` may have removed only some of the
+/// expired records.
+///
+/// # Example
 ///
 /// ```
 /// use std::sync::Arc;
@@ -71,6 +77,7 @@ const PER_LOCK: usize = 128;
 /// let store = Arc::new(MemoryStore::new().max_records(50_000));
 /// assert!(store.is_empty());
 /// ```
+#[doc(alias = "InMemoryStore")]
 pub struct MemoryStore {
     shards: Box<[Mutex<Shard>]>,
     /// The shard from which the next claim removes expired records.
@@ -81,10 +88,11 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// What [`bytes`](Self::bytes) counts for a record in addition to its scope, key and response: 256 bytes.
+    /// The size that [`bytes`](Self::bytes) counts for each record in addition to its scope, key and response: 256
+    /// bytes.
     pub const RECORD_OVERHEAD: usize = room::OVERHEAD;
 
-    /// Creates an empty store for at most 1,000,000 records and 1 GiB.
+    /// Creates an empty store that holds at most 1,000,000 records and 1 GiB.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -96,11 +104,12 @@ impl MemoryStore {
         }
     }
 
-    /// Limits the number of records in any state. Default: 1,000,000.
+    /// Limits the number of records, in all states together. Default: 1,000,000.
     ///
     /// # Panics
     ///
     /// Panics if the number is 0.
+    #[doc(alias = "capacity")]
     #[must_use]
     #[track_caller]
     pub fn max_records(mut self, records: usize) -> Self {
@@ -109,7 +118,7 @@ impl MemoryStore {
         self
     }
 
-    /// Limits the [`bytes`](Self::bytes) of all records together. Default: 1 GiB.
+    /// Limits the total size of all records, as [`bytes`](Self::bytes) counts it. Default: 1 GiB.
     ///
     /// # Panics
     ///
@@ -133,16 +142,20 @@ impl MemoryStore {
         self
     }
 
-    /// Limits each [scope](crate::Scope) to a fraction of [`max_records`](Self::max_records) and of
-    /// [`max_bytes`](Self::max_bytes), such as `0.05`, so one tenant cannot fill the store. Default: no limit.
+    /// Limits each [scope](crate::Scope) to a fraction of the store, so that one tenant cannot fill it. Default: no
+    /// limit.
     ///
-    /// A scope that has used its share gets [`StoreError::full`] for new keys, and evicts nothing. A share is at least
-    /// one record. Like `max_bytes`, it can be exceeded by the responses of claims that were in flight together. With
-    /// this option, all writes briefly share one lock, and each scope has a counter in addition to its records.
+    /// The fraction, such as `0.05`, applies to both [`max_records`](Self::max_records) and
+    /// [`max_bytes`](Self::max_bytes). Each scope can always hold at least one record. Once a scope has used its share,
+    /// its new keys fail with [`StoreError::full`], and nothing is evicted for them. Like `max_bytes`, a share can be
+    /// exceeded by the responses of claims that were in flight at the same time.
+    ///
+    /// With this option, all writes briefly take one shared lock, and the store keeps a counter for each scope.
     ///
     /// # Panics
     ///
     /// Panics unless the fraction is above 0 and at most 1.
+    #[doc(alias = "quota")]
     #[must_use]
     #[track_caller]
     pub fn scope_share(mut self, fraction: f64) -> Self {
@@ -154,6 +167,7 @@ impl MemoryStore {
     }
 
     /// Sets what happens to a new key if the store is full. Default: [`WhenFull::Refuse`].
+    #[doc(alias = "eviction")]
     #[must_use]
     pub fn when_full(mut self, policy: WhenFull) -> Self {
         self.when_full = policy;
@@ -172,8 +186,10 @@ impl MemoryStore {
         self.len() == 0
     }
 
-    /// Returns the size of all records: for each one the length of its scope, key and encoded response, plus
-    /// [`RECORD_OVERHEAD`](Self::RECORD_OVERHEAD). This includes expired records that have not been removed yet.
+    /// Returns the total size of all records in bytes, including expired records that have not been removed yet.
+    ///
+    /// The size of a record is the length of its scope, key and encoded response, plus
+    /// [`RECORD_OVERHEAD`](Self::RECORD_OVERHEAD).
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.room.bytes.load(Relaxed)
@@ -189,8 +205,8 @@ impl MemoryStore {
         self.shard((id.table_hash >> 32) as usize)
     }
 
-    /// Locks a shard. Poison is ignored, because a panic under the lock would be a bug in this file that leaves other
-    /// records intact.
+    /// Locks a shard. Poisoning is ignored, because a panic under the lock would be a bug in this file that leaves
+    /// other records intact.
     fn shard(&self, number: usize) -> MutexGuard<'_, Shard> {
         self.shards[number % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -232,7 +248,7 @@ impl Store for MemoryStore {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         loop {
             let mut shard = self.shard_of(id);
-            // Read under the lock, here and below, so no record seems to be created after the current time.
+            // Every method reads the clock under the lock, so that no record appears to be created in the future.
             let now = self.now();
             let removed = shard.remove_expired(now, PER_CLAIM, &self.room);
             let outcome = shard.claim(id, claim, now, &self.room);
@@ -240,7 +256,7 @@ impl Store for MemoryStore {
             drop(removed);
             let reason = match outcome {
                 Ok(claimed) => {
-                    // This shard may not be in use otherwise.
+                    // Clean the other shards in rotation too, because some of them may get no claims.
                     self.remove_expired(self.turn.fetch_add(1, Relaxed), now, PER_CLAIM);
                     return Ok(claimed);
                 }
@@ -295,7 +311,7 @@ impl Store for MemoryStore {
                     break;
                 }
                 purged += removed;
-                // Removing a million records takes a while, so other tasks get a turn.
+                // Removing a million records takes a while, so let other tasks run.
                 yield_now().await;
             }
         }
@@ -322,7 +338,7 @@ impl Store for MemoryStore {
     }
 }
 
-/// Lists one shard after the other. The cursor contains a shard and the hash from which to continue.
+/// Lists the shards one after the other. The cursor contains a shard and the hash at which to continue.
 #[async_trait]
 impl Inspect for MemoryStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {

@@ -1,4 +1,4 @@
-//! What a store and the engine tell each other about the transaction of a run.
+//! The state that a store and the engine share about a run's transaction.
 
 #![cfg_attr(
     not(any(feature = "mysql", feature = "postgres", feature = "sqlite")),
@@ -19,15 +19,17 @@ use super::{StoreError, Token};
 use crate::observe::Throttle;
 
 tokio::task_local! {
-    /// The innermost part of any work that is being polled.
+    /// The innermost part of the work, such as a step, that is currently being polled.
     pub(crate) static POLLED: Polled;
 }
 
-/// Tells the layer how a handler uses its transaction. You need it only to write a
-/// [`TransactionalStore`](super::TransactionalStore).
+/// Tells the layer how a handler uses its transaction.
 ///
-/// A [step](crate::Attempt::step) that used the transaction counts only if the transaction commits. So get the monitor
-/// in `prepare`, and call [`record_use`](Self::record_use) whenever the work may write. Clones share their state.
+/// You need this type only to implement [`TransactionalStore`](super::TransactionalStore).
+///
+/// A [step](crate::Attempt::step) that used the transaction counts as finished only if the transaction commits, so the
+/// layer has to know about every use. Get the monitor with [`of`](Self::of) in your `prepare` method, and call
+/// [`record_use`](Self::record_use) whenever the handler may write. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct TransactionMonitor(Arc<Mutex<Activity>>);
 
@@ -35,11 +37,11 @@ pub struct TransactionMonitor(Arc<Mutex<Activity>>);
 pub(crate) struct Activity {
     /// How often the work has used the transaction.
     pub(crate) uses: usize,
-    /// Uses in spawned tasks, which any running part of the work may have spawned.
+    /// The number of uses from spawned tasks. Any running part of the work may have spawned such a task.
     pub(crate) stray_uses: usize,
-    /// Whether the work may still have a reference to the connection, through which it writes unseen.
+    /// Whether the work may still hold a reference to the connection, and so can write without being noticed.
     pub(crate) is_lent: bool,
-    /// Whether a store of this crate has begun the transaction, and not rolled it back.
+    /// Whether a built-in store has begun the transaction and has not rolled it back.
     pub(crate) is_open: bool,
     pub(crate) hold: Hold,
     /// Whether the transaction could not commit because one of the work's statements had failed.
@@ -52,24 +54,24 @@ pub(crate) struct Activity {
     warnings: Option<Throttle>,
 }
 
-/// How the open transaction gets in the way of other writes to its record.
+/// How the open transaction conflicts with other writes to its record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Hold {
     #[default]
     Nothing,
-    /// It cannot commit after such a write.
+    /// The transaction cannot commit after another write to the record.
     Snapshot,
-    /// It keeps all other connections from writing.
+    /// The transaction blocks the writes of all other connections.
     WriteLock,
 }
 
-/// The question of a `begin` whether the work waits for nothing else, and the engine's answer.
+/// Deadlock detection: a blocked `begin` asks whether the work is waiting for nothing else, and the engine replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Stall {
     #[default]
     NotAsked,
     Asked,
-    /// The engine polls the work to see what wants to wake it up.
+    /// The engine is polling the work to see whether anything else could wake it.
     Testing,
     Answered(bool),
 }
@@ -78,11 +80,12 @@ pub(crate) enum Stall {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Use {
     None,
-    /// None that the engine has seen, but a connection was [lent](Activity::is_lent) when the part began.
+    /// The engine has seen no use, but a connection was [lent](Activity::is_lent) when the part started.
     Unknown,
-    /// That of its run, so it counts only with the commit.
+    /// The transaction of the part's own run, so the part counts as finished only if that transaction commits.
     Own,
-    /// One whose rollback would not undo the part. Neither of the two may count.
+    /// A transaction whose rollback would not stop a retry from skipping the part. Neither the part nor the transaction
+    /// may count.
     Foreign,
 }
 
@@ -94,7 +97,7 @@ pub(crate) struct Polled {
     pub(crate) used: Cell<Use>,
 }
 
-/// If the engine gives this to `prepare`, the store adds a function that tells whether the transaction has written.
+/// If the engine passes this to `prepare`, the store adds a function that returns whether the transaction has written.
 #[derive(Clone, Default)]
 pub(crate) struct WriteCheck(pub(crate) Option<Arc<HasWritten>>);
 
@@ -102,12 +105,13 @@ type HasWritten = dyn Fn() -> BoxFuture<'static, Result<bool, StoreError>> + Sen
 
 impl TransactionMonitor {
     pub(crate) const MISUSE: &str = "the transaction of a run was used within `commit_once`, a nested `Once` or another \
-        layer, which a retry would skip after a rollback. Use it in a `step`, an `item` or the handler itself";
+        layer. After a rollback, a retry would skip that code and lose its writes. Use the transaction in a `step`, \
+        an `item` or the handler itself";
 
-    pub(crate) const HELD: &str = "`begin` was called while the guard of an earlier `begin` still exists, so it would wait \
-        for ever. Drop that guard first, or pass it to the code that needs it";
+    pub(crate) const HELD: &str = "`begin` was called while the guard of an earlier `begin` still exists, so it \
+        would deadlock. Drop that guard first, or pass it to the code that needs it";
 
-    /// Returns the monitor for the extensions that [`prepare`](super::TransactionalStore::prepare) gets.
+    /// Returns the monitor from the extensions that are passed to [`prepare`](super::TransactionalStore::prepare).
     pub fn of(extensions: &mut Extensions) -> Self {
         extensions.get_or_insert_default::<Self>().clone()
     }
@@ -116,7 +120,7 @@ impl TransactionMonitor {
         Self(Arc::new(Mutex::new(Activity { warnings: Some(warnings.clone()), ..Activity::default() })))
     }
 
-    /// Returns the warnings of the layer whose run this is.
+    /// Returns the warning throttle of the layer that owns this run.
     pub(crate) fn warnings(&self) -> Throttle {
         self.activity().warnings.clone().unwrap_or_default()
     }
@@ -127,8 +131,9 @@ impl TransactionMonitor {
         self.record_access();
     }
 
-    /// Reports whether the transaction could not begin or has lost its connection. While that is so, an error response
-    /// of the handler is not stored.
+    /// Reports whether the transaction has failed to begin or has lost its connection.
+    ///
+    /// While `has_failed` is `true`, the layer does not store an error response from the handler.
     pub fn set_failed(&self, has_failed: bool) {
         self.activity().has_failed = has_failed;
     }
@@ -161,7 +166,7 @@ impl TransactionMonitor {
         self.activity().is_misused
     }
 
-    /// Returns `true` if the work of the run waits for nothing but this call, so it will never drop a guard.
+    /// Returns `true` if the run's work is waiting only for this call, and will therefore never drop an earlier guard.
     pub(crate) async fn is_only_wait(&self) -> bool {
         let mut own_waker = None;
         poll_fn(|cx| {
@@ -169,10 +174,10 @@ impl TransactionMonitor {
             *stall = match (*stall, &own_waker) {
                 (Stall::Testing, Some(_)) => Stall::Testing,
                 (Stall::NotAsked | Stall::Answered(_), None) => Stall::Asked,
-                // If the question is still open, this is a spawned task, and the engine does not poll it.
+                // If the engine has not replied, the caller is a spawned task, which the engine does not poll.
                 (answer, _) => return Poll::Ready(answer == Stall::Answered(true)),
             };
-            // Not the waker of the test, because that would count as something else to wait for.
+            // Never clone the test's waker, because the engine would take that for another pending wait.
             own_waker.get_or_insert_with(|| cx.waker().clone()).wake_by_ref();
             Poll::Pending
         })

@@ -1,48 +1,50 @@
-//! The statement that adds a receipt, and the defaults for stores.
+//! The statement that adds a receipt, and the default implementations of receipt methods.
 
 use std::{fmt, time::Duration};
 
 use super::{Claim, Claimed, Fenced, Lease, RecordId, Store, StoreError};
 
-/// How often a lease is ended if renewals with the old token keep arriving before the takeover.
+/// How many times a takeover is tried, if renewals with the old token keep restarting the lease before it.
 const MAX_TAKEOVERS: usize = 3;
 
-/// The statement that adds a [receipt](crate::Attempt::commit_once). Execute it in your transaction, just before the
-/// commit. If it fails, roll back.
+/// The SQL statement that adds a [receipt](crate::Attempt::commit_once) to a record.
+///
+/// Execute it in your transaction, just before the commit. If it fails, roll the transaction back.
 #[must_use = "execute it in your transaction"]
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReceiptStatement {
-    /// SQL with one placeholder. It contains no data of a request, so a driver prepares it once.
+    /// The SQL text, with one placeholder. It contains no request data, so a driver needs to prepare it only once.
     pub sql: String,
     /// The value for the placeholder. Bind it as text, and do not log it, because it contains the key and the result.
     pub parameter: String,
-    /// Only the stores of this crate have them.
+    /// Set only by the built-in stores.
     pub(crate) settings: Option<SqlSettings>,
-    /// On PostgreSQL, the quoted name of the table of records, with its schema.
+    /// On PostgreSQL, the quoted, schema-qualified name of the records table.
     pub(crate) table: Option<String>,
-    /// The SQL whose work a function of the server can do, if that table has one.
+    /// The SQL text that a call of a server-side function can replace, if that table has the function.
     pub(crate) replaceable: Option<String>,
 }
 
 /// What a transaction with a receipt has to know about the store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SqlSettings {
-    /// The name that sqlx has for the database.
+    /// sqlx's name for the database.
     pub(crate) database: Option<&'static str>,
     /// The SQL name of the isolation level, unless that is left to the session.
     pub(crate) isolation: Option<&'static str>,
-    /// The position of the placeholder, and the length of the whole SQL, if the parameter may be written into it.
+    /// The placeholder's position and the length of the SQL text, if the parameter may be inlined into the text.
     pub(crate) placeholder: Option<(usize, usize)>,
 }
 
 impl ReceiptStatement {
-    /// Creates a statement, for [`Store::receipt_statement`](super::Store::receipt_statement).
+    /// Creates a statement. Call this in your implementation of
+    /// [`Store::receipt_statement`](super::Store::receipt_statement).
     pub fn new(sql: String, parameter: String) -> Self {
         Self { sql, parameter, settings: None, table: None, replaceable: None }
     }
 
-    /// Returns a statement that every database refuses.
+    /// Returns a statement that every database rejects.
     pub(crate) fn refused() -> Self {
         Self::new("tower_idempotency_has_refused_this_receipt".to_owned(), String::new())
     }
@@ -56,10 +58,10 @@ impl fmt::Debug for ReceiptStatement {
 }
 
 pub(super) fn unsupported() -> StoreError {
-    StoreError::rejected("this store keeps no receipts")
+    StoreError::rejected("this store does not support receipts")
 }
 
-/// Does the work of [`Store::replace_token`] with the required methods.
+/// Implements [`Store::replace_token`] using only the trait's required methods.
 pub(super) async fn take_over_own_record<S: Store + ?Sized>(
     store: &S,
     id: &RecordId,
@@ -85,8 +87,8 @@ pub(super) async fn take_over_own_record<S: Store + ?Sized>(
         if attempt > 1 {
             return Ok(Fenced::Applied);
         }
-        // The record was removed in between, and the claim has created one without its steps and receipts.
+        // The record was removed between the two writes, so the claim has created a new one without steps and receipts.
         return store.release(id, claim.token).await.map(|_| Fenced::Lost);
     }
-    Err(StoreError::unavailable("the lease kept being renewed while its token was replaced"))
+    Err(StoreError::unavailable("the fencing token could not be replaced, because its lease kept being renewed"))
 }

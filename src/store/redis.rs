@@ -1,19 +1,20 @@
-//! A store in Redis or Valkey: one key per record, on one server or in a cluster.
+//! A store for Redis or Valkey, on one server or in a cluster.
 //!
-//! Each step is one command on one key. A claim of a new key is `SET … NX GET`. Its completion is `SET … IFEQ` if the
-//! server supports that, as Redis 8.4 and Valkey 8.1 do. On older servers a script does the same, and every other step
-//! is a script too. If the server does not know a script, the store sends it once more with its full text.
+//! Each record is one Redis key, and each operation is one command on that key. A claim of a new key is `SET … NX GET`.
+//! Its completion is `SET … IFEQ` if the server supports that, as Redis 8.4 and Valkey 8.1 do. On older servers a
+//! script does the same, and every other operation is a script too. If the server has not cached a script, the store
+//! resends the call with the script's full text.
 //!
-//! No times are stored. Instead, the lease of a record ends a fixed time before its key expires, so Redis measures both
+//! No timestamps are stored. Instead, a record's lease ends a fixed time before its key expires, so Redis measures both
 //! with one clock.
 //!
-//! Each call is sent separately, and the connection sends together what is waiting. In a cluster, a slow node does not
-//! delay the calls of the others.
+//! Each call is sent separately, and the connection pipelines the calls that are waiting. In a cluster, a slow node
+//! does not delay calls to other nodes.
 //!
-//! With `wait_for_replicas`, a `WAIT` follows the writes on the same connection, because it only covers the writes of
-//! its own connection. On a later connection it could ask a new primary that never received them. A repeated write that
-//! changes nothing writes its expiry again, to give the `WAIT` something to wait for. On one server, calls that wait
-//! for replicas are sent in batches, which share a `WAIT`.
+//! With `wait_for_replicas`, a `WAIT` follows the writes on the same connection, because `WAIT` only covers the writes
+//! of its own connection. On a later connection, it could reach a new primary that never received them. A repeated
+//! write that changes nothing sets the key's expiry again, so that the `WAIT` has a write to wait for. On a single
+//! server, calls that wait for replicas are sent in batches, and each batch shares one `WAIT`.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -47,10 +48,10 @@ pub use managed::ManagedRedis;
 
 const DEFAULT_PREFIX: &str = "idempotency:";
 
-/// The connection of a [`RedisStore`]: any connection of redis-rs that can be shared by cloning it.
+/// A connection that a [`RedisStore`] can use: any redis-rs connection that can be shared by cloning.
 ///
-/// It has to reconnect by itself, like [`ManagedRedis`] does. The `ConnectionManager` and the `ClusterConnection` of
-/// redis-rs replace a connection that broke, but not one that went silent.
+/// The connection must reconnect automatically, as [`ManagedRedis`] does. redis-rs's `ConnectionManager` and
+/// `ClusterConnection` replace a connection that has broken, but not one that has stopped responding.
 ///
 /// ```
 /// use tower_idempotency::{IdempotencyLayer, RedisConnection, RedisStore};
@@ -65,7 +66,7 @@ pub trait RedisConnection: ConnectionLike + Clone + Send + Sync + 'static {}
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisConnection for C {}
 
-/// Stores records in Redis 7.0 or newer or in Valkey, on one server or in a cluster.
+/// Stores records in Redis 7.0 or newer, or in Valkey, on one server or in a cluster.
 ///
 /// Create one store for your application and clone it. Clones share the connection.
 ///
@@ -88,26 +89,40 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisConnection for C {}
 ///
 /// # What Redis does not guarantee
 ///
-/// Redis can lose a claim or a response that it has acknowledged. This happens after a failover to a replica that did
-/// not have it yet, after a restart without an append-only file (or with one that is synced every second), after an
-/// eviction, and after `FLUSHALL`. A retry then runs again. [`wait_for_replicas`](Self::wait_for_replicas) makes the
-/// first case unlikely, and [`check`](Self::check) warns of missing persistence and of eviction. If a second run is
-/// worse than an outage, use a SQL database.
+/// Redis can lose a claim or a response that it has acknowledged, and a retry then runs the handler again. Such a loss
+/// can follow:
 ///
-/// Redis uses its wall clock. If the clock jumps, or a replica has a different one, leases end early or late by the
-/// same amount.
+/// * a failover to a replica that had not received the write yet
+/// * a restart without an append-only file, or with one that is synced only once a second
+/// * an eviction
+/// * `FLUSHALL`
+///
+/// [`wait_for_replicas`](Self::wait_for_replicas) makes the first case unlikely, and [`check`](Self::check) warns about
+/// missing persistence and about eviction. If a second run is worse for you than an outage, use a SQL store.
+///
+/// Leases use the server's wall clock. If that clock jumps, or a promoted replica's clock differs, leases end early or
+/// late by the same amount.
 ///
 /// # Connections
 ///
-/// [`connect`](RedisStore::connect), [`connect_sentinel`](RedisStore::connect_sentinel),
-/// [`connect_cluster`](RedisStore::connect_cluster) and [`connect_with`](RedisStore::connect_with) open a connection
-/// that [replaces itself](ManagedRedis). All calls share it, because none of them blocks.
+/// | you have | use |
+/// | --- | --- |
+/// | one server | [`connect`](RedisStore::connect) |
+/// | Sentinel | [`connect_sentinel`](RedisStore::connect_sentinel) |
+/// | a cluster | [`connect_cluster`](RedisStore::connect_cluster) |
+/// | a password that changes, or a connection pool | [`connect_with`](RedisStore::connect_with) |
+///
+/// Each of these opens a connection that [reconnects automatically](ManagedRedis). All calls share that connection,
+/// because none of them blocks.
+///
+/// For TLS, enable one of the `redis` crate's TLS features in your own manifest, such as `tokio-native-tls-comp`, and
+/// use `rediss://` URLs.
 ///
 /// # Operators
 ///
-/// `GET idempotency:tenant-42:key` shows a record: the version of the format, `STARTED` or `COMPLETED`, the token, the
-/// fingerprint, the attempt, and the response. In the name of a record, `%`, `:`, `{` and `}` are escaped as in a URL.
-/// Records expire by themselves, so [`purge`](crate::Store::purge) does nothing.
+/// `GET idempotency:tenant-42:key` shows a record: the format version, `STARTED` or `COMPLETED`, the fencing token, the
+/// fingerprint, the attempt number and the response. In the scope and the key, `%`, `:`, `{` and `}` are
+/// percent-encoded. Redis expires records itself, so [`purge`](crate::Store::purge) does nothing.
 ///
 /// # Replicas and clusters
 ///
@@ -125,9 +140,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisConnection for C {}
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias = "valkey")]
 #[derive(Clone)]
 pub struct RedisStore<C: RedisConnection = ConnectionManager> {
-    /// For reads.
+    /// The connection for reads.
     connection: C,
     cluster: Option<Cluster>,
     writes: Writes<C>,
@@ -155,32 +171,32 @@ impl<C: RedisConnection> RedisStore<C> {
         self
     }
 
-    /// Sets the prefix of the record names. Default: `idempotency:`.
+    /// Sets the prefix of the store's Redis keys. Default: `idempotency:`.
     ///
-    /// Stores with different prefixes share no records, unless one prefix begins with the other. In a cluster, braces
-    /// in the prefix are a hash tag, which puts all records into one slot.
+    /// Stores with different prefixes share no records, unless one prefix starts with the other. In a cluster, braces
+    /// in the prefix form a hash tag, which puts all records into one slot.
     #[must_use]
     pub fn prefix(self, prefix: impl Into<Arc<str>>) -> Self {
         self.change(|writes| writes.prefix = prefix.into())
     }
 
-    /// Requires that this many replicas have received a claim, a renewal or a completion before it counts. Default:
-    /// none.
+    /// Makes each claim, renewal and completion wait until this many replicas have received it. Default: none.
     ///
-    /// Without this, a primary can acknowledge a claim, die, and be replaced by a replica that never received it. A
-    /// retry then runs while the first request is still running, or after it was completed. With this option, a write
-    /// is lost only if the primary and these replicas all fail, or if Redis promotes another replica that is behind
-    /// them. The latter is possible because Redis does not use a quorum.
+    /// Without this option, a primary can acknowledge a claim, crash, and be replaced by a replica that never received
+    /// the claim. A retry then runs while the first request is still running, or after it has completed. With this
+    /// option, a write is lost only if the primary and these replicas all fail, or if Redis promotes another replica
+    /// that lags behind them. Such a promotion is possible because Redis does not use a quorum.
     ///
-    /// If a claim does not reach enough replicas within `timeout`, it is taken back, and the request is refused
-    /// with 503. A completion that does not reach them is sent again.
+    /// If a claim does not reach enough replicas within `timeout`, the claim is undone and the request is rejected with
+    /// 503. A completion that does not reach enough replicas is resent.
     ///
-    /// Each write takes one more round trip to the replicas. Writes that arrive in the meantime share the next wait.
+    /// The option adds one round trip to the replicas to the latency of each write. Writes that arrive during a wait
+    /// share the next wait. In a cluster, each write waits separately, and a missing replica delays only the slots of
+    /// its own primary.
     ///
-    /// `WAIT` blocks its connection. So pass a separate `connection` to the same server or cluster, such as
-    /// [`new_connection`](RedisStore::new_connection) returns. If you open it yourself, give it a response timeout
-    /// above `timeout`, because redis-rs ends calls after 500 ms by default. In a cluster, each write waits separately,
-    /// and a missing replica delays only the slots of its own node.
+    /// The `WAIT` command blocks its connection, so pass a separate `connection` to the same server or cluster, such as
+    /// one from [`new_connection`](RedisStore::new_connection). If you open the connection yourself, set its response
+    /// timeout above `timeout`, because redis-rs times out after 500 ms by default.
     ///
     /// # Panics
     ///
@@ -222,7 +238,7 @@ impl Cluster {
             Self::Managed(connection) => connection.route(command, nodes).await,
         };
         match reply? {
-            // Each node has a reply or an error of its own.
+            // Each node has its own reply or error.
             nodes @ Value::Map(_) => Ok(nodes),
             reply => reply.extract_error(),
         }

@@ -1,9 +1,10 @@
-//! What the stores of this crate offer to the search for half-done work, beyond a plain list.
+//! How the built-in stores help the recovery scan find partially completed work.
 //!
-//! A SQL store *marks* a record that may be half done. The mark is a `purge_at` so far ahead that the index of the purge
-//! finds these records without reading others. So it needs no column and no migration, and the completion removes it.
+//! A SQL store *marks* a record whose work may be partially completed. The mark is a `purge_at` so far in the future
+//! that the purge's index finds the marked records without reading any others. The mark therefore needs no column and
+//! no migration, and completing the record removes it.
 //!
-//! In every store, the time for which an abandoned record is kept says why it is [`Kept`], and whether it is [`Stuck`].
+//! In every store, the lifetime of an abandoned record encodes why it is [`Kept`], and whether it is [`Stuck`].
 
 use std::{ops::Range, time::Duration};
 
@@ -11,22 +12,24 @@ use super::{Phase, Summary};
 
 const YEAR: u64 = 365 * 24 * 60 * 60;
 
-/// How long a record is kept that may be half done. This stands for "until it is finished". It differs from the "for ever"
-/// of a key that has to be settled, so that the search can remove such a record if it has no steps.
-// A shorter time would not do, because a receipt cannot extend its record, and a service may be down for any time.
+/// The lifetime of a record whose work may be partially completed. It means "until the work is finished".
+///
+/// It differs from the "forever" of a key that has to be settled, so that the recovery scan can remove such a record if
+/// it has no steps.
+// A shorter time is unsafe, because a receipt cannot extend its record's life, and a service may be down for any time.
 pub(crate) const UNTIL_FINISHED: Duration = Duration::from_secs(100 * YEAR);
 
-/// From here on, a lifetime is a marker. Version 0.1.5 takes any up to [`UNTIL_FINISHED`] for that one.
+/// Lifetimes from this value up are markers. Version 0.1.5 reads any of them up to [`UNTIL_FINISHED`] as that marker.
 const LOWEST_MARKER: Duration = Duration::from_secs(50 * YEAR);
 
-/// Stands for each retention that would look like a marker.
+/// Replaces any retention that is long enough to be mistaken for a marker.
 const LONG_RETENTION: Duration = Duration::from_secs(150 * YEAR);
 
-/// A store reads its clock more than once for a record, and a release may round.
+/// The tolerance when comparing lifetimes. A store reads its clock several times for a record, and some versions round.
 const TOLERANCE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The time from now in which the `purge_at` of a marked record lies. It is an odd one, because completed records with
-/// such a retention would look the same.
+/// The range, from now, that contains the `purge_at` of a marked record. The range is deliberately unusual, because
+/// completed records with such a retention would look marked too.
 pub(crate) const MARKED: Range<Duration> = Duration::from_secs(61 * YEAR)..Duration::from_secs(68 * YEAR);
 
 /// How long an abandoned record is kept.
@@ -38,31 +41,33 @@ pub(crate) enum Kept {
     ForEver,
 }
 
-/// Why no recovery can finish a key. The scan marks its record with a lifetime for that reason, so it rewrites no steps,
-/// each claim removes the mark, and earlier releases only see a record that is kept for centuries.
+/// Why no recovery can finish a key's work.
 ///
-/// Each value is that lifetime in years. A mark replaces only a lower one.
+/// The recovery scan records the reason as a special lifetime of the record. That way the scan rewrites no steps, every
+/// claim removes the mark, and earlier releases only see a record that is kept for centuries.
+///
+/// Each value is that lifetime in years. A mark can only replace a mark with a lower value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stuck {
     NoRecovery = 211,
     StepTooOld = 212,
-    /// `Refuse` or `ask` blocks it.
+    /// `Refuse` or `ask` blocks the key.
     Blocked = 213,
-    /// An operator has given a step a result of another type.
+    /// An operator has settled a step with a result of the wrong type.
     WrongResult = 214,
 }
 
-/// Which records a list reads. A store that does not know the part reads all records from the beginning.
+/// Which records a listing reads. A store that does not support the variant reads all records from the beginning.
 #[derive(Debug, Clone, Default)]
 #[allow(dead_code, reason = "only some stores know parts")]
 pub(crate) enum Part {
     #[default]
     All,
-    /// All records from a place that this random number chooses. Most completed records expire within `retention`.
+    /// All records, starting at a position that `random` selects. Most completed records expire within `retention`.
     FromAnywhere { random: u64, retention: Duration },
-    /// The records whose `purge_at` lies within this time from now. A record may be on two pages.
+    /// The records whose `purge_at` is in this range from now. A record may appear on two pages.
     PurgedIn(Range<Duration>),
-    /// The record with this key in the scope of the filter.
+    /// The record with this key, in the filter's scope.
     Key(crate::key::IdempotencyKey),
 }
 
@@ -88,7 +93,7 @@ impl Stuck {
         Duration::from_secs(self as u64 * YEAR)
     }
 
-    /// Returns the name in the log and in `idempotency list`.
+    /// Returns the name that the log and `idempotency list` show.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::NoRecovery => "no-recovery",

@@ -1,12 +1,12 @@
-//! A store in SQLite: one file, shared by the processes of one machine.
+//! A store in a SQLite file, which the processes of one machine share.
 //!
-//! Each store has one connection that writes. The batches, the purge and the handlers' transactions take it in the
-//! order in which they ask, and each begins with `begin immediate`. So within a process nothing polls for the lock, no
-//! transaction fails because another one wrote after it began, and only one connection needs `synchronous = full`.
+//! Each store has one write connection. Batches, the purge and handlers' transactions acquire it in FIFO order, and
+//! each of them starts with `begin immediate`. As a result, nothing within a process polls for the lock, no transaction
+//! fails because another one wrote after it began, and only one connection needs `synchronous = full`.
 //!
-//! A batch is one transaction whose last statement is its commit. Its callers get their results after the commit. If
-//! reads overlap all the time, SQLite never restarts its write-ahead log, so the store empties a log of 128 MiB while
-//! new writes wait.
+//! A batch is one transaction whose last statement is its commit. Its callers get their results after the commit.
+//! SQLite never restarts its write-ahead log while reads overlap continuously, so the store truncates the log once it
+//! reaches 128 MiB, and new writes wait meanwhile.
 //!
 //! A handler's transaction has a savepoint, which disappears if SQLite rolls the transaction back. It also has a commit
 //! hook, which prevents any commit before the run ends.
@@ -39,10 +39,11 @@ mod transaction;
 
 use file::{Settings, Table};
 
-/// The transaction of a guarded run under [`SqliteStore`].
+/// A handler's transaction in transactional mode with a [`SqliteStore`].
 ///
-/// It begins by taking the write lock of the database, so no statement of the handler can fail because of another
-/// write. It keeps the lock until the handler's response is committed. See "Transactions" at [`SqliteStore`].
+/// The transaction takes the database's write lock when it begins, so none of the handler's statements can fail because
+/// of a concurrent write. It holds the lock until the handler's response is committed. See
+/// [Transactions](SqliteStore#transactions) for what that means for other requests.
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {
@@ -63,10 +64,10 @@ use file::{Settings, Table};
 /// ```
 pub type SqliteTransaction = SqlTransaction<Sqlite>;
 
-/// Stores records in a table of a SQLite file. The promises of this crate hold across the processes of one machine,
-/// and survive crashes and power failures.
+/// Stores records in a table of a SQLite file.
 ///
-/// Create one store for your application and clone it. Clones share the connections and the batches.
+/// This crate's guarantees hold across the processes of one machine, and through crashes and power failures. Create one
+/// store for your application and clone it. Clones share the connections and the batches.
 ///
 /// ```no_run
 /// use axum::{Router, http::StatusCode, routing::post};
@@ -84,65 +85,74 @@ pub type SqliteTransaction = SqlTransaction<Sqlite>;
 ///
 /// # Durability
 ///
-/// The database is in WAL mode. There, a commit survives a power failure only if `pragma synchronous` is `full`,
-/// because `normal` does not wait for the disk. So the store writes on its own connection, where `synchronous` is
-/// always `full`, whatever the settings of the pool. This includes handlers' transactions. On macOS it also turns on
-/// `fullfsync`. Beyond that, durability depends on whether the disk really writes what it acknowledges.
+/// The database is in WAL mode. In that mode, a commit survives a power failure only if `pragma synchronous` is `full`,
+/// because `normal` does not fsync each commit. The store therefore writes on its own connection, where `synchronous`
+/// is always `full`, regardless of the pool's settings. Handlers' transactions use that connection too. On macOS, the
+/// store also enables `fullfsync`. Beyond that, durability depends on the disk really persisting what it acknowledges.
 ///
-/// Do not put the file on a network file system, because WAL needs memory that all processes share.
+/// Do not put the file on a network file system, because WAL mode needs memory that all processes share.
 ///
 /// # Batches
 ///
-/// SQLite has one writer at a time, and each commit waits for the disk. So while one commit is under way, all further
-/// writes to the store collect and travel together in the next one. An idle store sends each write at once. At most
-/// 4,096 writes wait. Further writes wait for room, and a request that waits longer than the layer's
-/// [`store_timeout`](crate::IdempotencyLayer::store_timeout) is refused with 503.
+/// SQLite allows one writer at a time, and each commit waits for an fsync. The store therefore uses group commit:
+/// writes that arrive during one commit are queued, and go into the next commit together. An idle store sends each
+/// write immediately.
+///
+/// The queue holds at most 4,096 writes, and further writes wait for space in it. A request that waits longer than the
+/// layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout) is rejected with 503.
 ///
 /// # Connections
 ///
-/// The store opens up to three connections with the options of the pool: one that writes, and two that read and never
-/// wait for the writer. Within a process, the writing connection is handed on in the order of requests. Between
-/// processes, SQLite's lock decides. A call that waits for it longer than the [`lock_time`](Self::lock_time) fails with
-/// [`StoreError::is_unavailable`].
+/// The store opens up to three connections with the pool's options: one for writes, and two for reads, which never wait
+/// for the writer. Within a process, callers get the write connection in the order in which they asked for it. Between
+/// processes, SQLite's write lock decides. A call that waits longer than the [`lock_time`](Self::lock_time) for the
+/// lock fails with an error for which [`StoreError::is_unavailable`] is `true`.
 ///
 /// # Transactions
 ///
 /// With [`transactional`](crate::IdempotencyLayer::transactional), a handler's writes and its response commit together.
-/// The transaction uses the connection that writes, and **holds the only write lock of the database from its first use
-/// until the handler's response is complete**. Until then, everything else that writes to the file has to wait: claims
-/// of other requests, renewals of their leases, and your application's own writes. So:
+/// The transaction uses the write connection, and **holds the database's only write lock from its first use until the
+/// handler's response is complete**. Every other write to the file waits until then, including other requests' claims
+/// and lease renewals, and your application's own writes. This has three consequences:
 ///
-/// * Do slow work before [`begin`](SqlTransaction::begin). For example, call other services first. Keep the rest much
-///   shorter than the layer's `store_timeout` (5 s), or other requests are refused with 503. Keep it also much shorter
-///   than the lease, or other runs lose theirs.
-/// * Write only on the transaction. A write on another connection waits for the transaction, while the handler waits
-///   for that write, so it fails.
-/// * The handler's own lease may end in the meantime. Nobody can take over the key before the transaction ends.
+/// * Do slow work, such as calls to other services, before [`begin`](SqlTransaction::begin). Keep the transaction much
+///   shorter than the layer's `store_timeout` (5 s), or other requests are rejected with 503. Also keep it much shorter
+///   than the lease, or other runs lose their leases.
+/// * Write only through the transaction. A write on another connection fails, because it waits for the transaction
+///   while the handler waits for that write.
+/// * The handler's own lease may end during the transaction. Even so, no retry can take over the key before the
+///   transaction ends.
 ///
-/// The handler must not send `commit` or `rollback`. A `commit` is refused and undoes the transaction. SQLite rolls a
-/// transaction back by itself after some errors, such as a full disk or a failed read or write. If a handler ignores
-/// such an error, it cannot write anything more, and its response is not stored. The record is abandoned, so a retry
-/// runs as the next attempt. To ensure this, the store sets a commit hook on the connection that writes.
+/// The handler must not send `commit` or `rollback`. The store sets a commit hook on the write connection, which
+/// rejects a `commit` and rolls the transaction back.
+///
+/// SQLite also rolls a transaction back automatically after some errors, such as a full disk or an I/O error. If a
+/// handler ignores such an error, the commit hook prevents its further writes, and its response is not stored. The
+/// record is abandoned, so a retry runs as the next attempt.
 ///
 /// # Time
 ///
-/// The store uses the clock of the machine, in milliseconds. SQLite reads it once per statement. If the clock is set
-/// back, leases and retentions last longer by that much. If it is set forward, they end earlier, and a record that is
-/// in flight may be taken over. So let the clock be adjusted gradually while the application runs.
+/// The store uses the machine's clock, with millisecond precision. SQLite reads the clock once per statement. If the
+/// clock is set back, leases and retentions (TTLs) last longer by that amount. If it is set forward, they end earlier,
+/// and a retry may take over a record that is in flight. So adjust the clock only gradually while the application runs.
 ///
 /// # Operators
 ///
-/// You can query the table. Its readable columns are `scope`, `idempotency_key`, `status` (`STARTED` or `COMPLETED`),
-/// `attempt` and `response_status`, and, in milliseconds since 1970, `created_at`, `updated_at`, `lease_until` and
-/// `expires_at`. Use `datetime(lease_until / 1000, 'unixepoch')` to read a time. The largest integer means forever. In
-/// a scope, a NUL or a backslash is escaped with a backslash. A scope longer than 512 bytes is stored as its SHA-256
-/// digest. The view `idempotency_keys_format` contains the format of the table.
+/// You can query the table directly. Its human-readable columns are:
+///
+/// * `scope`, in which a NUL or a backslash is escaped with a backslash. A scope longer than 512 bytes is stored as its
+///   SHA-256 digest.
+/// * `idempotency_key`, `status` (`STARTED` or `COMPLETED`), `attempt` and `response_status`.
+/// * `created_at`, `updated_at`, `lease_until` and `expires_at`, in milliseconds since 1970. The largest integer means
+///   forever. To display a time, use an expression such as `datetime(lease_until / 1000, 'unixepoch')`.
+///
+/// The view `idempotency_keys_format` contains the table's format version.
 ///
 /// If the file was created with `pragma auto_vacuum = incremental`, as [`migrate`](Self::migrate) does, a purge returns
-/// free pages to the file system, except for an eighth of the file. Other files keep their size, and SQLite reuses
-/// their free pages.
+/// free pages to the file system, but keeps up to an eighth of the file free for new records. Other files never shrink,
+/// and SQLite reuses their free pages.
 ///
-/// # In the database of the application
+/// # Share the application's database
 ///
 /// ```
 /// use std::time::Duration;
@@ -171,11 +181,13 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Stores records in the table `idempotency_keys` of the pool's database, so handlers can write in the same
-    /// transaction. Create the table with [`migrate`](Self::migrate). This opens no connection.
+    /// Creates a store that uses the table `idempotency_keys` in the pool's database.
     ///
-    /// The store uses the options of the pool, but no connection from it. [`migrate`](Self::migrate) and
-    /// [`check`](Self::check) refuse a database in memory, because each connection would have its own.
+    /// Handlers can then write to their own tables in the same transaction as the store. This function opens no
+    /// connection. Create the table with [`migrate`](Self::migrate).
+    ///
+    /// The store copies the pool's options, but uses none of its connections. [`migrate`](Self::migrate) and
+    /// [`check`](Self::check) reject an in-memory database, because each connection would get a separate one.
     #[must_use]
     pub fn new(pool: SqlitePool) -> Self {
         let (options, lock_time) = ((*pool.connect_options()).clone(), Duration::from_secs(5));
@@ -183,17 +195,20 @@ impl SqliteStore {
         Self::with(settings, TABLE.to_owned())
     }
 
-    /// Opens the file and the table `idempotency_keys`, and creates them if they do not exist. This is all you need if
-    /// your handlers write to another database.
+    /// Opens the file and the table `idempotency_keys`, and creates them if they do not exist.
     ///
-    /// It combines [`options`](Self::options), [`new`](Self::new), [`migrate`](Self::migrate) and
-    /// [`check`](Self::check).
+    /// This is all you need if your handlers write to another database. It combines [`options`](Self::options),
+    /// [`new`](Self::new), [`migrate`](Self::migrate) and [`check`](Self::check).
+    ///
+    /// `path` is a file path such as `keys.db`, and is never parsed as a URL. If you have a URL such as
+    /// `sqlite:shop.db`, create a `SqlitePool` from it and call [`new`](Self::new).
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be opened, read or written, is not a SQLite database, or stays locked for too long, or
-    /// if a table with this name belongs to another application or has a newer format. The
-    /// [`source`](std::error::Error::source) of the error says which.
+    /// Fails if the file cannot be opened, read or written, is not a SQLite database, or stays locked for too long.
+    /// Also fails if a table with this name belongs to another application or has a newer format. The error's
+    /// [`source`](std::error::Error::source) gives the reason.
+    #[doc(alias = "connect")]
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let store = Self::new(SqlitePoolOptions::new().connect_lazy_with(Self::options(path)));
         store.migrate().await?;
@@ -201,8 +216,10 @@ impl SqliteStore {
         Ok(store)
     }
 
-    /// Returns the options for a pool on the file in which the application and the store both have tables. The file is
-    /// created if it is missing, but its directory must exist. `synchronous` is `full`.
+    /// Returns the connect options for a pool on a file that the application shares with the store.
+    ///
+    /// With these options, the file is created if it is missing, but its directory must exist. `synchronous` is `full`.
+    /// `path` is a file path, and is never parsed as a URL, even if it starts with `file:`.
     ///
     /// ```no_run
     /// use sqlx::SqlitePool;
@@ -222,22 +239,27 @@ impl SqliteStore {
         file::options(path.as_ref())
     }
 
-    /// Sets the name of the table. Default: `idempotency_keys`. Neither the table nor its view, `<name>_format`, may
-    /// exist for another purpose.
+    /// Sets the name of the table. Default: `idempotency_keys`.
+    ///
+    /// The database must not use that name, or the name of the table's view, `<name>_format`, for anything else.
     ///
     /// # Errors
     ///
-    /// [`InvalidIdentifier`] if the name needs quotes or is longer than 48 bytes.
+    /// Returns [`InvalidIdentifier`] if the name would need quoting or is longer than 48 bytes.
     pub fn table(self, name: &str) -> Result<Self, InvalidIdentifier> {
         Ok(Self::with(self.table.settings.clone(), identifier(name)?))
     }
 
-    /// Sets how long a call waits for the write lock: first for other writes of this process, and then for other
-    /// processes. Default: 5 s each, like the layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout).
+    /// Sets how long a call waits for the write lock. Default: 5 s, like the layer's
+    /// [`store_timeout`](crate::IdempotencyLayer::store_timeout).
+    ///
+    /// The timeout applies twice: first to the wait for other writes of this process, and then to the wait for other
+    /// processes.
     ///
     /// # Panics
     ///
     /// Panics if the time is below 1 ms or above 1 h.
+    #[doc(alias = "busy_timeout")]
     #[must_use]
     #[track_caller]
     pub fn lock_time(self, longest: Duration) -> Self {
@@ -246,11 +268,13 @@ impl SqliteStore {
         Self::with(Settings { lock_time: longest, ..self.table.settings.clone() }, self.table.table.clone())
     }
 
-    /// Puts the database in WAL mode permanently, and creates the table, its index and its view if they do not exist.
-    /// Any number of processes can do this at the same time.
+    /// Switches the database to WAL mode permanently, and creates the table, its index and its view if they do not
+    /// exist.
     ///
-    /// Call this before the application creates its own tables. Then an empty file is also prepared for returning free
-    /// pages to the file system.
+    /// Any number of processes can call this concurrently.
+    ///
+    /// Call it before the application creates its own tables. While the file is still empty, the migration can enable
+    /// incremental auto-vacuum, which lets a purge return free pages to the file system.
     ///
     /// # Errors
     ///
@@ -259,30 +283,34 @@ impl SqliteStore {
         self.table.migrate(false).await
     }
 
-    /// Returns the statements with which [`migrate`](Self::migrate) creates the table, for your own migrations. You can
-    /// run them repeatedly. The database also needs `pragma journal_mode = wal` once, outside of a transaction.
+    /// Returns the SQL with which [`migrate`](Self::migrate) creates the table, for use in your own migrations.
+    ///
+    /// The statements are safe to run repeatedly. You also have to run `pragma journal_mode = wal` once, outside a
+    /// transaction.
     #[must_use]
     pub fn ddl(&self) -> String {
         self.table.ddl()
     }
 
-    /// Checks that the file can be read and written and is in WAL mode, and that the table exists and has the right
-    /// format. Call it when your application starts, to get a clear error early. Otherwise the first call of the store
-    /// checks this.
+    /// Checks that the file is readable, writable and in WAL mode, and that the table exists and has the right format.
+    ///
+    /// Call this at startup to get a clear error early. Otherwise the store runs the check on its first call.
     ///
     /// # Errors
     ///
     /// Fails for the same reasons as [`open`](Self::open). It also fails if the table is missing, if the database is
-    /// not in WAL mode, if the pool's `after_connect` lowers `synchronous`, or if there is a table of receipts that
-    /// cannot be read.
+    /// not in WAL mode, if the pool's `after_connect` lowers `synchronous`, or if a receipts table exists but cannot be
+    /// read.
     pub async fn check(&self) -> Result<(), StoreError> {
         self.table.check().await?;
         try_reading(self).await
     }
 
-    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once).
-    /// That table is named like the table of records, with the suffix `_receipts`. Any number of instances can do this
-    /// at the same time.
+    /// Does what [`migrate`](Self::migrate) does, and also creates the table for
+    /// [receipts](crate::Attempt::commit_once).
+    ///
+    /// That table has the name of the records table with the suffix `_receipts`. Any number of instances can call this
+    /// concurrently.
     ///
     /// # Errors
     ///
@@ -292,7 +320,8 @@ impl SqliteStore {
         check_migrated(self.table.find_receipts().await?, &self.table.receipts_name())
     }
 
-    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    /// Returns the SQL that creates the receipts table, for use in your own migrations. Run it after
+    /// [`ddl`](Self::ddl).
     #[must_use]
     pub fn receipts_ddl(&self) -> String {
         self.table.receipts_ddl()

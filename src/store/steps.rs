@@ -1,25 +1,30 @@
-//! The stored form of steps.
+//! The format in which a record stores its steps.
 //!
-//! Each step is a line with its name as a JSON string. For a finished step, its place in the order of finishing follows,
-//! and then its result as JSON if that was stored: `"charge" 0 "ch_1"`. The line of an item begins with a space, which
-//! releases without items ignore.
+//! Each step is a line that starts with its name as a JSON string. A finished step continues with its position in the
+//! order of finishing, and then with its result as JSON if the result was stored: `"charge" 0 "ch_1"`. An item's line
+//! starts with a space, which releases without items ignore.
 //!
-//! The header `steps-within` has an entry for each line: a hash of the name of the enclosing step, `-` if there is none, or
-//! nothing if that is unknown. A `!` follows if the result is void. Releases that do not know the header drop it.
+//! The `steps-within` header has one entry per line: a hash of the enclosing step's name, `-` if there is no enclosing
+//! step, or nothing if it is unknown. A `!` follows if the result is void.
 //!
-//! The header `steps-owner` has a hash of the name under which the layer recovers its half-done work, if it does. A `!`
-//! follows once a recovery has begun a step that no retry may follow, such as a refund.
+//! The `steps-owner` header has a hash of the name under which the layer recovers partially completed work, if the
+//! layer has a recovery. A `!` follows once a recovery has started a step after which no retry may run, such as a
+//! refund.
 //!
-//! The header `steps-notes` has an entry for each line too, unless all are empty: the letters of its flags, and for an
-//! unfinished step the time at which it first began, in milliseconds since 1970. Releases that do not know it drop it.
+//! The `steps-notes` header also has one entry per line, and is omitted if all entries are empty. An entry has the
+//! letters of the step's flags. For an unfinished step, the time of its first start follows, in milliseconds since
+//! 1970.
 //!
-//! A list that an operator has written has the header `steps-resume` in place of a version, so it replaces any other. The
-//! header is a hash of the operator's token, so it counts only until the next takeover. Releases that do not know it drop it.
+//! A list that an operator has written has the `steps-resume` header instead of a version, so it replaces any other
+//! list. The header is a hash of the operator's fencing token, so it is valid only until the next takeover.
 //!
-//! A list without steps has one line with an empty name. It says that a run has begun its transaction.
+//! Older releases that do not know `steps-within`, `steps-notes` or `steps-resume` drop that header.
 //!
-//! A receipt has the same form. It lists itself as finished, among earlier steps that the record does not name yet. The
-//! decisions that the record does not have yet follow it. A decision is a finished item with a flag of its own.
+//! A list without steps has one line with an empty name. It records that a run has begun its transaction.
+//!
+//! A receipt has the same format. It lists its own commit as finished, among any earlier steps that the record does not
+//! list yet. The decisions that the record does not have yet come after the commit. A decision is stored as a finished
+//! item with its own flag.
 
 use std::{fmt, sync::Arc};
 
@@ -33,64 +38,68 @@ use crate::{
 
 static WITHIN: HeaderName = HeaderName::from_static("steps-within");
 static NOTES: HeaderName = HeaderName::from_static("steps-notes");
-/// Names the recovery function in the list and in each receipt, so that name needs no write of its own.
+/// Names the recovery function in the list and in each receipt, so that storing the name needs no extra write.
 static OWNER: HeaderName = HeaderName::from_static("steps-owner");
 static RESUME: HeaderName = HeaderName::from_static("steps-resume");
 
-/// Stands for the enclosing step of a step that has none.
+/// The `steps-within` entry of a step that has no enclosing step.
 pub(crate) const OUTERMOST: &str = "-";
 
-/// A [step](crate::Attempt::step) as its record keeps it. See [`Record::decode_steps`](super::Record::decode_steps).
+/// A [step](crate::Attempt::step) as it is stored in a record. [`Record::decode_steps`](super::Record::decode_steps)
+/// returns a record's steps.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredStep {
     pub(crate) name: String,
-    /// Its place in the order in which the steps finished.
+    /// The step's position in the order in which the steps finished.
     pub(crate) order: Option<usize>,
     pub(crate) result: Option<String>,
-    /// Whether a later attempt may leave it out.
+    /// Whether a later attempt may omit the step.
     pub(crate) is_item: bool,
-    /// Identifies the step that encloses it. Empty if that is unknown.
+    /// Identifies the enclosing step. Empty if that step is unknown.
     pub(crate) within: String,
-    /// Whether no attempt may get its result, because of a mistake in the work.
+    /// Whether the result must not be replayed, because of a bug in the handler.
     pub(crate) is_void: bool,
     pub(crate) flags: Flags,
-    /// When it first began, in milliseconds since 1970, if that is known and it may still be called.
+    /// When the step first started, in milliseconds since 1970, if that is known and the step may still be called.
     pub(crate) begun_at: Option<u64>,
 }
 
-/// What a later attempt has to know about a step. Each value is its letter in the record.
+/// What a later attempt has to know about a step. Each value is the flag's letter in the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Flag {
-    /// It has had no effect unless it has finished.
+    /// The step has had no side effect unless it has finished.
     Receipt = b'r',
-    /// It has had no effect although it has finished.
+    /// The step has had no side effect, even though it has finished.
     Decision = b'd',
-    /// It did not finish, and its attempt went on without it.
+    /// The step did not finish, and its attempt continued without it.
     Tolerated = b'x',
-    /// The step around it has finished without coming back to it.
+    /// The enclosing step has finished without replaying this step.
     LeftOut = b'o',
-    /// It ran at the same time as another step or a transaction.
+    /// The step ran concurrently with another step or a transaction.
     Concurrent = b'j',
-    /// It may have written in a transaction that was open around it.
+    /// The step may have written in a transaction that was open around it.
     InTransaction = b't',
-    /// It is a call that has sent nothing. It has the flag `Receipt` too, which earlier releases understand.
+    /// The step's call has sent nothing. Such a step also has the `Receipt` flag, which earlier releases understand.
     Unsent = b'n',
-    /// It is an item that began after another had failed, so it may be another way to do the same.
+    /// The step is an item that started after another had failed, so it may be a fallback with the same side effect.
     AfterFailure = b'f',
-    /// An operator has given it its result, and no attempt has been able to read that yet.
+    /// An operator has settled the step with a result, which no attempt has been able to read yet.
     Settled = b's',
-    /// An operator has said that it never took effect, and that the work should go on. It keeps this flag until it finishes.
+    /// An operator has declared that the step never took effect, and that the work should resume. The step keeps this
+    /// flag until it finishes.
     Retracted = b'w',
-    /// An operator has retracted it. It keeps the time of its first call while it is unsent, because the lookup may be wrong.
+    /// An operator has retracted the step. It keeps the time of its first call while it is unsent, because the
+    /// operator's lookup may have been wrong.
     KeepsTime = b'e',
-    /// A resumable layer within the owner of the record has begun it, so the rules of resumable work apply to each retry.
+    /// A resumable layer nested inside the record's owner started the step, so resumable mode's rules apply to each
+    /// retry.
     Stacked = b'k',
-    /// A recovery was not allowed to repeat it, or could not read the result that an operator has given it.
+    /// A recovery was not allowed to repeat the step, or could not read the result with which an operator settled it.
     Rejected = b'b',
 }
 
-/// A set of letters, which may include those of later releases.
+/// A set of flag letters, which may include letters that only later releases know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Flags(u32);
 
@@ -100,11 +109,11 @@ pub(crate) struct List {
     /// The lines, and the values of `steps-within` and `steps-notes`.
     parts: [String; 3],
     has_notes: bool,
-    /// For each step, the lengths of the parts before it, and whether they had a note.
+    /// For each step, the lengths of the parts before it was added, and whether an earlier step has a note.
     starts: Vec<([usize; 3], bool)>,
 }
 
-/// Which recovery function gets a record.
+/// Identifies the recovery function that is responsible for a record.
 #[derive(Debug, Clone)]
 pub(crate) struct Owner {
     /// Hexadecimal digits.
@@ -114,13 +123,16 @@ pub(crate) struct Owner {
 }
 
 impl StoredStep {
-    /// Decodes one of the [receipts](super::Store::receipts) of a record.
+    /// Decodes one of a record's [receipts](super::Store::receipts).
     ///
     /// # Errors
     ///
-    /// Fails if it is encrypted or damaged.
+    /// Fails if the receipt is encrypted or damaged.
     pub fn from_receipt(receipt: &StoredResponse) -> Result<Self, StoreError> {
-        decode(receipt)?.into_iter().find(Self::is_finished).ok_or_else(|| StoreError::damaged("its receipt is empty"))
+        decode(receipt)?
+            .into_iter()
+            .find(Self::is_finished)
+            .ok_or_else(|| StoreError::damaged("the record's receipt is empty"))
     }
 
     /// Returns the name of the step.
@@ -129,14 +141,17 @@ impl StoredStep {
         &self.name
     }
 
-    /// Returns whether the step has finished. If not, it has begun and may have taken effect.
+    /// Returns whether the step has finished. An unfinished step has started, and may have had its side effect.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.order.is_some()
     }
 
-    /// Returns `false` only for a [decision](crate::Attempt::decide), for a transaction that is known not to have
-    /// committed, and for a step that has [sent nothing](crate::Attempt::retract_step). An interrupted record is half done if this is `true` for one of its steps or receipts.
+    /// Returns whether the step may have had a side effect.
+    ///
+    /// The result is `false` only for a [decision](crate::Attempt::decide), for a transaction that is known not to have
+    /// committed, and for a step that is known to have [sent nothing](crate::Attempt::retract_step). The work of an
+    /// interrupted run is partially completed if the result is `true` for any of its record's steps or receipts.
     #[must_use]
     pub fn may_have_taken_effect(&self) -> bool {
         !self.flags.has(Flag::Decision) && (self.is_finished() || !self.flags.has(Flag::Receipt))
@@ -148,12 +163,12 @@ impl StoredStep {
         self.result.as_deref()
     }
 
-    /// Returns whether it is a call whose outcome nobody knows.
+    /// Returns whether the step is a call with an unknown outcome.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.may_have_taken_effect() && !self.is_finished()
     }
 
-    /// Returns whether it is a reason for a recovery to finish the work.
+    /// Returns whether this step requires a recovery to finish the work.
     pub(crate) fn needs_recovery(&self) -> bool {
         self.may_have_taken_effect() || self.flags.has(Flag::Retracted) && !self.is_finished()
     }
@@ -186,7 +201,7 @@ impl StoredStep {
         match (self.order, &self.result) {
             (None, _) => name,
             (Some(order), None) => format!("{name} {order}"),
-            // In JSON, a line break is nothing but space.
+            // In JSON, a line break is only whitespace.
             (Some(order), Some(result)) => format!("{name} {order} {}", result.replace(['\n', '\r'], " ")),
         }
     }
@@ -224,7 +239,7 @@ fn bit(letter: u8) -> u32 {
     1 << (letter - b'a')
 }
 
-/// Returns how the steps within a step identify it.
+/// Returns the hash by which nested steps refer to their enclosing step.
 pub(crate) fn name_hash(name: &str) -> String {
     Digest::of(name.as_bytes()).digits(16)
 }
@@ -249,7 +264,7 @@ impl List {
         }
     }
 
-    /// Keeps the first steps.
+    /// Keeps the first `steps` steps, and removes the rest.
     pub(crate) fn truncate(&mut self, steps: usize) {
         if let Some((lengths, had_notes)) = self.starts.drain(steps..).next() {
             self.parts.iter_mut().zip(lengths).for_each(|(part, length)| part.truncate(length));
@@ -261,10 +276,10 @@ impl List {
         self.encode_after(version.map(version::header), owner)
     }
 
-    /// Encodes the list of an operator who holds the record with this token.
-    // The operator's consent is a header that names this token, so it is written together with a settled result, and
-    // the next takeover uses it up. The list has no version, because retracting a result lowers the count from which
-    // later versions follow.
+    /// Encodes the list for an operator who holds the record with this token.
+    // The operator's permission to resume is a header that names this token. It is therefore written atomically with a
+    // settled result, and the next takeover invalidates it. The list has no version, because retracting a result lowers
+    // the count from which later versions are derived.
     pub(crate) fn encode_resumed(&self, token: Token, owner: Option<&Owner>) -> StoredResponse {
         self.encode_after(Some((RESUME.clone(), token_hash(token))), owner)
     }
@@ -311,14 +326,14 @@ pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>, owner: Opt
 
 pub(crate) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreError> {
     if stored.is_sealed() {
-        return Err(StoreError::damaged("its steps are encrypted with a key that this process does not have"));
+        return Err(StoreError::damaged("the record's steps are encrypted with a key that this process does not have"));
     }
     let (response, _) = stored.decode();
     let entries = |name| response.headers().get(name).and_then(|all| all.to_str().ok()).unwrap_or_default().split(',');
     let (mut within, mut notes) = (entries(&WITHIN), entries(&NOTES));
     let parse = |line| StoredStep::parse(line, within.next().unwrap_or_default(), notes.next().unwrap_or_default());
     let steps = str::from_utf8(response.body()).ok().and_then(|text| text.split('\n').map(parse).collect());
-    let mut steps: Vec<_> = steps.ok_or_else(|| StoreError::damaged("its steps cannot be read"))?;
+    let mut steps: Vec<_> = steps.ok_or_else(|| StoreError::damaged("the record's steps cannot be read"))?;
     steps.retain(|step: &StoredStep| !step.name.is_empty());
     Ok(steps)
 }

@@ -1,4 +1,4 @@
-//! The trait for stores that can complete a record in the same transaction as the handler's own writes.
+//! The traits for stores that complete a record in the handler's own transaction.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,32 +8,39 @@ use http::Extensions;
 use super::{RecordId, Store, StoreError, Token};
 use crate::response::StoredResponse;
 
-/// A [`Store`] on a database that the handler can write to as well. The handler's writes and the completion of its
-/// record commit together, or neither does.
+/// A [`Store`] that can store a response in the same database transaction as the handler's writes.
 ///
-/// Use it with [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional).
+/// The handler's writes and the completion of its record commit together, or neither does. Use such a store with
+/// [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional).
 pub trait TransactionalStore: Store {
-    /// Prepares the transaction of one run, and adds the handler's access to it to the extensions, where
-    /// [`Attempt::transaction`](crate::Attempt::transaction) finds it.
+    /// Prepares the transaction of one run, and inserts the handler's handle to it into `extensions`.
     ///
-    /// This neither blocks nor uses a connection. The transaction begins when the handler first uses it. Report each
-    /// use to the [`TransactionMonitor`](super::TransactionMonitor).
+    /// [`Attempt::transaction`](crate::Attempt::transaction) takes the handle from there.
+    ///
+    /// This method must neither block nor use a connection. The transaction begins when the handler first uses it.
+    /// Report each use to the [`TransactionMonitor`](super::TransactionMonitor).
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction>;
 }
 
-/// The transaction of one run, from the point of view of the layer, which ends it.
+/// The layer's handle to a run's transaction, with which the layer commits or rolls back.
 ///
-/// The layer keeps it until the handler's response is complete or has become a stream. After a call that ended the
-/// transaction, the layer does not use it again. While the handler runs, the lease of the record is renewed outside of
-/// the transaction. So the transaction must not lock the record before the commit.
+/// The layer keeps the handle until the handler's response is complete or has become a stream. It does not use the
+/// handle again after a call that ended the transaction.
 ///
-/// If it is dropped before it has ended, it is rolled back. After a call that ended it or failed, the handler can no
-/// longer use it. Anything that the handler still holds must return errors and must not begin another transaction.
+/// An implementation must follow these rules:
+///
+/// * Do not lock the record before the commit. While the handler runs, the layer renews the record's lease outside the
+///   transaction.
+/// * Roll back if the handle is dropped before the transaction has ended.
+/// * Once a call has ended the transaction or has failed, the handler must not be able to use the transaction. Any
+///   handle that the handler still holds must return errors, and must not begin another transaction.
 ///
 /// # Cancel safety
 ///
-/// If a call takes longer than the store's time limit, the layer drops its future and then the transaction. A dropped
-/// commit counts as failed. Either it was sent and its reply is lost, or it is rolled back.
+/// If a call exceeds the store timeout, the layer drops the call's future and then the transaction. A dropped commit
+/// counts as failed: either the commit was sent and its reply is lost, or the transaction is rolled back.
+///
+/// # Example
 ///
 /// ```
 /// use std::time::Duration;
@@ -68,44 +75,48 @@ pub trait TransactionalStore: Store {
 /// ```
 #[async_trait]
 pub trait StoreTransaction: Send + Sync + fmt::Debug + 'static {
-    /// Writes the completion into the transaction, fenced like [`Store::complete`], and commits both.
+    /// Completes the record within the transaction, and commits that together with the handler's writes.
+    ///
+    /// The completion checks the fencing token, as [`Store::complete`] does.
     ///
     /// # Errors
     ///
-    /// Return [`StoreError::rejected`] if the store can never accept this response, for example because it is too long.
-    /// The transaction is then unchanged, and the layer commits again with a response that says only that the request
-    /// was completed. So check the response before you write anything.
+    /// Return [`StoreError::rejected`] if the store can never accept this response, for example because it is too
+    /// large. The transaction must then be unchanged, so check the response before you write anything. The layer calls
+    /// `commit` again, with a response that records only that the request was completed.
     ///
-    /// After any other error the transaction is rolled back, with one exception: if the commit was sent and its reply
-    /// was lost, it may have succeeded. The record shows which. Until the outcome is known, the store must not apply
-    /// any other write to the record. The layer relies on this: it calls [`renew`](Store::renew) with the same token,
-    /// and if that returns [`Fenced::Lost`](super::Fenced::Lost), it reads the record to see whether the commit has
-    /// succeeded.
+    /// After any other error, the transaction is rolled back. The one exception is a commit that was sent but whose
+    /// reply was lost. Such a commit may have succeeded, and the record shows whether it did. Until the commit's
+    /// outcome is known, the store must not apply any other write to the record. The layer relies on this rule: it
+    /// calls [`renew`](Store::renew) with the same token, and if that returns [`Fenced::Lost`](super::Fenced::Lost), it
+    /// reads the record to see whether the commit succeeded.
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError>;
 
     /// Rolls back the handler's writes.
     ///
-    /// If a run does not end in a commit, the layer calls this before it writes to the record. It cannot fail: if the
-    /// rollback fails, the connection is closed, and the database rolls back by itself.
+    /// If a run does not end in a commit, the layer calls this method before it writes to the record. The method cannot
+    /// fail: if the rollback fails, close the connection, which makes the database roll back.
     async fn rollback(&mut self);
 
-    /// Returns `true` if the handler has certainly not used the transaction. Its streamed response then starts at once,
-    /// instead of waiting briefly for its end. The default returns `false`.
+    /// Returns `true` only if the handler has definitely not used the transaction. Default: `false`.
+    ///
+    /// If the result is `true`, the layer starts to send a streamed response immediately, instead of first waiting
+    /// briefly for the stream to end.
     fn is_untouched(&self) -> bool {
         false
     }
 }
 
-/// The outcome of a commit.
-#[must_use = "only `Applied` means that the handler's writes stand"]
+/// The result of [`StoreTransaction::commit`].
+#[must_use = "only `Applied` means that the handler's writes were committed"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Committed {
     /// The handler's writes and the completion are durable.
     Applied,
     /// The caller no longer owns the record. Everything was rolled back, and nothing was changed.
     Lost,
-    /// The handler ended the transaction itself. Its writes may be committed or not, and the completion was not
-    /// written. The layer gives up the claim so that the next attempt learns of this run.
+    /// The handler ended the transaction itself. Its writes may or may not be committed, and the completion was not
+    /// written. The layer abandons the record, so that the next attempt knows that it is a rerun.
     Ended,
     /// The handler never used the transaction, so there was nothing to commit. The completion still has to be written.
     Untouched,

@@ -1,4 +1,4 @@
-//! Reads the URLs of servers, for the stores and the program `idempotency`. Not part of the public API.
+//! Parses server URLs for the stores and the CLI. Not part of the public API.
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql;
@@ -12,8 +12,10 @@ pub use sql::{Address, UrlOptions};
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub use transport::{certificate_advice, plain_text_warning};
 
-/// Returns whether a URL parser finds the password where the user put it. Otherwise error messages would show it as a
-/// part of the host or the database. For example, an unescaped `/`, `?` or `#` ends it before the `@`.
+/// Returns whether a URL parser finds the password where the user put it.
+///
+/// If it does not, error messages would show the password as part of the host or the database name. For example, an
+/// unescaped `/`, `?` or `#` ends the password before the `@`.
 #[must_use]
 pub fn is_unambiguous(url: &str) -> bool {
     const MAY_HAVE_AT: [&str; 8] =

@@ -13,10 +13,10 @@ use crate::{
     store::{RecordId, StoreError, Token},
 };
 
-/// The keys of an [`EncryptedStore`](crate::EncryptedStore): one for writing, and any number for reading.
+/// The keys of an [`EncryptedStore`](crate::EncryptedStore): one key for encrypting, and any number for decrypting.
 ///
-/// Each key has a number, which is stored with the data that it encrypted. `Debug` prints the numbers and never a key.
-/// The memory of a key is overwritten when it is dropped.
+/// Each key has a number, which is stored with the data that the key encrypted. `Debug` prints only these numbers,
+/// never a key. A key's memory is overwritten when it is dropped.
 ///
 /// ```
 /// use tower_idempotency::EncryptionKeys;
@@ -24,6 +24,7 @@ use crate::{
 /// let keys = EncryptionKeys::new(8, [0x5a; 32]).also_read(7, [0x3c; 32]);
 /// assert_eq!(format!("{keys:?}"), "EncryptionKeys { writes: 8, reads: [7, 8] }");
 /// ```
+#[doc(alias = "keyring")]
 #[derive(Clone)]
 pub struct EncryptionKeys {
     writes: u32,
@@ -31,13 +32,13 @@ pub struct EncryptionKeys {
 }
 
 impl EncryptionKeys {
-    /// Writes with this key, and reads what was written with it.
+    /// Creates a set with one key, which encrypts new responses and decrypts them again. `number` identifies the key.
     #[must_use]
     pub fn new(number: u32, key: [u8; 32]) -> Self {
         Self { writes: number, ciphers: BTreeMap::from([(number, cipher(key))]) }
     }
 
-    /// Also reads responses that were written with this key.
+    /// Adds a key that is used only for decrypting, such as the previous key during a rotation.
     ///
     /// # Panics
     ///
@@ -119,8 +120,8 @@ impl RecordCipher {
         StoredResponse::from_encoded(encoded).map_err(StoreError::damaged)
     }
 
-    /// Returns the data that the ciphertext is bound to. Texts follow their length, so two records never have the same
-    /// data.
+    /// Returns the associated data to which the ciphertext is bound. The scope and the key are length-prefixed, so two
+    /// records never have the same data.
     fn associated_data(&self, number: u32, status: StatusCode) -> Vec<u8> {
         let (scope, key) = (self.id.scope().as_str(), self.id.key().as_str());
         let length = |text: &str| u64::try_from(text.len()).expect("no text is longer than that").to_be_bytes();

@@ -13,8 +13,8 @@ use crate::{
 pub(super) enum Content {
     // Boxed, because few runs have steps.
     Claimed(RecordId, Option<Box<StoredResponse>>),
-    /// Scope, key and response in one allocation of their own. So the allocations of the request are freed together
-    /// with it, and can be reused by the next request.
+    /// The scope, key and response, copied into one new allocation. The request's own allocations are then freed when
+    /// the request ends, and the next request can reuse them.
     Completed {
         bytes: Bytes,
         scope: u32,

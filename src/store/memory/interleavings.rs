@@ -1,4 +1,4 @@
-//! The memory store under the interleavings of shuttle: one owner, fencing, and counts that are exact.
+//! Shuttle tests of the memory store: a single owner, fencing and exact counts.
 
 use std::time::Duration;
 

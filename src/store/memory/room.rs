@@ -1,4 +1,4 @@
-//! Counts the records and bytes of a memory store, in all and for each scope, and enforces their limits.
+//! Tracks a memory store's size, in total and per scope, and enforces its limits.
 
 use std::{collections::HashMap, fmt, sync::PoisonError};
 
@@ -7,19 +7,21 @@ use crate::task::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-/// What a record takes in addition to its scope, key and response.
+/// The size of a record in addition to its scope, key and response.
 pub(super) const OVERHEAD: usize = 256;
 
 /// What a full [`MemoryStore`](crate::MemoryStore) does with a new key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum WhenFull {
-    /// Refuses the key, so nothing runs unprotected and no response is forgotten early.
+    /// Rejects the new key, so that no request runs unprotected and no response is evicted early.
+    #[doc(alias = "reject")]
     #[default]
     Refuse,
-    /// Forgets the completed record that would expire first. **A retry of that request runs again.**
+    /// Evicts the completed record that would expire first. **A retry of the evicted request runs again.**
     ///
-    /// Records that are in flight or abandoned stay. If there are no others, the key is refused.
+    /// Records that are in flight or abandoned are never evicted. If there is no completed record, the new key is
+    /// rejected.
     EvictOldestCompleted,
 }
 
@@ -38,7 +40,7 @@ pub(super) struct Room {
 pub(super) enum NoRoom {
     StoreFull,
     ShareUsed,
-    /// It would not fit into the empty store either.
+    /// The record would not fit even if the store were empty.
     TooLarge,
 }
 
@@ -60,7 +62,7 @@ impl Room {
         Self { max_records, max_bytes, records: AtomicUsize::new(0), bytes: AtomicUsize::new(0), shares: None }
     }
 
-    /// Reserves room for a new record whose scope and key have `length` bytes.
+    /// Reserves space for a new record whose scope and key have `length` bytes.
     pub(super) fn admit(&self, scope: &[u8], length: usize) -> Result<(), NoRoom> {
         let bytes = OVERHEAD + length;
         let Some(shares) = &self.shares else { return self.reserve(bytes) };
@@ -88,8 +90,8 @@ impl Room {
         })
     }
 
-    /// Changes the room of a record. This always succeeds, because the response of a handler that has run must not be
-    /// lost.
+    /// Changes the size of a record. This ignores the limits, because the response of a handler that has run must not
+    /// be lost.
     pub(super) fn resize(&self, scope: &[u8], from: usize, to: usize) {
         if from < to {
             self.bytes.fetch_add(to - from, Relaxed);
@@ -101,7 +103,7 @@ impl Room {
         }
     }
 
-    /// Releases the room of a record whose scope, key and response have `length` bytes.
+    /// Releases the space of a record whose scope, key and response have `length` bytes.
     pub(super) fn release(&self, scope: &[u8], length: usize) {
         let bytes = OVERHEAD + length;
         self.records.fetch_sub(1, Relaxed);
@@ -122,7 +124,7 @@ impl Shares {
         self.update(scope, |used| *used = Usage { records: used.records + 1, bytes: used.bytes + OVERHEAD + length });
     }
 
-    /// Changes the usage of a scope. A scope without records is forgotten.
+    /// Changes the usage of a scope. The counter of a scope without records is removed.
     fn update<T>(&self, scope: &[u8], change: impl FnOnce(&mut Usage) -> T) -> T {
         let mut scopes = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         let (name, mut used) = scopes.remove_entry(scope).unwrap_or_else(|| (scope.into(), Usage::default()));

@@ -1,4 +1,4 @@
-//! One shard of a memory store. Records are found by hash, and removed in the order of their expiry.
+//! One shard of a memory store, which finds records by hash and expires them in order.
 
 use std::{
     cmp::Reverse,
@@ -34,8 +34,8 @@ pub(super) struct Shard {
     /// The expiry times of records without a response, with their hashes, in order. There are few, and a renewal moves
     /// one to the end.
     claimed: VecDeque<(Moment, u64)>,
-    /// The expiry times of completed records, in a heap, because they leave only after they expire. A claim may have
-    /// replaced such a record by then.
+    /// The expiry times of completed records. A heap suffices, because an entry is removed only from the top. By then,
+    /// a new claim may have replaced the entry's record.
     completed: BinaryHeap<Reverse<(Moment, u64)>>,
     /// No record expires before this time.
     quiet_until: Moment,
@@ -164,7 +164,7 @@ impl Shard {
         Fenced::Applied
     }
 
-    /// Its expiry stays in the heap, where it finds no record when it is due.
+    /// Removes a completed record. Its expiry stays in the heap, and matches no record when it is due.
     pub(super) fn remove_completed(&mut self, id: &RecordId, token: Token, now: Moment, room: &Room) -> Fenced {
         if self.held(id, token, now).is_none_or(|entry| !entry.content.is_completed()) {
             return Fenced::Lost;
@@ -213,7 +213,8 @@ impl Shard {
         self.completed.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// Removes the first completed record, unless another claim has removed the one with this expiry already.
+    /// Evicts the completed record that expires first, unless another claim has already evicted the one with this
+    /// expiry.
     pub(super) fn evict(&mut self, expiry: Moment, room: &Room) -> Option<Box<Entry>> {
         self.first_completed().filter(|first| *first <= expiry)?;
         let Reverse((at, hash)) = self.completed.pop()?;
@@ -225,7 +226,7 @@ impl Shard {
         self.records.iter().for_each(|(_, entry)| shares.count(entry.content.scope(), entry.content.len()));
     }
 
-    /// Returns the first `limit` records from the hash `from` on, ordered by hash. The hash of a record never changes.
+    /// Returns the first `limit` records whose hash is at least `from`, ordered by hash. A record's hash never changes.
     pub(super) fn list(&self, from: u64, limit: usize) -> Vec<&(u64, Box<Entry>)> {
         let mut found: Vec<_> = self.records.iter().filter(|(hash, _)| *hash >= from).collect();
         if limit < found.len() {

@@ -1,7 +1,7 @@
 //! Translates the store's methods into commands, and the server's replies into results.
 //!
-//! If the store waits for replicas, one `WAIT` follows each batch. It covers the writes of its own connection and
-//! blocks later commands there, so writes have a separate connection.
+//! If the store waits for replicas, one `WAIT` follows each batch. `WAIT` covers only the writes of its own connection
+//! and blocks later commands on it, so writes have a separate connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,12 +27,12 @@ use crate::{
     },
 };
 
-/// The time limit for a batch, in addition to the wait for replicas.
+/// The timeout of a batch, in addition to the wait for replicas.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[async_trait]
 impl<C: RedisConnection> Store for RedisStore<C> {
-    /// Takes one round trip for a new or completed record, and two for one in flight or abandoned.
+    /// Takes one round trip for a new or completed record, and two for a record that is in flight or abandoned.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         self.batcher.claim(id, claim).await
     }
@@ -63,7 +63,7 @@ impl<C: RedisConnection> Store for RedisStore<C> {
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let name = record::name(&self.writes.prefix, id);
-        // A connection of the application reconnects on the runtime of its caller.
+        // A connection that the application supplied reconnects on its caller's runtime, so call it from the store's.
         let (store, lookup) = (self.clone(), eval(&SCRIPTS.lookup, &name, 0));
         match self.writes.home.run(async move { store.query(&lookup).await.map_err(store_error) }).await? {
             Value::Nil => Ok(None),
@@ -113,12 +113,12 @@ pub(super) struct Writes<C> {
     pub(super) is_cluster: bool,
     pub(super) wait: Option<Wait>,
     pub(super) claims: Arc<Claims>,
-    /// Locked while the connection to a demoted primary ends.
+    /// Locked while the connection to a demoted primary is being closed.
     pub(super) quitting: Arc<Mutex<()>>,
     pub(super) home: Arc<Home>,
 }
 
-/// The number of replicas to wait for, and the time limit.
+/// The number of replicas to wait for, and the timeout.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wait {
     pub(super) replicas: u32,
@@ -128,8 +128,9 @@ pub(super) struct Wait {
 impl<C: RedisConnection> Backend for Writes<C> {
     type Session = C;
 
-    /// The connection sends together what waits, so batches would only delay calls. A `WAIT` is worth a batch, because
-    /// it blocks the connection. In a cluster, a slow node must not delay the calls of others.
+    /// The connection already pipelines waiting calls, so batches would only add latency. A `WAIT` is worth a batch,
+    /// because it blocks the connection. A cluster never batches, because a slow node must not delay calls to other
+    /// nodes.
     fn batching(&self) -> Batching {
         if self.is_cluster || self.wait.is_none() { Batching::Off } else { Batching::Mixed }
     }
@@ -159,7 +160,7 @@ impl<C: RedisConnection> Backend for Writes<C> {
 impl<C: RedisConnection> Writes<C> {
     pub(super) async fn quit_if_demoted(&self, connection: &mut C, replies: &[RedisResult<Value>]) {
         if !self.is_cluster && replies.iter().any(|reply| reply.as_ref().is_err_and(is_read_only)) {
-            // One is enough for all calls on the connection, and more could end the next connection.
+            // One `QUIT` is enough for all calls on the connection, and a second could close the next connection.
             if let Ok(_quitting) = self.quitting.try_lock() {
                 quit(connection).await;
             }
@@ -175,7 +176,7 @@ impl<C: RedisConnection> Writes<C> {
         let name = record::name(&self.prefix, &call.id);
         let bytes = 512 + name.len() + call.bytes();
         let by_script = |script: &Script| {
-            // A release is not sent again, so its script has to succeed at once.
+            // A release is never resent, so it includes the script's text in case the server has not cached it.
             if call.is_resent || matches!(call.write, Write::Release(_)) {
                 return eval(script, &name, bytes);
             }
@@ -236,11 +237,11 @@ impl<C: RedisConnection> Writes<C> {
         let durable = |written| self.expect_replicas(replicas).map(|()| written);
         let by_script = || StoreError::unavailable("the write needs a script").with(Retry::Resend);
         match (&call.write, reply) {
-            // A server without memory refuses the command even if the record exists.
+            // A server that is out of memory rejects `SET` even if the record exists.
             (Write::Claim(claim), Err(error)) if self.is_plain(call, claim) && is_out_of_memory(&error) => {
                 Err(by_script())
             }
-            // The server did nothing, because it was restarted, flushed or failed over.
+            // The server did nothing, because a restart, a flush or a failover has emptied its script cache.
             (_, Err(error)) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
                 Err(store_error(error).with(Retry::Resend))
             }
@@ -263,7 +264,7 @@ impl<C: RedisConnection> Writes<C> {
                 }
                 durable(Written::Claimed(Claimed::Acquired { attempt }))
             }
-            // Only the script returns when the record expires.
+            // The lease is derived from the key's TTL, which only the script returns.
             (Write::Claim(claim), Ok(Value::BulkString(text))) if self.is_plain(call, claim) && is_started(&text) => {
                 Err(by_script())
             }
@@ -273,7 +274,7 @@ impl<C: RedisConnection> Writes<C> {
                 let existing = Written::Claimed(Claimed::Existing(record));
                 if is_own { durable(existing) } else { Ok(existing) }
             }
-            // Replies to `SET … IFEQ`. The script that stands in for it also replies with nil.
+            // The replies to `SET … IFEQ`. The script that emulates it also replies with nil on a mismatch.
             (Write::Complete(..), Ok(Value::Okay)) => {
                 self.claims.set_ifeq_supported(true);
                 durable(Written::fenced(true))
@@ -307,7 +308,7 @@ impl<C: RedisConnection> Writes<C> {
     }
 
     /// Sends writes in one pipeline, followed by a `WAIT` if necessary. Returns the replies, and the number of replicas
-    /// that have the writes. `id` is one of their records.
+    /// that have the writes. `id` is any one of the written records.
     pub(super) async fn pipeline(
         &self,
         connection: &mut C,
@@ -357,15 +358,15 @@ fn disconnected(error: RedisError) -> StoreError {
     StoreError::unavailable(error).with(retry)
 }
 
-/// Starts the command for a script on one key. It includes the text, so the server does not have to know the script.
+/// Starts the command that runs a script on one key. It includes the script's text, so it needs no cached script.
 pub(super) fn eval(script: &Script, key: &str, bytes: usize) -> Cmd {
     let mut command = Cmd::with_capacity(7, script.text.len() + bytes);
     command.arg("EVAL").arg(&script.text).arg(1).arg(key);
     command
 }
 
-/// Ends the connection to a demoted primary, which would keep it open. The next connection finds the new primary by its
-/// host name.
+/// Closes the connection to a demoted primary, which the server would keep open. The next connection resolves the host
+/// name again, and so finds the new primary.
 async fn quit(connection: &mut impl RedisConnection) {
     let _ = timeout(BATCH_TIMEOUT, connection.req_packed_command(&redis::cmd("QUIT"))).await;
 }

@@ -1,4 +1,4 @@
-//! Checks the settings of a server and the rights of its user, and tries each kind of write.
+//! Checks a server's settings and its user's privileges, and tries each kind of write.
 
 use std::{any::TypeId, collections::BTreeSet, fmt, time::Duration};
 
@@ -21,8 +21,8 @@ use crate::{
 /// The oldest version that supports `SET … NX GET`.
 const OLDEST: (u32, u32) = (7, 0);
 
-/// Returns the commands that the user may not send for the key in the argument. If a script lacks a right, the error of
-/// Redis 7.0 does not say which.
+/// Returns the commands that the user may not run on the key in the argument. The script is needed because Redis 7.0's
+/// error does not say which privilege a script lacks.
 const MISSING_RIGHTS: &str = r"
 local key, missing = ARGV[1], {}
 for _, command in ipairs({
@@ -34,12 +34,12 @@ end
 return table.concat(missing, ' ')
 ";
 
-/// A problem found by [`RedisStore::check`](crate::RedisStore::check) that can break a promise of this crate.
+/// A problem found by [`RedisStore::check`](crate::RedisStore::check) that can break one of this crate's guarantees.
 ///
 /// ```
 /// use tower_idempotency::{ManagedRedis, RedisStore, RedisWarning, store::StoreError};
 ///
-/// /// Refuses a server that may evict records when its memory is full.
+/// /// Rejects a server that may evict records when its memory is full.
 /// async fn is_fit(store: &RedisStore<ManagedRedis>) -> Result<bool, StoreError> {
 ///     let warnings: Vec<RedisWarning> = store.check().await?;
 ///     warnings.iter().for_each(|warning| eprintln!("{warning}"));
@@ -49,34 +49,36 @@ return table.concat(missing, ' ')
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RedisWarning {
-    /// When its memory is full, the server evicts records that are still needed, and their retries run again. Set
-    /// `maxmemory-policy noeviction`. A full server then keeps its records, and new requests are refused with 503.
+    /// When its memory is full, the server evicts records that are still needed, and retries of their requests run
+    /// again. Set `maxmemory-policy noeviction`. A full server then keeps its records, and new requests are rejected
+    /// with 503.
     MayEvict {
         /// The `maxmemory-policy` of the server.
         policy: String,
     },
-    /// The server writes no append-only file. After a restart it forgets the records since its last snapshot, and their
-    /// retries run again. Set `appendonly yes`.
+    /// The server writes no append-only file. A restart loses the records written since the last snapshot, and retries
+    /// of their requests run again. Set `appendonly yes`.
     NotPersistent,
     /// Fewer replicas are connected than [`wait_for_replicas`](crate::RedisStore::wait_for_replicas) requires. Every
-    /// request is refused with 503 until enough are connected.
+    /// request is rejected with 503 until enough are connected.
     MissingReplicas {
         /// The number of replicas that must receive each write.
         wanted: u32,
         /// The number of connected replicas.
         connected: u32,
     },
-    /// The server refuses `INFO`, so its version, persistence, eviction and replicas were not checked.
+    /// The server rejects the `INFO` command, so its version, persistence, eviction policy and replicas were not
+    /// checked.
     InfoRefused,
-    /// The server is out of memory, so writes were not checked. New requests are refused with 503.
+    /// The server is out of memory, so writes were not checked. New requests are rejected with 503.
     OutOfMemory,
-    /// The store has a bare `MultiplexedConnection`. Once that breaks, every request is refused with 503 until the
-    /// process restarts. Use [`RedisStore::connect`] or one of its variants.
+    /// The store uses a bare `MultiplexedConnection`, which never reconnects. Once the connection breaks, every request
+    /// is rejected with 503 until the process restarts. Use [`RedisStore::connect`] or one of its variants.
     NeverReconnects,
-    /// The server does not report its eviction policy, as on some hosted services. Make sure that it is `noeviction`.
+    /// The server does not report its eviction policy, as on some hosted services. Make sure that the policy is
+    /// `noeviction`.
     EvictionUnknown,
-    /// The server does not report whether it writes an append-only file. Make sure that it keeps its writes through a
-    /// restart.
+    /// The server does not report whether it writes an append-only file. Make sure that a restart loses no writes.
     PersistenceUnknown,
 }
 
@@ -87,13 +89,13 @@ impl fmt::Display for RedisWarning {
                 write!(f, "maxmemory-policy {policy} may evict records that are still needed; set it to noeviction")
             }
             Self::NotPersistent => {
-                f.write_str("without an append-only file, Redis forgets records on a restart; set appendonly to yes")
+                f.write_str("without an append-only file, Redis loses records on a restart; set appendonly to yes")
             }
             Self::MissingReplicas { wanted, connected } => {
                 write!(f, "writes wait for {wanted} replicas, but only {connected} are connected")
             }
             Self::InfoRefused => {
-                f.write_str("Redis refuses INFO, so its eviction policy and persistence were not checked; grant +info")
+                f.write_str("Redis rejects INFO, so its eviction policy and persistence were not checked; grant +info")
             }
             Self::EvictionUnknown => {
                 f.write_str("Redis does not report its eviction policy; make sure that it is noeviction")
@@ -101,22 +103,27 @@ impl fmt::Display for RedisWarning {
             Self::PersistenceUnknown => {
                 f.write_str("Redis does not report its persistence; make sure that a restart loses no writes")
             }
-            Self::OutOfMemory => f.write_str("Redis is out of memory and refuses new keys"),
+            Self::OutOfMemory => f.write_str("Redis is out of memory and rejects new keys"),
             Self::NeverReconnects => f.write_str("a MultiplexedConnection never reconnects; use RedisStore::connect"),
         }
     }
 }
 
 impl<C: RedisConnection> RedisStore<C> {
-    /// Checks that the server, or each primary of the cluster, is suitable for this store. It also claims, renews and
-    /// completes a record of its own, and removes it. Call it when your application starts, to get a clear error early.
-    /// Returns warnings about settings that can break a promise of this crate.
+    /// Checks that the server, or each primary of the cluster, is suitable for this store.
+    ///
+    /// Call this at startup to get a clear error early. The check also claims, renews, completes and then deletes a
+    /// test record. It returns warnings about settings that can break one of this crate's guarantees. It does not log
+    /// them, so log them yourself.
     ///
     /// # Errors
     ///
-    /// Fails if the server cannot be reached, rejects the password, is older than Redis 7.0, or is a replica, a
-    /// sentinel or Dragonfly. It also fails if the user lacks a right, which the error names, or if the server belongs
-    /// to a cluster and the store was created for one server.
+    /// Fails in these cases:
+    ///
+    /// * The server is unreachable or rejects the password.
+    /// * The server is older than Redis 7.0, or is a replica, a sentinel or Dragonfly.
+    /// * The user lacks a privilege. The error names it.
+    /// * The server belongs to a cluster, but the store was created for one server.
     pub async fn check(&self) -> Result<Vec<RedisWarning>, StoreError> {
         let mut warnings = self.check_settings().await?;
         if TypeId::of::<C>() == TypeId::of::<MultiplexedConnection>() {
@@ -125,7 +132,7 @@ impl<C: RedisConnection> RedisStore<C> {
         let key = IdempotencyKey::new(&Token::random().as_uuid().to_string()).map_err(StoreError::unavailable)?;
         let id = RecordId::new(Scope::new("tower-idempotency-check"), key);
         self.check_rights(&id).await?;
-        // Missing replicas and a full server are warnings, because both pass, and retries are served in the meantime.
+        // Missing replicas and a full server are only warnings, because both are temporary and replays still work.
         match self.clone().change(|writes| writes.wait = None).check_writes(&id).await {
             Err(error) if error.is_full() => _ = warnings.insert(RedisWarning::OutOfMemory),
             written => written?,
@@ -161,7 +168,7 @@ impl<C: RedisConnection> RedisStore<C> {
             match missing {
                 Ok(rights) if !rights.is_empty() => return lacks(&rights),
                 Err(error) if error.code() == Some("NOPERM") => return lacks("+eval"),
-                // Proxies may refuse a script without keys. The writes still show whether they work.
+                // A proxy may reject a script without keys. `check_writes` still shows whether writes work.
                 _ => {}
             }
         }
@@ -245,7 +252,7 @@ fn examine(info: &Info<'_>, is_cluster: bool, wanted: u32) -> Result<Vec<RedisWa
             return Err("the server is a sentinel; use RedisStore::connect_sentinel".to_owned());
         }
         (false, _) if is_replica => return Err("the server is a replica; connect to its primary".to_owned()),
-        // A cluster connection also asks replicas, which say nothing about writes.
+        // A cluster connection also queries replicas, whose settings do not affect writes.
         (true, _) if is_replica => return Ok(Vec::new()),
         _ => {}
     }

@@ -1,8 +1,8 @@
-//! Remembers the claims of this process, so that their completions need no script, or a cheap one.
+//! Caches this process's claims, so that completing them needs a cheap script or none.
 //!
-//! `SET … IFEQ` replaces a record only if its text is still the expected one. A new claim tells that text, and as long
-//! as nothing was written since, it is the text in the server. If it is not, the server replaces nothing, and the script
-//! decides. So an entry that is wrong or missing costs a round trip or a script, and never changes the outcome.
+//! `SET … IFEQ` replaces a record only if the record still has the expected text. A new claim determines that text, and
+//! the server has the same text until the next write. If the text differs, the server replaces nothing, and the store
+//! falls back to the script. So a stale or missing entry costs a round trip or a script, but never changes the result.
 
 use std::{
     collections::HashMap,
@@ -14,14 +14,14 @@ use std::{
 
 use crate::store::{Claim, Token};
 
-/// The maximum number of claims. Claims that end without a write remain here until then.
+/// The number of claims at which the cache is cleared. Claims that end without a write stay cached until then.
 const MAX_CLAIMS: usize = 16_384;
 
-/// How many completions use the script after a server refused `IFEQ`. Then one tries again, because the next server after
-/// a failover may be a newer one.
+/// How many completions use the script after a server has rejected `IFEQ`. The next completion tries `IFEQ` again,
+/// because a failover may have led to a newer server.
 const PROBE_INTERVAL: u32 = 1000;
 
-/// The claims of new records that were not written to since.
+/// The claims that created a record which has not been written to since.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     claims: Mutex<HashMap<Token, Claim>>,
@@ -35,7 +35,7 @@ impl Claims {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers a claim that created its record.
+    /// Caches a claim that created its record.
     pub(super) fn add(&self, claim: &Claim) {
         let mut claims = self.claims();
         if claims.len() >= MAX_CLAIMS {
@@ -44,7 +44,7 @@ impl Claims {
         claims.insert(claim.token, claim.clone());
     }
 
-    /// Forgets a claim, because its record is being written to. Returns it if it is remembered.
+    /// Removes a claim, because its record is being written to. Returns the claim if it was cached.
     pub(super) fn take(&self, token: Token) -> Option<Claim> {
         self.claims().remove(&token)
     }
@@ -58,7 +58,7 @@ impl Claims {
         scripts <= 1
     }
 
-    /// Remembers whether the server supports `IFEQ`.
+    /// Records whether the server supports `IFEQ`.
     pub(super) fn set_ifeq_supported(&self, is_supported: bool) {
         self.scripts.store(if is_supported { 0 } else { PROBE_INTERVAL }, Relaxed);
     }

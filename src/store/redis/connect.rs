@@ -1,4 +1,4 @@
-//! The constructors of the store.
+//! The constructors of the Redis store.
 
 use std::{error::Error, io, sync::Arc};
 
@@ -9,10 +9,10 @@ use super::{Cluster, RedisConnection, RedisStore, driver::ServerOrCluster, manag
 use crate::store::StoreError;
 
 impl<C: RedisConnection> RedisStore<C> {
-    /// Creates a store on a connection of your own to one server. This sends nothing to the server yet.
+    /// Creates a store that uses your own connection to one server. This sends nothing to the server.
     ///
     /// Prefer [`connect`](RedisStore::connect) or one of its variants, because the store cannot replace a connection
-    /// that you give it.
+    /// that you pass in.
     #[must_use]
     pub fn new(connection: C) -> Self {
         Self::with(connection, None)
@@ -20,8 +20,15 @@ impl<C: RedisConnection> RedisStore<C> {
 }
 
 impl RedisStore<ManagedRedis> {
-    /// Connects to one server, such as `redis://user:password@host:6379`. The store [reconnects](ManagedRedis) by
-    /// itself.
+    /// Connects to one server. The store [reconnects](ManagedRedis) automatically.
+    ///
+    /// `address` is a URL such as `redis://user:password@host:6379`, or anything else that redis-rs accepts as
+    /// connection information.
+    ///
+    /// * For TLS, use the scheme `rediss://`, and enable one of the `redis` crate's TLS features in your own manifest,
+    ///   such as `tokio-native-tls-comp`.
+    /// * For a database other than 0, append its number, as in `redis://host:6379/2`. The Redis user then needs the
+    ///   `+select` privilege.
     ///
     /// # Errors
     ///
@@ -30,8 +37,9 @@ impl RedisStore<ManagedRedis> {
         Self::managed(ManagedRedis::server(address.into_connection_info().map_err(StoreError::unavailable)?)).await
     }
 
-    /// Connects to a cluster. If a slot moves or a replica is promoted, calls go to the new node. The store
-    /// [reconnects](ManagedRedis) by itself.
+    /// Connects to a cluster. The store [reconnects](ManagedRedis) automatically.
+    ///
+    /// If a slot migrates or a replica is promoted, calls go to the new node.
     ///
     /// # Errors
     ///
@@ -44,13 +52,18 @@ impl RedisStore<ManagedRedis> {
         .await
     }
 
-    /// Connects to the primary that Redis Sentinel names, and follows it through failovers.
+    /// Connects to the primary that Redis Sentinel reports, and follows it through failovers.
     ///
-    /// `primary` is the address of the servers, with the name under which the sentinels monitor them in place of the
-    /// host. The store asks each sentinel every 100 ms, and calls wait while a replica is being promoted. Without
-    /// [`wait_for_replicas`](Self::wait_for_replicas), a failover loses the writes that this replica did not receive.
-    /// If sentinels disagree, the newest failover or `SENTINEL MONITOR` decides. If the store cannot tell which that
-    /// is, calls fail.
+    /// `sentinels` are the URLs of the sentinels. `primary` is the URL for the Redis servers, with the name under which
+    /// the sentinels monitor them in place of the host, as in `redis://mymaster`. The store keeps using the credentials
+    /// in that URL, so create a new store when the password changes.
+    ///
+    /// The store polls each sentinel every 100 ms, and calls wait while a replica is being promoted. Without
+    /// [`wait_for_replicas`](Self::wait_for_replicas), a failover loses the writes that the promoted replica had not
+    /// received.
+    ///
+    /// If the sentinels disagree, the store follows the most recent failover or `SENTINEL MONITOR` command. If it
+    /// cannot determine which is the most recent, calls fail.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -81,16 +94,25 @@ impl RedisStore<ManagedRedis> {
         Self::managed(connection.await.map_err(StoreError::unavailable)?).await
     }
 
-    /// Connects by calling `open`, and calls it again whenever the store needs a new connection. Use this if passwords
-    /// change, or to connect through a pool.
+    /// Connects by calling `open`, and calls it again whenever the store needs a new connection.
     ///
-    /// `C` is one of two types. `ServerOrCluster` exists only to accept both, and you never write it.
+    /// Use this if the password changes, or to connect through a pool. `open` returns one of two types:
     ///
-    /// * For one server, return a new `redis::aio::MultiplexedConnection`. The store replaces its response timeout.
+    /// * For one server, return a new `redis::aio::MultiplexedConnection`. The store overrides its response timeout.
     /// * For a cluster, return a new `redis::cluster_async::ClusterConnection`.
     ///
-    /// For Sentinel, use [`connect_sentinel`](Self::connect_sentinel) instead, because a plain connection does not
-    /// notice a failover in time.
+    /// The type `ServerOrCluster` in the signature exists only to accept both, and you never need to name it.
+    ///
+    /// To use the settings of a pool, clone the pool in `open`, and return a connection that does not belong to it:
+    ///
+    /// * With deadpool-redis, return `pool.manager().create().await`.
+    /// * With bb8-redis, return `pool.dedicated_connection().await`.
+    ///
+    /// The store then takes none of the pool's connections, so it can renew leases even while your handlers hold all of
+    /// them.
+    ///
+    /// For Sentinel, use [`connect_sentinel`](Self::connect_sentinel) instead, because an ordinary connection does not
+    /// detect a failover in time.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -107,7 +129,7 @@ impl RedisStore<ManagedRedis> {
     ///
     /// # Errors
     ///
-    /// Fails if the first call of `open` does.
+    /// Fails if the first call of `open` fails.
     pub async fn connect_with<F, C, E>(open: impl Fn() -> F + Send + Sync + 'static) -> Result<Self, StoreError>
     where
         F: Future<Output = Result<C, E>> + Send + 'static,
@@ -118,8 +140,9 @@ impl RedisStore<ManagedRedis> {
         Self::managed(ManagedRedis::new(open, Arc::default())).await
     }
 
-    /// Returns another connection to the same place, for [`wait_for_replicas`](Self::wait_for_replicas). It connects
-    /// on first use.
+    /// Returns a second connection to the same server or cluster, for [`wait_for_replicas`](Self::wait_for_replicas).
+    ///
+    /// The connection is opened on first use.
     #[must_use]
     pub fn new_connection(&self) -> ManagedRedis {
         self.connection.separate()
@@ -132,12 +155,13 @@ impl RedisStore<ManagedRedis> {
 }
 
 impl RedisStore<ClusterConnection> {
-    /// Creates a store on a connection of your own to a cluster. Prefer
-    /// [`connect_cluster`](RedisStore::connect_cluster), because the store cannot replace a connection that you give
-    /// it, even if it has gone silent.
+    /// Creates a store that uses your own connection to a cluster.
     ///
-    /// Each record is one Redis key, so each call affects one slot. If a slot moves to another node, calls follow it.
-    /// If a primary is lost, calls to its slots fail until a replica is promoted.
+    /// Prefer [`connect_cluster`](RedisStore::connect_cluster), because the store cannot replace a connection that you
+    /// pass in, even if it stops responding.
+    ///
+    /// Each record is one Redis key, so each call affects one slot. If a slot migrates to another node, calls follow
+    /// it. If a primary fails, calls to its slots fail until a replica is promoted.
     #[must_use]
     pub fn cluster(connection: ClusterConnection) -> Self {
         Self::with(connection.clone(), Some(Cluster::Given(connection)))

@@ -1,4 +1,4 @@
-//! The connections of redis-rs that a managed connection is made of.
+//! The redis-rs connections that a managed connection wraps.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use redis::{
     cluster_async::ClusterConnection,
 };
 
-/// A connection of redis-rs to one server or to a cluster.
+/// A redis-rs connection to one server or to a cluster.
 #[derive(Clone)]
 #[allow(missing_debug_implementations, reason = "users cannot name it")]
 pub enum ServerOrCluster {
@@ -37,9 +37,9 @@ impl From<ClusterConnection> for ServerOrCluster {
     }
 }
 
-/// Opens a connection without time limits of its own.
+/// Opens a connection with the driver's own timeouts disabled.
 pub(super) async fn open_server(address: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
-    // When a silent connection is closed, the system must not deliver its writes later, after newer ones.
+    // After an unresponsive connection is closed, the OS must not deliver its buffered writes after newer ones.
     let tcp = address.tcp_settings().clone().set_linger_time(Duration::ZERO);
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     Client::open(address.set_tcp_settings(tcp))?.get_multiplexed_async_connection_with_config(&config).await

@@ -1,4 +1,4 @@
-//! Erases and forgets completed records, and keeps abandoned ones. These writes are rare, so they are not batched.
+//! Rare, unbatched writes: erasing and forgetting completed records, and extending abandoned ones.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl<C: RedisConnection> Writes<C> {
         command
     }
 
-    /// Sends a script on the connection for writes, waits for the replicas, and resends it once if the connection broke.
+    /// Sends a script on the write connection and waits for the replicas. Resends it once if the connection broke.
     async fn change(&self, id: &RecordId, command: Cmd) -> Result<Fenced, StoreError> {
         let (writes, mut connection, id) = (self.clone(), self.connection.clone(), id.clone());
         let change = async move {

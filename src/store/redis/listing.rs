@@ -18,7 +18,7 @@ use super::{
 };
 use crate::store::{Cursor, Filter, Inspect, Keeping, Page, Phase, RecordId, StoreError, Summary, Token, search::Part};
 
-/// The maximum number of names that one script reads. Redis does nothing else in the meantime.
+/// The maximum number of keys that one script reads, because a script blocks the server while it runs.
 const MAX_NAMES: usize = 500;
 
 /// The cursor with which `SCAN` begins and ends.
@@ -33,7 +33,7 @@ impl<C: RedisConnection> Inspect for RedisStore<C> {
             command.arg(&SCRIPTS.list.text).arg(1).arg(name(&self.writes.prefix, &id));
             return Ok(self.read(filter, self.query(&command).await.map_err(store_error)?)?.1);
         }
-        // `SCAN` takes any number for a place in its hash table, and ignores the bits beyond its size.
+        // `SCAN` accepts any number as a position in its hash table, and ignores the bits beyond the table's size.
         let random = if let Part::FromAnywhere { random, .. } = filter.part { random } else { 0 };
         let (first_node, first) = (random as u32 as usize, (random >> 32).to_string());
         let Some(cluster) = &self.cluster else {
@@ -46,7 +46,7 @@ impl<C: RedisConnection> Inspect for RedisStore<C> {
         let first_node = primaries.keys().nth(first_node % primaries.len().max(1)).map_or("", String::as_str);
         let place = after.map_or(Some((first_node, &*first)), |after| after.as_str().split_once(' '));
         let (wanted, scanned) = place.ok_or_else(foreign_cursor)?;
-        // If the node has left the cluster, the next one follows.
+        // If the node has left the cluster, continue with the next node.
         let Some((node, slot)) = primaries.range(wanted.to_owned()..).next() else { return Ok(Page::default()) };
         let scan = self.scan(filter, if node == wanted { scanned } else { START }, limit)?;
         let route = SingleNodeRoutingInfo::SpecificNode(Route::new(*slot, SlotAddr::Master));
@@ -89,7 +89,7 @@ impl<C: RedisConnection> RedisStore<C> {
         found.dedup_by(|one, other| one.0 == other.0);
         let mut page = Page::default();
         for (name, head, length, expires) in found {
-            // A key of another application with the same prefix.
+            // Skip the keys of other applications that have the same prefix.
             let Some(id) = str::from_utf8(&name).ok().and_then(|name| id_of(&self.writes.prefix, name)) else {
                 continue;
             };
@@ -129,7 +129,7 @@ fn foreign_cursor() -> StoreError {
     StoreError::rejected("the cursor belongs to another store")
 }
 
-/// Returns the pattern for all names that begin with a text.
+/// Returns the `SCAN` pattern that matches all names with this prefix.
 fn pattern(begin: &str) -> String {
     let mut pattern = String::with_capacity(begin.len() + 1);
     for character in begin.chars() {
@@ -146,7 +146,8 @@ fn phase(text: &[u8], length: u64, expires: i64) -> Result<(u32, Phase, Duration
     let head = head(text)?;
     let left = expires_in(&head, expires);
     if head.is_completed {
-        let status = StatusCode::from_bytes(head.field.as_bytes()).map_err(|_| damaged("its status cannot be read"))?;
+        let status =
+            StatusCode::from_bytes(head.field.as_bytes()).map_err(|_| damaged("the record's status cannot be read"))?;
         return Ok((head.attempt, Phase::Completed { status, bytes: length.checked_sub(RESPONSE as u64) }, left));
     }
     Ok((head.attempt, Phase::of(&lease(head.field, expires)?), left))

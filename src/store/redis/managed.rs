@@ -1,7 +1,7 @@
-//! A connection that replaces itself when it breaks, goes silent, or no longer leads to the primary.
+//! A connection that reconnects if it breaks, stops responding or reaches a demoted primary.
 //!
-//! Nothing is sent twice here. A call whose connection was replaced fails as if it had broken, and the store decides
-//! whether to resend it.
+//! This module never resends a command. A call whose connection was replaced fails as if the connection had broken, and
+//! the store decides whether to resend it.
 
 use std::{
     fmt, io,
@@ -32,16 +32,18 @@ const SILENCE: Duration = Duration::from_millis(500);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time limit of a command. A layer has a shorter one, and the store sets that of a pipeline.
+/// The timeout of a command. A layer's store timeout is shorter, and the store sets a pipeline's timeout itself.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest time between two attempts to connect.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The connection that [`RedisStore::connect`](crate::RedisStore::connect) and its variants open. Clones share it.
+/// The automatically reconnecting connection that [`RedisStore::connect`](crate::RedisStore::connect) and its variants
+/// open.
 ///
-/// It is replaced if it breaks, if its server is no longer the primary, or if it is silent for 500 ms while a new
-/// connection works. Connecting may take 5 s, and a command 30 s.
+/// The underlying connection is replaced if it breaks, if its server is no longer the primary, or if it delivers no
+/// reply for 500 ms while a new connection works. Connecting times out after 5 s, and a command after 30 s. Clones
+/// share the connection.
 ///
 /// ```
 /// use tower_idempotency::{ManagedRedis, RedisStore};
@@ -65,10 +67,10 @@ struct Connector {
 
 #[derive(Default)]
 struct LinkState {
-    /// Whether the rest belongs to the thread of the stores.
+    /// Whether the other fields belong to the store thread.
     has_moved: bool,
     current: Option<Arc<Link>>,
-    /// The attempt to connect that all calls share. It is a task, so it outlives impatient callers.
+    /// The connection attempt that all calls share. It runs in a task, so it continues if its callers time out.
     connecting: Option<Connecting>,
     next_attempt: Option<Instant>,
 }
@@ -84,7 +86,8 @@ struct Link {
 }
 
 impl ManagedRedis {
-    /// Connects with `open` on first use. Raising `generation` retires the connections that were opened before.
+    /// Connects with `open` on first use. Incrementing `generation` invalidates the connections that were opened
+    /// earlier.
     pub(super) fn new<C: Into<ServerOrCluster>, F: Future<Output = RedisResult<C>> + Send + 'static>(
         open: impl Fn() -> F + Send + Sync + 'static,
         generation: Arc<AtomicU64>,
@@ -98,7 +101,7 @@ impl ManagedRedis {
         Self::new(move || open_server(address.clone()), Arc::default())
     }
 
-    /// Returns another connection to the same place.
+    /// Returns a separate connection to the same server or cluster.
     pub(super) fn separate(&self) -> Self {
         Self { connector: Arc::clone(&self.connector), state: Arc::default() }
     }
@@ -119,14 +122,14 @@ impl ManagedRedis {
         within(COMMAND_TIMEOUT, reply).await
     }
 
-    /// Sends a request on the current connection, and watches what becomes of it.
+    /// Sends a request on the current connection, and updates the connection's health from the result.
     async fn send<T, F>(&self, request: impl FnOnce(ServerOrCluster) -> F) -> RedisResult<T>
     where
         F: Future<Output = RedisResult<T>>,
     {
         let link = self.link().await?;
         let mut unanswered = Unanswered(Some((self, &link)));
-        let replaced = self.replace_if_silent(&link).map(|()| Err(aborted("the connection went silent")));
+        let replaced = self.replace_if_silent(&link).map(|()| Err(aborted("the connection stopped responding")));
         let (reply, _) = select(pin!(request(link.connection.clone())), pin!(replaced)).await.factor_first();
         unanswered.0 = None;
         let is_server = matches!(link.connection, ServerOrCluster::Server(_));
@@ -165,7 +168,7 @@ impl ManagedRedis {
         link.generation == self.connector.generation.load(SeqCst)
     }
 
-    /// Replaces `link` if it is silent. Then returns, if the call is [`interruptible`].
+    /// Replaces `link` once it stops responding. Returns only after that, and only if the call is [`interruptible`].
     async fn replace_if_silent(&self, link: &Arc<Link>) {
         let may_interrupt = MAY_INTERRUPT.try_with(|may| *may).unwrap_or(false);
         loop {
@@ -185,13 +188,13 @@ impl ManagedRedis {
         }
     }
 
-    /// Starts to open a successor for `link`, unless it has one.
+    /// Starts to open a replacement for `link`, unless it has already been replaced.
     fn replace(&self, link: &Arc<Link>) -> Option<Connecting> {
         let mut state = self.state();
         state.current.as_ref().is_none_or(|current| Arc::ptr_eq(current, link)).then(|| self.connect(&mut state))
     }
 
-    /// Starts an attempt to connect, or joins the one that is under way.
+    /// Starts a connection attempt, or joins the one that is in progress.
     fn connect(&self, state: &mut LinkState) -> Connecting {
         // A task that panicked or lost its runtime could not remove itself.
         if let Some(connecting) = state.connecting.as_ref().filter(|connecting| connecting.peek().is_none()) {
@@ -225,7 +228,7 @@ impl Connector {
         let generation = self.generation.load(SeqCst);
         let mut connection = (self.open)().await?;
         if let ServerOrCluster::Server(server) = &mut connection {
-            // A pool may hand out a dead connection. A user who may not `PING` gets a reply too.
+            // A pool may return a dead connection. A user without the `PING` privilege still gets a reply.
             check_usable(&server.req_packed_command(&redis::cmd("PING")).await?)?;
             server.set_response_timeout(Duration::MAX);
         }
@@ -233,8 +236,8 @@ impl Connector {
     }
 }
 
-/// Sends a `PING` in place of a call that was dropped. Callers with a short time limit would otherwise never wait long
-/// enough to notice silence.
+/// Sends a `PING` in place of a call that was dropped. Otherwise callers with a short timeout would never wait long
+/// enough to detect an unresponsive connection.
 struct Unanswered<'a>(Option<(&'a ManagedRedis, &'a Arc<Link>)>);
 
 impl Drop for Unanswered<'_> {
@@ -289,13 +292,13 @@ tokio::task_local! {
     static MAY_INTERRUPT: bool;
 }
 
-/// Lets a call fail as soon as its silent connection has a successor. This is for calls that will be resent. Others keep
-/// waiting, because they may only be slow, for example with a large response.
+/// Lets a call fail as soon as its unresponsive connection has been replaced. This is for calls that will be resent.
+/// Other calls keep waiting, because they may only be slow, for example with a large response.
 pub(super) fn interruptible<F: Future>(may_interrupt: bool, call: F) -> impl Future<Output = F::Output> {
     MAY_INTERRUPT.scope(may_interrupt, call)
 }
 
-/// Fails if a reply says that only another connection can help.
+/// Fails if a reply shows that the connection must be replaced.
 fn check_usable(reply: &Value) -> RedisResult<()> {
     match reply {
         Value::ServerError(error) if error.code() == "READONLY" => Err(aborted("the server is a read only replica")),

@@ -1,9 +1,9 @@
-//! Makes Valkey read on after a `WAIT`.
+//! Works around a Valkey bug that stalls commands sent during a `WAIT`.
 //!
-//! If the end of a command arrives while an earlier `WAIT` blocks the connection, Valkey 9.1 does not look at it until
-//! more bytes arrive (valkey-io/valkey#4531). The last writes of a burst would get no reply. So a write whose reply is
-//! late is followed by commands that do nothing. They are repeated, because one that arrives during the `WAIT` has no
-//! effect.
+//! If the end of a command arrives while an earlier `WAIT` blocks the connection, Valkey 9.1 does not process the
+//! command until more bytes arrive (valkey-io/valkey#4531). The last writes of a burst would get no reply. So while a
+//! write's reply is late, the store sends no-op commands, called nudges. It repeats them, because a nudge that arrives
+//! during the `WAIT` has no effect.
 
 use std::{pin::pin, time::Duration};
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::RedisConnection;
 
-/// The pause before the first nudge. It doubles up to [`LONGEST_PAUSE`].
+/// The delay before the first nudge. It doubles after each nudge, up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -26,7 +26,8 @@ pub(super) async fn nudging<T>(mut connection: impl RedisConnection, name: &str,
             sleep_until(next).await;
             pause = LONGEST_PAUSE.min(2 * pause);
             next = Instant::now() + pause;
-            // A script with a key reaches its primary, also where reads go to replicas, and needs no further right.
+            // A script with a key is routed to that key's primary, even if reads go to replicas, and needs no extra
+            // privilege.
             let mut nothing = redis::cmd("EVAL");
             nothing.arg("return 0").arg(1).arg(name);
             let _ = timeout_at(next, connection.req_packed_command(&nothing)).await;

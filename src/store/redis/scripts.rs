@@ -1,7 +1,7 @@
 //! The Lua scripts that read and write records.
 //!
-//! Each is one atomic step on one key, except the one that lists records. The claim of a new key needs no script,
-//! because `SET … NX GET` is that step.
+//! Each script is one atomic operation on one key, except the script that lists records. The claim of a new key needs
+//! no script, because `SET … NX GET` is already atomic.
 
 use std::sync::LazyLock;
 
@@ -30,9 +30,11 @@ pub(super) struct Scripts {
     pub(super) list: Script,
 }
 
-/// Arguments: a started record of a first attempt, its expiry, and the token that it replaces, or nothing.
+/// Claims a record. Arguments: the started record of a first attempt, its TTL, and the token that the claim replaces,
+/// which may be empty.
 ///
-/// Returns the attempt, the completed record, or the record in flight and its expiry.
+/// Returns the attempt number if the claim is acquired. Otherwise returns the completed record, or the started record
+/// and its TTL.
 const CLAIM: &str = r"
 local key = KEYS[1]
 local record = redis.call('GET', key)
@@ -61,17 +63,17 @@ end
 return attempt
 ";
 
-/// Returns the same as a claim that acquires nothing.
+/// Reads a record. The reply has the same form as that of a claim that is not acquired.
 const LOOKUP: &str = r"
 local record = redis.call('GET', KEYS[1])
 if not record or string.sub(record, 1, #STARTED) ~= STARTED then return record end
 return {record, redis.call('PTTL', KEYS[1])}
 ";
 
-/// Arguments: the start of the record up to its token, the unsettled time, the expiry, and new steps or nothing. Steps
-/// never replace newer ones.
+/// Renews a lease. Arguments: the start of the record up to its token, the unsettled time, the TTL, and the new steps,
+/// which may be empty. Steps never replace newer ones.
 ///
-/// After a claim has succeeded, no later step may fail because the server is out of memory.
+/// The script has `allow-oom`, because after a successful claim, no later write may fail for lack of memory.
 const RENEW: &str = r"#!lua flags=allow-oom
 local key = KEYS[1]
 local head = redis.call('GETRANGE', key, '0', 'STARTED_END')
@@ -91,11 +93,11 @@ end
 return 1
 ";
 
-/// Arguments: the start of the started record up to its token, the end of the completed record from its status on, the
-/// expiry.
+/// Completes a record. Arguments: the start of the started record up to its token, the end of the completed record from
+/// its status on, and the TTL.
 ///
-/// If the first two are whole records instead, it does what `SET … IFEQ` does, for servers that lack that. This takes a
-/// fifth less time, because the response is not copied.
+/// If the first two arguments are whole records instead, the script emulates `SET … IFEQ` for servers that lack it.
+/// That takes a fifth less time, because the response is not copied.
 const COMPLETE: &str = r"#!lua flags=allow-oom
 local key = KEYS[1]
 if #ARGV[1] == STEPS then
@@ -117,7 +119,7 @@ end
 return 1
 ";
 
-/// Argument: the start of the record up to its token.
+/// Releases a record. Argument: the start of the record up to its token.
 const RELEASE: &str = r"
 local head = redis.call('GETRANGE', KEYS[1], '0', 'TOKEN_END')
 if head ~= ARGV[1] then return 0 end
@@ -125,7 +127,7 @@ redis.call('DEL', KEYS[1])
 return 1
 ";
 
-/// Arguments: the start of the completed record up to its token, and its new end from the status on.
+/// Erases a response. Arguments: the start of the completed record up to its token, and its new end from the status on.
 const ERASE: &str = r"#!lua flags=allow-oom
 local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
 if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
@@ -133,7 +135,7 @@ redis.call('SET', KEYS[1], head .. ARGV[2], 'KEEPTTL')
 return 1
 ";
 
-/// Argument: the start of the completed record up to its token.
+/// Removes a completed record. Argument: the start of the record up to its token.
 const FORGET: &str = r"
 local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
 if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
@@ -141,8 +143,8 @@ redis.call('DEL', KEYS[1])
 return 1
 ";
 
-/// Arguments: the start of an abandoned record up to its token, and its new unsettled time. The expiry moves by as much,
-/// so the end of the lease stays as it is.
+/// Changes how long an abandoned record is kept. Arguments: the start of the record up to its token, and its new
+/// unsettled time. The TTL changes by the same amount, so the end of the lease does not move.
 const KEEP: &str = r"#!lua flags=allow-oom
 local record = redis.call('GET', KEYS[1])
 if not record or string.sub(record, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
@@ -154,10 +156,12 @@ redis.call('SET', KEYS[1], new, 'PX', string.format('%.0f', tonumber(ARGV[2]) - 
 return 1
 ";
 
-/// Arguments: a cursor of SCAN, a pattern, and about how many names to read. With a key, it reads only that.
+/// Lists records. Arguments: a `SCAN` cursor, a pattern, and about how many keys to read. If a key is passed, the
+/// script reads only that key.
 ///
-/// Returns the next cursor, and for each record its name, its text up to the response, its length and its expiry. Keys
-/// that do not hold text belong to other applications, and those that cannot be read are moving to another node.
+/// Returns the next cursor, and for each record its name, its text up to the response, its length and its TTL. The
+/// script skips keys that are not strings, which belong to other applications, and unreadable keys, which are migrating
+/// to another node.
 const LIST: &str = r"
 local page = KEYS[1] and {'0', redis.call('PTTL', KEYS[1]) ~= -2 and KEYS or {}}
     or redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', ARGV[3])

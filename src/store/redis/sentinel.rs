@@ -1,8 +1,8 @@
-//! Follows the primary that Redis Sentinel names.
+//! Follows the primary that Redis Sentinel reports.
 //!
-//! Asking only when a connection breaks is not enough. After a failover, the old primary can accept writes for many
-//! seconds before it becomes a replica and discards them. So each sentinel is polled, and calls wait while one of them
-//! is promoting a replica.
+//! It is not enough to query the sentinels when a connection breaks. After a failover, the old primary can accept
+//! writes for many seconds before it becomes a replica and discards them. So the store polls each sentinel, and calls
+//! wait while any sentinel is promoting a replica.
 
 use std::{
     collections::HashMap,
@@ -27,7 +27,7 @@ mod votes;
 
 use votes::{Reply, Report, Votes};
 
-/// A sentinel takes one step of a failover about this often, and two steps come before the promotion.
+/// A sentinel advances a failover by one state about this often, and two states come before the promotion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,13 +35,13 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The states of a failover in which a sentinel still names the old primary.
 const PROMOTING: [&str; 4] = ["wait_start", "select_slave", "send_slaveof_noone", "wait_promotion"];
 
-/// How long connecting waits for the sentinels to agree. It is below the time limit for connecting, so the error says why.
+/// How long connecting waits for the sentinels to agree. It is below the connect timeout, so the error names the cause.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 const NO_AGREEMENT: &str = "a failover is under way, or the sentinels name different primaries";
 
-const ONLY_REMEMBERED: &str = "the newest primary is out of reach, and so are the sentinels that named it; \
-    if they are gone for good, send SENTINEL REMOVE and SENTINEL MONITOR to the others";
+const ONLY_REMEMBERED: &str = "the newest primary and the sentinels that reported it are unreachable; \
+    if they are permanently gone, send SENTINEL REMOVE and SENTINEL MONITOR to the other sentinels";
 
 /// The votes, and the generation of the connections to their primary.
 #[derive(Clone, Default)]
@@ -50,7 +50,8 @@ struct Tally {
     generation: Arc<AtomicU64>,
 }
 
-/// Returns a connection to the primary whose name is the host of `primary`. The polling ends with its last clone.
+/// Returns a connection to the primary whose name is the host of `primary`. Polling stops when its last clone is
+/// dropped.
 pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionInfo) -> RedisResult<ManagedRedis> {
     let name = host_and_port(&mut primary.addr().clone())?.0.clone();
     let mut sentinels: Vec<_> = sentinels.into_iter().map(ManagedRedis::server).collect();
@@ -62,7 +63,7 @@ pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionIn
     let tally = Tally::default();
     tally.change(|votes| votes.update(first.into_iter().map(reply).enumerate()));
     let (votes, generation) = (tally.votes.subscribe(), Arc::clone(&tally.generation));
-    // Not on this runtime, which may block or end while others use the store.
+    // Poll on the store thread, because this runtime may block or shut down while other runtimes use the store.
     let thread = StoreThread::get();
     for (number, sentinel) in sentinels.into_iter().enumerate() {
         thread.0.spawn(poll(number, sentinel, name.clone(), tally.clone()));
@@ -71,7 +72,7 @@ pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionIn
 }
 
 impl Tally {
-    /// Changes the votes, and retires the connections if that changes the primary.
+    /// Changes the votes, and invalidates the connections if the primary changes as a result.
     fn change(&self, change: impl FnOnce(&mut Votes)) {
         self.votes.send_modify(|votes| {
             let before = votes.primary().cloned();
@@ -99,7 +100,8 @@ async fn open_primary(
     }
     let opened = timeout(AGREEMENT_TIMEOUT, opening).await.map_err(|_| (ErrorKind::Io, ONLY_REMEMBERED))?;
     let mut server = opened.map_err(|error| (ErrorKind::Io, ONLY_REMEMBERED, error.to_string()))?;
-    // The living sentinels undo a failover that they never heard of. Unlike `ROLE`, `HELLO` needs no right.
+    // Reachable sentinels undo a failover that they never heard of, so check the role. Unlike `ROLE`, `HELLO` needs no
+    // privilege.
     let hello: RedisResult<HashMap<String, Value>> = redis::cmd("HELLO").query_async(&mut server).await;
     if hello.is_ok_and(|hello| hello.get("role") == Some(&Value::BulkString(b"replica".into()))) {
         tally.change(|votes| votes.demote(&found));

@@ -37,7 +37,7 @@ const PURGE_BATCH: usize = 256;
 /// The minimum number of free pages that are kept for new records.
 const KEPT_PAGES: i64 = 64;
 
-/// If it is more, one part in this many of the file is kept free.
+/// One part in this many of the file is kept free, if that is more than `KEPT_PAGES`.
 const KEPT_PART: i64 = 8;
 
 const PAGES: &str = "select (select auto_vacuum from pragma_auto_vacuum), (select page_count from pragma_page_count),
@@ -80,7 +80,8 @@ impl Store for SqliteStore {
         rows.first().map(|row| record(row, 2)).transpose()
     }
 
-    /// Lets other writes in between. At the end, returns free pages to the file system.
+    /// Deletes in short transactions, so that other writes can run between them. Then returns free pages to the file
+    /// system.
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let mut removed = 0;
         while removed < limit {
@@ -130,7 +131,7 @@ impl Store for SqliteStore {
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        // In a task, because a caller that is not polled for a while would hold the connection that writes.
+        // Spawned, because a caller that is not polled for a while would otherwise hold the write connection.
         let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());
         let task = self.table.home.spawn(async move { table.replace_token(&id, &claim).await });
         task.await.map_err(StoreError::unavailable)?
@@ -176,8 +177,8 @@ impl Listing for SqliteStore {
 impl Backend for Table {
     type Session = PoolConnection<Sqlite>;
 
-    /// SQLite is limited by its number of commits, because it has one writer at a time and each commit waits for the
-    /// disk.
+    /// SQLite's throughput is limited by the number of commits, because it has one writer at a time and each commit
+    /// waits for an fsync.
     fn batching(&self) -> Batching {
         Batching::Mixed
     }

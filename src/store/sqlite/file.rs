@@ -1,4 +1,4 @@
-//! The connections to the file, one for writing and a few for reading, and what their errors mean.
+//! The write and read connections to the file, and the conversion of their errors.
 
 use std::{
     fs,
@@ -28,29 +28,30 @@ use crate::store::{
     sql::{Explained, missing, receipts::Receipts, sqlite_code},
 };
 
-/// The number of connections that read.
+/// The number of read connections.
 const READERS: u32 = 2;
 
-/// How long SQLite itself waits for the lock of another process before the store asks again. SQLite's own pauses grow
-/// to 100 ms, so a process that writes all the time could keep others out for long.
+/// How long SQLite itself waits for another process's lock before the store retries. SQLite's own backoff grows to 100
+/// ms, so a process that writes continuously could starve the others.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// The pause before the store asks again.
+/// The delay before the store retries.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// The page cache of the connection that writes, in KiB. SQLite expects a negative number for that unit. The cache is
-/// large because keys are random, so each one is on a different page.
+/// The write connection's page cache, in KiB. SQLite expects a negative number for that unit. The cache is large
+/// because keys are random, so each key is on a different page.
 const CACHE: &str = "-16384";
 
-/// The log is copied into the file after this many pages of 4 KiB. This is four times SQLite's default, so a page with
-/// many keys is copied less often.
+/// The WAL is checkpointed after this many pages of 4 KiB. This is four times SQLite's default, so a page with many
+/// keys is copied less often.
 const CHECKPOINT: &str = "4000";
 
-/// The maximum length of the log in bytes. SQLite restarts the log only when nothing is reading. If reads overlap all
-/// the time, that never happens. So a longer log is emptied, and new writes wait until the current reads have ended.
+/// The maximum size of the WAL in bytes. SQLite restarts the WAL only when nothing is reading, which never happens if
+/// reads overlap continuously. So the store truncates a larger WAL, and new writes wait until the current reads have
+/// ended.
 const MAX_WAL_BYTES: u64 = 128 << 20;
 
-/// How long to wait for those reads, in milliseconds. After that the log may grow by the same length again.
+/// How long to wait for those reads, in milliseconds. After a timeout, the WAL may grow by the same size again.
 const CHECKPOINT_TIMEOUT_MS: u32 = 2000;
 
 pub(super) const BEGIN: &str = "begin immediate";
@@ -80,7 +81,7 @@ pub(super) struct Table {
     pub(super) receipts: Receipts,
     pub(super) home: Home,
     checked: OnceCell<()>,
-    /// The file that the first check found.
+    /// The inode of the file that the first check found.
     #[cfg(unix)]
     pub(super) inode: std::sync::OnceLock<Option<u64>>,
     /// The first pools are used until the store moves to its thread. It then uses the second ones, because a blocked
@@ -88,13 +89,13 @@ pub(super) struct Table {
     pools: [Pools; 2],
     /// Cloned by each caller that waits for the writer outside of the batches.
     pub(super) waiting: Arc<()>,
-    /// The length at which the log is emptied.
+    /// The size at which the WAL is truncated next.
     max_wal_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Pools {
-    /// A single connection, so whoever has it may write. It is handed on in the order of requests, without polling.
+    /// A pool of one connection, so its holder is the only writer. Callers get it in FIFO order, without polling.
     writer: SqlitePool,
     readers: SqlitePool,
 }
@@ -103,7 +104,7 @@ impl Table {
     /// Opens no connection.
     pub(super) fn new(settings: Settings, table: String) -> Self {
         let Settings { options, pool, lock_time } = settings.clone();
-        // In WAL mode, only FULL waits for the disk at each commit. The other two pragmas are needed for that on macOS.
+        // In WAL mode, only FULL fsyncs each commit. On macOS, that also takes the other two pragmas.
         let options = options
             .statement_cache_capacity(100)
             .row_buffer_size(512)
@@ -154,7 +155,7 @@ impl Table {
         self.checked.get_or_try_init(|| self.check()).await.copied()
     }
 
-    /// Reads rows on a connection that only reads. It does not wait for writes, and writes do not wait for it.
+    /// Reads rows on a read connection. It does not wait for writes, and writes do not wait for it.
     pub(super) async fn read(
         self: &Arc<Self>,
         statement: &Arc<str>,
@@ -175,13 +176,13 @@ impl Table {
         rows.await
     }
 
-    /// Takes the connection that writes, for the batches. Opening it may also meet the locks of other processes for a
-    /// moment.
+    /// Acquires the write connection for a batch. Opening the connection may briefly be blocked by other processes'
+    /// locks.
     pub(super) async fn writer(&self) -> Result<PoolConnection<Sqlite>, Error> {
         self.retry_while_busy(|| self.pools().writer.acquire()).await
     }
 
-    /// Takes the connection that writes, for a caller that goes between two batches.
+    /// Acquires the write connection between two batches, for a write that is not batched.
     pub(super) async fn writer_between_batches(&self) -> Result<PoolConnection<Sqlite>, Error> {
         let _waiting = Arc::clone(&self.waiting);
         self.writer().await
@@ -208,8 +209,8 @@ impl Table {
                         continue;
                     }
                 };
-                // If this is dropped early, the transaction is rolled back. After the commit in the text, nothing is
-                // left to roll back.
+                // If this future is dropped early, the transaction is rolled back. The statements end in a commit,
+                // after which there is nothing to roll back.
                 let query = sqlx::query_with(AssertSqlSafe(Arc::clone(statements)), arguments);
                 return query.fetch_all(&mut *transaction).await;
             }
@@ -218,7 +219,7 @@ impl Table {
         rows.inspect_err(|error| close_if_broken(connection, error))
     }
 
-    /// Empties the log if it is too long.
+    /// Truncates the WAL if it is too large.
     pub(super) async fn truncate_long_wal(&self, connection: &mut PoolConnection<Sqlite>) {
         let mut log = self.path().as_os_str().to_owned();
         log.push("-wal");
@@ -333,7 +334,9 @@ fn fault(file: &Path, error: &Error) -> Option<&'static str> {
         }
         Some(FULL) => "cannot be written; the disk is full",
         Some(CANTOPEN) if !has_directory => "cannot be opened; its directory does not exist",
-        Some(CANTOPEN) => "cannot be opened; does it exist, and may this process read and write it and its directory?",
+        Some(CANTOPEN) => {
+            "cannot be opened; check that it exists, and that this process can read and write it and its directory"
+        }
         Some(NOTADB) => "is not a SQLite database",
         None if matches!(error, Error::PoolTimedOut) => {
             "is locked; a handler's transaction or another write of this process takes too long"

@@ -1,4 +1,4 @@
-//! Erases and forgets completed records, and keeps abandoned ones. These writes are rare, so they are not batched.
+//! Rare, unbatched writes: erasing and forgetting completed records, and extending abandoned ones.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
 const OWNED: &str =
     "scope = $1 and idempotency_key = $2 and token = $3 and status = 'COMPLETED' and expires_at > {now}";
 
-/// Precedes `ERASE` if there is a table of receipts.
+/// Precedes `ERASE` if there is a receipts table.
 const ERASE_RECEIPTS: &str = "
 delete from main.{receipts}
 where scope = $1 and idempotency_key = $2 and exists (select 1 from main.{table} where {owned});";
@@ -70,7 +70,7 @@ impl Table {
     ) -> Result<Fenced, StoreError> {
         let statements = statements.replace("{owned}", OWNED).replace("{receipts}", &self.receipts_name());
         let (statements, table, id) = (fill(&statements, &self.name()), Arc::clone(self), id.clone());
-        // In a task, because a caller that is not polled for a while would hold the connection that writes.
+        // Spawned, because a caller that is not polled for a while would otherwise hold the write connection.
         let task = self.home.spawn(async move {
             table.check_once().await?;
             let ((scope, key), mut arguments) = (identity(&id), SqliteArguments::default());

@@ -1,4 +1,6 @@
-//! Receipts in SQLite. The write lock of the file is the fence, because a writer always sees the latest token.
+//! Receipts in SQLite, which are fenced by the file's write lock.
+//!
+//! Because there is only one writer at a time, a writer always sees the latest fencing token.
 
 use std::sync::Arc;
 
@@ -22,7 +24,7 @@ use crate::{
     },
 };
 
-/// Finds the table of receipts by one of its columns, and says whether it has the trigger that empties it.
+/// Finds the receipts table by one of its columns, and returns whether the trigger that deletes its rows exists.
 const FIND: &str = "select exists (select 1 from main.sqlite_schema where type = 'trigger' and name = $1 || '_removed' \
     and tbl_name = $1) from pragma_table_info($1 || '_receipts', 'main') where name = 'name_hash'";
 
@@ -32,7 +34,7 @@ impl Table {
     }
 
     /// Returns the statement that inserts a receipt. If the run does not own the record, the row has nulls, which the
-    /// table refuses.
+    /// table rejects.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -60,7 +62,8 @@ impl Table {
         format!("\"{}_receipts\"", self.table)
     }
 
-    /// A trigger removes the receipts of a record, because each connection can turn foreign keys off.
+    /// Returns the DDL for receipts. A trigger deletes a record's receipts, because any connection can disable foreign
+    /// keys.
     pub(super) fn receipts_ddl(&self) -> String {
         let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
         format!(

@@ -1,4 +1,6 @@
-//! Finds what the tables lack. An index or a trigger stays with a table that was renamed, and so does its name.
+//! Finds and restores missing indexes, constraints and triggers.
+//!
+//! If a table is renamed, its indexes and triggers stay with it and keep their names.
 
 use sqlx::{Error, SqliteConnection};
 
@@ -22,7 +24,7 @@ impl Table {
         if !has_index(connection, &receipts, "scope idempotency_key created_at name_hash", true).await? {
             return Ok(Some(Flaw::ReceiptsWithoutKey));
         }
-        // A late receipt has nulls. A conflict clause or a trigger could turn the error into a success.
+        // A superseded run's receipt has nulls. A conflict clause or a trigger could turn that error into a success.
         let is_fenced = format!(
             "select count(*) from pragma_table_info('{receipts}', 'main') where name = 'created_at' and \"notnull\" \
              and not exists (select 1 from main.sqlite_schema where tbl_name = '{receipts}' and ( \
@@ -66,7 +68,8 @@ impl Table {
         Ok(statements)
     }
 
-    /// Fails if the path leads to another file than at the first call. Open connections keep writing to the old one.
+    /// Fails if the path now leads to a different file than on the first call. Open connections keep writing to the old
+    /// file.
     #[cfg(unix)]
     pub(super) fn check_same_file(&self) -> Result<(), Error> {
         use std::{fs, os::unix::fs::MetadataExt};
@@ -77,7 +80,7 @@ impl Table {
         }
         Err(misconfigured(format!(
             "the file {} was replaced or removed while the store had it open, so the store's records are not in it; \
-             bring the earlier file back before you restart the service",
+             put the original file back before you restart the service",
             self.path().display()
         )))
     }

@@ -10,7 +10,7 @@ use crate::store::{
     sql::{COLUMNS, FORMAT, missing, refused},
 };
 
-/// The column of the view next to the table that contains its format.
+/// The name of the column that holds the table's format version, in the table's view.
 const MARK: &str = "tower_idempotency_table_format";
 
 impl Table {
@@ -59,7 +59,8 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
         let mut connection = self.writer_between_batches().await?;
         refuse_memory(&mut connection).await?;
         if number(&mut connection, "pragma page_count").await? == 0 {
-            // This works only for an empty file. It is not an option of all connections, because it writes each time.
+            // This works only on an empty file. It is not a connect option, because every new connection would then
+            // write.
             sqlx::raw_sql("pragma auto_vacuum = incremental").execute(&mut *connection).await?;
         }
         check_journal_mode(&text(&mut connection, "pragma journal_mode = wal").await?)?;
@@ -146,7 +147,7 @@ pub(super) fn misconfigured(why: impl Into<Box<dyn StdError + Send + Sync>>) -> 
     Error::Configuration(why.into())
 }
 
-/// Refuses a database in memory, because each connection would have its own, and it would end with the connection.
+/// Rejects an in-memory database, because each connection would get its own, which is lost when the connection closes.
 async fn refuse_memory(connection: &mut SqliteConnection) -> Result<(), Error> {
     let file = text(connection, "select coalesce(max(file), '') from pragma_database_list where name = 'main'").await?;
     if !file.is_empty() {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::store::{batch::Kind, sql::rows::is_late};
 
-/// The start of each text, which shows in logs which application a statement belongs to.
+/// The prefix of each statement text, which shows in logs that the statement comes from this crate.
 pub(super) const TAG: &str = "/* tower-idempotency */";
 
 /// SQLite's clock in whole milliseconds, which is the clock of the machine.
@@ -40,9 +40,9 @@ from {rows $1};";
 ///
 /// It takes over each abandoned record whose token the claim names, and inserts each absent record.
 ///
-/// Here and below, an insert with a conflict changes existing rows. An update would start with the table, and search
-/// the calls for each of its rows. If one statement fails, the whole batch is rolled back. `insert or rollback` says
-/// so, and so needs no journal of its own.
+/// Here and below, existing rows are changed with an upsert, because an `update` would scan the table and look through
+/// the calls for each row. If one statement fails, the whole batch is rolled back. `insert or rollback` tells SQLite
+/// so, which saves the statement its own journal.
 const CLAIM: &str = "
 insert into main.{table} (id, scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
     lease_until, expires_at, purge_at)
@@ -65,8 +65,8 @@ on conflict (scope, idempotency_key) do nothing;";
 /// Renews each lease whose record still has its token and is not completed. New steps are in the same blob as
 /// responses, and never replace newer ones.
 ///
-/// `purge_at` changes only if it would be too late, or if the record has yet to be marked for the search. Otherwise its
-/// index is not written.
+/// `purge_at` changes only if it would be too late, or if the record has yet to be marked for the recovery scan.
+/// Otherwise its index is not written.
 const RENEW: &str = "
 insert into main.{table} (id, scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
     lease_until, expires_at, purge_at, response_body)
@@ -139,8 +139,8 @@ select scope, idempotency_key, attempt, status, response_status, length(response
     case when expires_at <> {forever} then (expires_at - {now}) * 1000 end
 from main.{table} where (scope, idempotency_key) > ($1, $2) and scope <= $3 order by scope, idempotency_key limit $4";
 
-/// Reads the records of a `Window` by the index on `purge_at`. The first parameter has its start, its end and the reached
-/// time.
+/// Reads the records of a `Window` by the index on `purge_at`. The first parameter has the window's start, its end, and
+/// the time that the listing has reached.
 const LIST_BY_PURGE_AT: &str = "
 select scope, idempotency_key, attempt, status, response_status, length(response_body), ({now} - created_at) * 1000,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end,
@@ -207,7 +207,7 @@ impl Statements {
     }
 }
 
-/// Combines the statements that a batch needs. It leaves out the others, because each statement costs time.
+/// Combines the statements that a batch needs. It omits the others, because each statement costs time.
 fn batch(kinds: usize) -> String {
     let mut text = format!("{EXPIRE}{READ}");
     for (kind, statement) in Kind::ALL.into_iter().zip([CLAIM, RENEW, COMPLETE, RELEASE]) {

@@ -70,9 +70,11 @@ impl Transact<Sqlite> for Table {
     }
 }
 
-/// The savepoint exists for as long as the transaction does. Until we end it, the commit hook prevents every commit on this
-/// connection. This covers a `commit` of the handler. It also covers a statement that would commit by itself because the
-/// handler ignored an error after which SQLite had rolled the transaction back.
+/// Adds a savepoint and a commit hook to a transaction.
+///
+/// The savepoint exists for as long as the transaction does. Until the store ends the transaction, the hook prevents
+/// every commit on this connection. That covers a `commit` from the handler. It also covers a statement that would
+/// autocommit, because the handler ignored an error after which SQLite had rolled the transaction back.
 pub(super) async fn guard(
     mut transaction: Transaction<'static, Sqlite>,
 ) -> Result<Transaction<'static, Sqlite>, Error> {

@@ -1,7 +1,7 @@
-//! Turns the URLs that providers hand out into options of sqlx.
+//! Converts the database URLs of hosting providers into sqlx connect options.
 //!
-//! sqlx ignores the parameters that it does not know, also those that ask for TLS, and logs their values. So it gets only
-//! those that it knows.
+//! sqlx ignores the parameters that it does not know, including those that request TLS, and logs their values. So this
+//! module passes on only the parameters that sqlx knows.
 
 use std::{env, str::FromStr};
 
@@ -20,18 +20,18 @@ const ESCAPE: &str = "escape special characters in the password as %XX";
 pub struct Address<O> {
     /// The options for sqlx.
     pub options: O,
-    /// What sqlx cannot do. They contain no value of the URL.
+    /// Warnings about what sqlx does not support. They contain no values from the URL.
     pub warnings: Vec<String>,
 }
 
 /// The connect options of one database.
 pub trait UrlOptions: FromStr {
-    /// The usual scheme comes first.
+    /// The accepted URL schemes, with the usual one first.
     const SCHEMES: &[&str];
-    /// The parameters that sqlx understands, except for those about certificates and the mode of TLS.
+    /// The parameters that sqlx understands, except those for certificates and the TLS mode.
     const PARAMETERS: &[&str];
 
-    /// Sets the mode of TLS, from the mode so far.
+    /// Sets the TLS mode to what `level` returns for the current mode.
     #[must_use]
     fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self;
 
@@ -48,7 +48,7 @@ impl<O: UrlOptions> Address<O> {
     ///
     /// # Errors
     ///
-    /// Fails with a message that quotes nothing of the URL.
+    /// Fails if the URL is invalid. The message quotes no part of the URL.
     pub fn read(url: &str) -> Result<Self, String> {
         let usual = O::SCHEMES[0];
         let unreadable = |why: &str| {
@@ -92,7 +92,7 @@ impl<O: UrlOptions> Address<O> {
                     kept.push(format!("{word}={value}"));
                     ""
                 }
-                // For Prisma, `sslcert` is the certificate of the CA.
+                // For Prisma, `sslcert` is the CA's certificate.
                 (_, "sslrootcert" | "sslca" | "sslcert" | "serversslcert") if !value.starts_with("classpath") => {
                     demands.has_ca = true;
                     demands.implied = demands.implied.max(Some(Tls::VerifyCa));
@@ -107,10 +107,10 @@ impl<O: UrlOptions> Address<O> {
                     credentials.push((word.clone(), decoded(value)));
                     ""
                 }
-                // The store recognizes a pooler by itself.
+                // The store detects a pooler automatically.
                 (_, "pgbouncer" | "supa") => "",
-                // Following it would move a running service to a table that knows none of its keys.
-                (_, "schema" | "currentschema") => "is ignored; the store's setter `schema` chooses the schema",
+                // Applying this parameter would move a running service to a table that has none of its keys.
+                (_, "schema" | "currentschema") => "is ignored; choose the schema with the store's setter `schema`",
                 _ => {
                     if word.contains("ssl") || word.contains("tls") || word.contains("certificate") {
                         demands.implied = demands.implied.max(Some(Tls::Required));
@@ -118,12 +118,13 @@ impl<O: UrlOptions> Address<O> {
                     "is not supported by sqlx, and is ignored"
                 }
             };
-            // It may be the rest of a password with an unescaped `&`.
+            // Hide the name of a parameter after the password, because it may be the rest of a password with an
+            // unescaped `&`.
             let shown = if follows_password { "after the password".to_owned() } else { format!("`{name}`") };
             warnings.extend((!lack.is_empty()).then(|| format!("the URL's parameter {shown} {lack}")));
             follows_password |= is_password;
         }
-        // The error of sqlx may quote the URL, and it logs malformed lines of `.pgpass`.
+        // sqlx's error may quote the URL, and sqlx logs malformed lines of `.pgpass`.
         let options = mute(|| format!("{usual}://{place}?{}", kept.join("&")).parse::<O>())
             .map_err(|_| unreadable(&format!("name one host, and {ESCAPE}")))?;
         let options = credentials.iter().fold(options, |options, (name, value)| options.with_credential(name, value));

@@ -1,6 +1,6 @@
-//! What the parameters of libpq, JDBC, Prisma and the drivers of Go, Node.js and Python say about TLS.
+//! Interprets the TLS parameters of libpq, JDBC, Prisma, and Go, Node.js and Python drivers.
 
-/// How much a connection requires, in ascending order.
+/// The TLS modes, from the weakest to the strictest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tls {
     Off,
@@ -10,14 +10,14 @@ pub enum Tls {
     VerifyFull,
 }
 
-/// The parameters of one URL. If they contradict each other, the strictest counts.
+/// The TLS parameters of one URL. If they contradict each other, the strictest wins.
 #[derive(Debug, Default)]
 pub(super) struct Demands {
     stated: Option<Tls>,
-    /// What details such as a certificate mean if nothing is stated.
+    /// The mode that other parameters, such as a certificate, imply if the URL states no mode.
     pub(super) implied: Option<Tls>,
     pub(super) has_ca: bool,
-    /// What `ssl=true` means to the driver that the URL was written for, if the URL shows which that is.
+    /// What `ssl=true` means to the driver that the URL was written for, if the URL identifies that driver.
     switch: Option<Tls>,
     has_switch: bool,
     has_mode: bool,
@@ -26,20 +26,23 @@ pub(super) struct Demands {
 const ANY_CA: &str = "the URL asks to verify the server's CA but not its host name. sqlx also trusts every public CA, so \
     any certificate for any host passes. Set `sslmode=verify-full`";
 
-const UNUSED_CA: &str = "a CA is named, but in this mode sqlx does not verify the server. Set `sslmode=verify-full`";
+const UNUSED_CA: &str =
+    "a CA is configured, but in this TLS mode sqlx does not verify the server. Set `sslmode=verify-full`";
 
 const UNCLEAR_SWITCH: &str = "the URL turns TLS on without a mode, so the store does not verify the server, although the \
     drivers of Java and Node.js would. Set `sslmode=verify-full`, or `sslmode=require` if you want no verification";
 
 impl Demands {
-    /// Takes the scheme of a JDBC URL. The drivers of PostgreSQL and MariaDB verify by default, and that of MySQL does not.
+    /// Takes the scheme of a JDBC URL. The JDBC drivers of PostgreSQL and MariaDB verify the server by default, but
+    /// MySQL's does not.
     pub(super) fn new(jdbc: Option<&str>) -> Self {
         let switch = jdbc.map(|scheme| if scheme == "mysql" { Tls::Required } else { Tls::VerifyFull });
         Self { switch, ..Self::default() }
     }
 
-    /// Takes a parameter in lower case and without punctuation. Returns `None` if it says nothing about the mode, and
-    /// otherwise what sqlx cannot do about it, which may be empty.
+    /// Adds a parameter, given in lower case and without punctuation. Returns `None` if the parameter does not affect
+    /// the TLS mode. Otherwise returns a warning about what sqlx does not support, which is empty if there is nothing
+    /// to report.
     pub(super) fn add(&mut self, name: &str, value: &str) -> Result<Option<&'static str>, &'static str> {
         let is_off = matches!(value, "0" | "false" | "no" | "off" | "disable" | "disabled" | "none");
         let is_optional = is_off || matches!(value, "allow" | "prefer" | "preferred");
@@ -85,7 +88,7 @@ impl Demands {
             ("sslverifyidentity" | "sslverifyservercert", _) => (unless_optional(Tls::VerifyFull), ""),
             ("channelbinding" | "gssencmode", _) => (
                 unless_optional(Tls::Required),
-                "is not supported by sqlx, so TLS is required in its place; add `sslmode=verify-full` to verify the server",
+                "is not supported by sqlx, so TLS is required instead; add `sslmode=verify-full` to verify the server",
             ),
             ("sslnegotiation", _) => (
                 (value == "direct").then_some(Tls::Required),
@@ -97,7 +100,7 @@ impl Demands {
         Ok(Some(if level.is_some() { lack } else { "" }))
     }
 
-    /// Returns the mode, given that of the driver, which `PGSSLMODE` may have raised.
+    /// Returns the mode to use. `default` is the driver's mode, which `PGSSLMODE` may have raised.
     pub(super) fn level(&self, default: Tls) -> Tls {
         match self.stated.max(self.switch.filter(|_| self.has_switch && !self.has_mode)) {
             Some(optional @ (Tls::Off | Tls::Preferred)) => optional,

@@ -1,4 +1,4 @@
-//! What only a connection can show about TLS: that there is none, or that the certificate is refused.
+//! Diagnoses TLS problems on connecting: a fallback to plain text, or a rejected certificate.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -9,8 +9,9 @@ use super::{UrlOptions, tls::Tls};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns a warning if sqlx falls back to plain text for a server that is not local. sqlx does not say whether it has
-/// TLS, so this logs in once with TLS required.
+/// Returns a warning if sqlx falls back to plain text for a server that is not local.
+///
+/// sqlx does not report whether a connection uses TLS, so this function connects once with TLS required.
 pub async fn plain_text_warning<O>(options: &O) -> Option<String>
 where
     O: UrlOptions + ConnectOptions<Connection: Sized>,
@@ -27,11 +28,11 @@ where
     ))
 }
 
-/// Returns the way out if rustls has refused the certificate of the server. sqlx reports that as an error of I/O.
+/// Returns advice if rustls has rejected the server's certificate, which sqlx reports as an I/O error.
 #[must_use]
 pub fn certificate_advice(error: &Error) -> Option<&'static str> {
     matches!(error, Error::Io(cause) if cause.to_string().contains("invalid peer certificate")).then_some(
-        "Name the server's CA with `sslrootcert` or `ssl-ca`. If you have made the certificate yourself, rustls needs \
+        "Specify the server's CA with `sslrootcert` or `ssl-ca`. If you created the certificate yourself, rustls needs \
          version 3, `basicConstraints=CA:FALSE` and the host in `subjectAltName`. Issue it again with these, or enable the \
          feature `tls-native-tls` of sqlx 0.9, which accepts such certificates",
     )

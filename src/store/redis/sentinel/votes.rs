@@ -1,8 +1,9 @@
 //! Decides which server is the primary when sentinels disagree.
 //!
-//! The highest epoch wins, even if its sentinel no longer replies. Otherwise a sentinel that has missed a failover would
-//! lead back to the old primary, which lacks the newest keys. But epochs start again at 0 when a sentinel is told to
-//! monitor anew, or loses its configuration. So an epoch counts only until something is seen that outdates it.
+//! The highest epoch wins, even if its sentinel no longer replies. Otherwise a sentinel that has missed a failover
+//! would send the store back to the old primary, which lacks the newest keys. However, epochs restart at 0 when a
+//! sentinel gets a new `SENTINEL MONITOR` command or loses its configuration. So an epoch counts only until a report
+//! shows that it is outdated.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +12,26 @@ pub(super) type Address = (String, u16);
 /// What one sentinel knows about the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Report {
-    /// Grows with each failover.
+    /// The configuration epoch, which increases with each failover.
     pub(super) epoch: u64,
     pub(super) address: Address,
     pub(super) is_promoting: bool,
-    /// Whether the sentinel reaches that server, and has heard from it that it is a primary.
+    /// Whether the sentinel can reach that server, and the server has reported that it is a primary.
     pub(super) vouches: bool,
-    /// For how many milliseconds the sentinel has taken that server for a primary, if it does.
+    /// For how many milliseconds the sentinel has considered that server a primary, if it does.
     pub(super) age: Option<u64>,
 }
 
-/// What came of asking a sentinel.
+/// The result of polling a sentinel.
 #[derive(Debug)]
 pub(super) enum Reply {
     Report(Report),
-    /// It does not monitor the name.
+    /// The sentinel does not monitor the primary's name.
     Removed,
     Silence,
 }
 
-/// The last report of each sentinel, by its number, and what follows from them.
+/// The last report of each sentinel, by the sentinel's index, and the primary that the reports elect.
 #[derive(Debug, Default)]
 pub(super) struct Votes {
     votes: BTreeMap<usize, Vote>,
@@ -41,17 +42,17 @@ pub(super) struct Votes {
 struct Vote {
     report: Report,
     standing: Standing,
-    /// Whether the last question got this report.
+    /// Whether the sentinel sent this report in the latest poll.
     is_living: bool,
     was_removed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// The history of the sentinel is unknown, so its epoch may be from before the epochs started again.
+    /// The sentinel's history is unknown, so its epoch may date from before the epochs restarted.
     New,
     Trusted,
-    /// The sentinel has started its epochs again, so a higher epoch of another one need not be newer.
+    /// The sentinel has restarted its epochs, so another sentinel's higher epoch is not necessarily newer.
     Restarted,
     /// The report was overruled. The sentinel counts again when it names another server or epoch.
     Outdated,
@@ -69,7 +70,7 @@ impl Votes {
         living.peek().is_some() && living.all(|vote| vote.report.address != *address)
     }
 
-    /// Notes what these sentinels replied.
+    /// Records the replies of these sentinels.
     pub(super) fn update(&mut self, replies: impl IntoIterator<Item = (usize, Reply)>) {
         replies.into_iter().for_each(|(number, reply)| self.note(number, reply));
         self.trust_newcomers();
@@ -77,7 +78,7 @@ impl Votes {
         self.primary = self.elect();
     }
 
-    /// Notes that a server is a replica, so the silent sentinels that named it were overruled.
+    /// Records that a server is a replica, which overrules the unreachable sentinels that reported it as the primary.
     pub(super) fn demote(&mut self, address: &Address) {
         self.votes.retain(|_, vote| vote.is_living || vote.report.address != *address);
         if self.newest().is_none() {
@@ -98,7 +99,7 @@ impl Votes {
         let is_failover =
             standing == Standing::Trusted && self.votes.values().all(|vote| vote.report.epoch < report.epoch);
         if is_failover {
-            // It is newer than each restart that was seen so far.
+            // This failover is newer than every restart seen so far.
             let restarted = self.votes.values_mut().filter(|vote| vote.standing == Standing::Restarted);
             restarted.for_each(|vote| vote.standing = Standing::Trusted);
         }
@@ -117,7 +118,8 @@ impl Votes {
         }
     }
 
-    /// Outdates the silent sentinels if a restarted one vouches for another server, and no living one contradicts it.
+    /// Marks unreachable sentinels as outdated, if a restarted sentinel vouches for another server and no reachable
+    /// sentinel contradicts it.
     fn accept_restart(&mut self) {
         let mut restarted = self.votes.values().filter(|vote| vote.is_living && vote.standing == Standing::Restarted);
         let Some(leader) = restarted.find(|vote| vote.report.vouches && self.rivals(&vote.report.address).count() == 0)
@@ -130,7 +132,8 @@ impl Votes {
                 vote.standing = Standing::Outdated;
             }
         }
-        // While a living sentinel counts in the old way, the restart may still have to outdate it.
+        // While a reachable sentinel still has a higher epoch from before the restart, the restart may have to outdate
+        // it later.
         let highest = self.newest().map(|vote| vote.report.epoch);
         for vote in self.votes.values_mut().filter(|vote| vote.is_living && vote.standing == Standing::Restarted) {
             if Some(vote.report.epoch) == highest {
@@ -155,14 +158,14 @@ impl Votes {
         (!self.votes.values().any(|vote| vote.is_living && objects(vote))).then(|| newest.address.clone())
     }
 
-    /// Returns the highest epoch that counts. Among equals, the primary stays.
+    /// Returns the vote with the highest epoch that counts. In a tie, the current primary wins.
     fn newest(&self) -> Option<&Vote> {
         let counted =
             self.votes.values().filter(|vote| matches!(vote.standing, Standing::Trusted | Standing::Restarted));
         counted.max_by_key(|vote| (vote.report.epoch, self.primary() == Some(&vote.report.address), vote.is_living))
     }
 
-    /// Returns the living sentinels that name another server.
+    /// Returns the reachable sentinels that report another server.
     fn rivals(&self, address: &Address) -> impl Iterator<Item = &Vote> {
         let living = self.votes.values().filter(|vote| vote.is_living && vote.standing != Standing::Outdated);
         living.filter(move |vote| vote.report.address != *address)
@@ -172,7 +175,8 @@ impl Votes {
 impl Vote {
     fn standing_after(&self, next: &Report) -> Standing {
         let last = &self.report;
-        // After a silence, the process may only have been restarted with its old configuration.
+        // After a missed poll, a lower age may only mean that the sentinel's process restarted with its old
+        // configuration.
         let is_younger = self.is_living && next.age.zip(last.age).is_some_and(|(next, last)| next < last);
         if next.epoch > last.epoch {
             if self.standing == Standing::Restarted { Standing::Restarted } else { Standing::Trusted }
@@ -188,8 +192,9 @@ impl Vote {
 mod tests {
     use super::*;
 
-    /// Plays lines such as `0 3A > A`: sentinel 0 names server A in epoch 3, and then A is the primary. After the server, `?`
-    /// means that the sentinel does not vouch, and `!` that it promotes. `-` is silence, or no primary, and `x` a removal.
+    /// Plays lines such as `0 3A > A`: sentinel 0 reports server A in epoch 3, and then A is the primary. After the
+    /// server, `?` means that the sentinel does not vouch, and `!` that it is promoting a replica. `-` means no reply
+    /// or no primary, and `x` means that the sentinel no longer monitors the name.
     #[track_caller]
     fn play(lines: &[&str]) {
         let mut votes = Votes::default();
