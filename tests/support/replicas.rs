@@ -28,7 +28,7 @@ enum Kind {
     MariaDb(mysql::Server),
 }
 
-/// The settings of a semi-synchronous primary that `docs/sql.md` asks for.
+/// The settings of a semi-synchronous primary that `docs/stores.md` asks for.
 const SEMI_SYNCHRONOUS: &str = "--rpl-semi-sync-master-enabled=ON --rpl-semi-sync-master-wait-point=AFTER_SYNC \
     --rpl-semi-sync-master-timeout=4294967295 --rpl-semi-sync-master-wait-no-slave=ON";
 

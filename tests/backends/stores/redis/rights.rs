@@ -12,7 +12,7 @@ use tower_idempotency::{RedisStore, RedisWarning};
 
 /// The rights that the documentation lists.
 fn documented_rights() -> Vec<String> {
-    let source = support::read("docs/redis.md");
+    let source = support::read("docs/stores.md");
     let line = source.lines().find(|line| line.starts_with("ACL SETUSER")).unwrap();
     line.split(' ').filter(|word| word.starts_with(['+', '~'])).map(str::to_owned).collect()
 }
