@@ -25,7 +25,7 @@ const DIFFERENCES: [(&str, &str); 19] = [
     ("recovery that refunds", "0.1.5"),
     ("nested Once, lost reply", "0.1.4"),
     // The engine cannot tell these programs from ones that 0.1.4 let pay twice, lose a booking, or keep a refunded one.
-    // docs/upgrading.md says what to change in each.
+    // CHANGELOG.md says what to change in each.
     ("Proceed", "0.1.4"),
     ("recovery with Refuse", "0.1.4"),
     ("recovery after another step, with a new one", "0.1.4"),

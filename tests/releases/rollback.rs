@@ -1,4 +1,4 @@
-//! What `docs/upgrading.md` says about going back to an earlier release, with a build of it.
+//! What `CHANGELOG.md` says about going back to an earlier release, with a build of it.
 
 use std::process::Command;
 

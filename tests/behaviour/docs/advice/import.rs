@@ -1,4 +1,4 @@
-//! Importing the rows of an old table, as `docs/migrating.md` advises.
+//! Importing the rows of an old table, as `docs/upgrading.md` advises.
 
 use axum::{
     Router,

@@ -1,4 +1,4 @@
-//! Adding a first scope, as `docs/migrating.md` advises.
+//! Adding a first scope, as `docs/upgrading.md` advises.
 
 use std::sync::{
     Arc,

@@ -1,4 +1,4 @@
-//! Moving to another store, as `docs/migrating.md` advises.
+//! Moving to another store, as `docs/upgrading.md` advises.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,14 +12,14 @@ use tower_idempotency::{
 
 // Its lines are short enough for the page that prints it.
 #[rustfmt::skip]
-/// `old` is your layer as it is. `new` commits nothing: it is not transactional yet.
+/// `old` is your current layer. `new` is not transactional yet, so it commits nothing.
 pub(super) fn during_migration(
     routes: Router,
     old: IdempotencyLayer<impl Store>,
     new: IdempotencyLayer<impl Store>,
 ) -> Router {
-    // The old layer marks each response that it has not stored, and such a
-    // mark comes first. So the new layer stores all the others, errors too.
+    // The old layer adds an `Outcome` to each response that it has not stored, which
+    // overrides this function. The new layer stores all other responses, even errors.
     let new = new.outcome(|_| Outcome::Done);
     routes.route_layer(old).route_layer(new)
 }
@@ -54,7 +54,7 @@ fn the_guide_prints_these_functions() {
     assert_eq!(functions.len(), 2);
     for function in functions {
         let function = function.split("\n\n").next().unwrap().replace("pub(super) ", "");
-        assert!(support::read("docs/migrating.md").contains(&function));
+        assert!(support::read("docs/upgrading.md").contains(&function));
     }
 }
 

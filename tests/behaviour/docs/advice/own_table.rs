@@ -1,4 +1,4 @@
-//! Replacing a table of your own, as `docs/migrating.md` advises.
+//! Replacing a table of your own, as `docs/upgrading.md` advises.
 
 use axum::{
     Router,
