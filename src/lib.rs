@@ -8,8 +8,12 @@
 //! The layer works with axum, actix-web, hyper and tonic, and [`Once`] does the same for messages and jobs. Both keep
 //! their keys in PostgreSQL, MySQL, MariaDB, SQLite, Redis, Valkey or memory.
 //!
-//! This page is a short tour of the API. If you are new, start with the [tutorial](guide::tutorial), or [add the layer to
-//! an existing service](guide::existing). The [guide] lists all pages of the manual.
+//! The crate also contains a small durable-execution engine, which [resumes a handler](#write-a-resumable-handler)
+//! after a crash. That engine is optional. If you only want the middleware, [Production setup](guide::production) is
+//! all you need.
+//!
+//! This page is a short tour of the API. The [guide] lists every page of the manual, including a
+//! [tutorial](guide::tutorial) and a [glossary](guide::concepts#glossary).
 //!
 //! # Add the layer
 //!
@@ -18,13 +22,13 @@
 //! use axum::{Extension, Router, http::StatusCode, routing::post};
 //! use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore};
 //!
-//! /// Your authentication adds this to the request. An extractor of your own works too.
+//! /// Your authentication adds this to the request. A custom extractor works too.
 //! #[derive(Clone)]
 //! struct User {
 //!     id: u64,
 //! }
 //!
-//! /// Takes an `Attempt`, so it refuses to run on a route that lacks the layer.
+//! /// The `Attempt` extractor fails the request if this route lacks the layer.
 //! async fn add_comment(_: Attempt, text: String) -> (StatusCode, String) {
 //!     (StatusCode::CREATED, format!("added {text}"))
 //! }
@@ -41,28 +45,29 @@
 //! # }
 //! ```
 //!
-//! [`recommended`](IdempotencyLayer::recommended) selects the settings for production. [`scope_from`] tells the layer
-//! who the caller is, so that each user has their own keys and never gets another user's response. With this set-up,
-//! the layer handles a POST or PATCH as follows:
+//! [`recommended`](IdempotencyLayer::recommended) selects the defaults for production. [`scope_from`] tells the layer
+//! who the caller is, so that each user has their own keys and never gets another user's response. With this
+//! configuration, the layer handles a POST or PATCH as follows:
 //!
 //! | The request has | What happens |
 //! | --- | --- |
-//! | a new key | The handler runs to its end, even if the client disconnects. Its response is stored for 24 hours. |
+//! | a new key | The handler runs to its end, even if the client disconnects. [Most responses](guide::behaviour#which-responses-are-stored) are stored, with a TTL of 24 hours. |
 //! | the key of a finished request | The client gets the stored response, without `Set-Cookie` and with `Idempotent-Replayed: true`. |
-//! | the key of a running request | It waits for that request's response. After 35 seconds, it gets 409. |
-//! | a used key, but other content | It is refused with 400. |
-//! | no key | It passes through, but a handler that takes an [`Attempt`] refuses it with 400. |
+//! | the key of a running request | The duplicate waits for the first request's response, and gets 409 after 35 seconds. |
+//! | a used key, but different content | The layer rejects the request with 400. |
+//! | no key | The request passes through, but a handler that takes an [`Attempt`] rejects it with 400. |
 //!
-//! This is [plain mode](guide::plain). If your process dies in the middle of a request, the retry runs the whole handler
-//! again. If that would do harm, write a resumable handler. In production, [choose a store](guide::stores) that survives a
-//! restart.
+//! This is *plain mode*. If your process crashes in the middle of a request, the retry runs the whole handler again. If
+//! a second run would do harm, write a resumable handler.
 //!
 //! # Write a resumable handler
 //!
-//! Call [`resumable`](IdempotencyLayer::resumable) in place of `recommended`. The handler then reads in
-//! [`decide`](Attempt::decide), calls other services in [`step`](Attempt::step), and writes in `commit`. If it runs
-//! again, each call that has finished returns its first result. The process can also die within a step, so the step
-//! gives you a key that is the same in every attempt. Send it to the other service as your idempotency key.
+//! Call [`resumable`](IdempotencyLayer::resumable) instead of `recommended`. The handler then reads in
+//! [`decide`](Attempt::decide), calls other services in [`step`](Attempt::step), and writes in `commit`. The layer
+//! saves each result as a checkpoint, so in a retry, a call that has already finished returns its saved result.
+//!
+//! The process can also crash in the middle of a step, and the retry then repeats that step. So each step gives you a
+//! key that is the same in every attempt. Send it to the other service as your idempotency key.
 //!
 //! ```
 //! # #[cfg(feature = "postgres")] mod example {
@@ -77,20 +82,20 @@
 //! async fn buy(attempt: Attempt, pool: PgPool, show: i64) -> Result<i64, Error> {
 //!     let cents = attempt.decide("price", || price(&pool, show)).await?;
 //!     let charge = attempt.step("charge", |key| charge_card(key, cents)).await?;
-//!     // If the process dies here, the retry gets the same charge and continues.
+//!     // After a crash here, the retry gets the saved charge and resumes.
 //!     Ok(attempt.commit("book", &pool, async |tx| book(tx, &charge).await).await?)
 //! }
 //! # }
 //! ```
 //!
-//! `commit` needs the store to be in the same SQL database as your data. It takes a pool of sqlx 0.9, and
-//! [`commit_once`](Attempt::commit_once) is its form for other drivers. [Writing a handler](guide::handlers) explains
-//! declines, refunds and errors. If the client never retries, a [recovery](guide::recovery#finish-it) finishes the order.
+//! `commit` requires the store to be in the same SQL database as your data. It takes a sqlx 0.9 pool. With another
+//! driver, use [`commit_once`](Attempt::commit_once). [Resumable handlers](guide::handlers) explains declines, refunds
+//! and errors. If the client never retries, a [recovery](guide::recovery#finish-it) can finish the order.
 //!
 //! # Run a message or a job once
 //!
-//! [`Once`] guards work that does not arrive over HTTP. You name the work with a scope and a key, and its result is
-//! stored as JSON. The work gets an [`Attempt`] too, so it can be resumable.
+//! [`Once`] deduplicates work that does not arrive over HTTP. You identify the work with a scope and a key, and `Once`
+//! stores its result as JSON. The work gets an [`Attempt`] too, so it can be resumable.
 //!
 //! ```
 //! # #[cfg(feature = "memory")]
@@ -113,158 +118,126 @@
 //! # fn main() {}
 //! ```
 //!
-//! [Queues and jobs](guide::work) has a consumer of a queue. For webhooks, the layer
-//! has a [preset](IdempotencyLayer::webhook).
+//! [Queues and jobs](guide::work) shows a queue consumer. For webhooks, the layer has a
+//! [preset](IdempotencyLayer::webhook).
 //!
 //! # Types by task
 //!
-//! Most services need only these:
+//! Most services need only these types:
 //!
 //! | To | Use |
 //! | --- | --- |
-//! | guard HTTP requests | [`IdempotencyLayer`] |
-//! | guard messages and jobs | [`Once`], and [`Ran`] for its result |
-//! | write a resumable handler | [`Attempt`], and [`StepError`] for the errors of its calls |
-//! | say whose key it is, and where it is | [`Scope`], [`KeySource`] |
-//! | keep the records | [`PostgresStore`], [`MySqlStore`], [`SqliteStore`], [`RedisStore`] or [`MemoryStore`] |
+//! | deduplicate HTTP requests | [`IdempotencyLayer`] |
+//! | deduplicate messages and jobs | [`Once`], and [`Ran`] for its result |
+//! | write a resumable handler | [`Attempt`], and [`StepError`] for the errors of its methods |
+//! | give each user or tenant their own keys | [`Scope`] |
+//! | read the key from the request body | [`KeySource`] |
+//! | store the records | [`PostgresStore`], [`MySqlStore`], [`SqliteStore`], [`RedisStore`] or [`MemoryStore`] |
 //!
-//! The others are for particular needs, and those for older set-ups come last.
+//! The other types serve particular needs.
 //!
-//! **Change how requests are treated**
+//! **Configure how requests are handled**
 //!
-//! * [`KeySyntax`] and [`Profile`] say which keys are valid. A valid key is an [`IdempotencyKey`]. Their errors are
-//!   [`KeyError`] and [`UnknownProfile`].
-//! * [`Fingerprinter`] decides which parts of a request go into its [`Fingerprint`].
-//! * [`Rejection`] lists the reasons for which the layer sends a response of its own.
+//! * [`KeySyntax`] and [`Profile`] define which keys are valid. A valid key is an [`IdempotencyKey`]. [`KeyError`] and
+//!   [`UnknownProfile`] are the parse errors.
+//! * [`Fingerprinter`] selects which parts of a request go into its [`Fingerprint`].
+//! * [`Rejection`] lists the reasons why the layer rejects a request.
 //! * [`RunToEndLayer`] keeps outer layers running after a client has disconnected.
 //!
-//! **Do more in a handler or a job**
+//! **Control what is stored**
 //!
-//! * [`Receipt`] creates the statement for the transaction of another driver than sqlx 0.9.
-//! * [`StatusOnly`] keeps a secret response out of the store.
-//! * [`Unguarded`] is the error of `Attempt` as an extractor.
-//! * [`OnceKey`] names a piece of work, and its `run` returns a [`OnceFuture`]. [`OnceError`] and [`DetailedError`] are
-//!   its errors.
+//! * [`Outcome`] overrides whether a response is stored.
+//! * [`StatusOnly`] keeps a response that contains a secret out of the store.
+//! * [`Checked`] releases the key if an axum extractor rejects the request. A `recommended` layer does that by default.
 //!
-//! **Decide what follows a failure**
+//! **Write handlers and jobs**
 //!
-//! * [`OnOutage`] says what happens to a request while the store is down.
-//! * [`OnAbandoned`] says what happens after an interrupted run. It can [`Ask`] a function of yours, which gets the
+//! * [`Receipt`] creates the SQL statement that records a commit, for drivers other than sqlx 0.9.
+//! * [`Unguarded`] is the rejection of the `Attempt` extractor.
+//! * [`OnceKey`] identifies one piece of work, and its `run` returns a [`OnceFuture`]. [`OnceError`] and
+//!   [`DetailedError`] are that future's errors.
+//!
+//! **Commit your writes together with the response**
+//!
+//! * In [transactional mode](guide::transactions), a handler takes a [`PostgresTransaction`], [`MySqlTransaction`] or
+//!   [`SqliteTransaction`]. Each is a [`SqlTransaction`], and you run queries on its [`TransactionGuard`].
+//! * [`TransactionError`] and [`NoTransaction`] are the errors of this mode.
+//!
+//! **Handle failures**
+//!
+//! * [`OnOutage`] selects whether the layer fails closed or fails open while the store is down.
+//! * [`OnAbandoned`] selects what a retry does after an interrupted run. With [`Ask`], your own function gets the
 //!   [`Abandoned`] key and returns a [`Verdict`].
 //!
-//! **Set up a store**
+//! **Configure a store**
 //!
-//! * A SQL store refuses a bad name for its table with [`InvalidIdentifier`]. [`Isolation`] is the level of its commits.
+//! * A SQL store rejects an invalid table name with [`InvalidIdentifier`]. [`Isolation`] is its isolation level.
 //! * The Redis store uses a [`RedisConnection`] such as [`ManagedRedis`], and reports a risky server setting as a
 //!   [`RedisWarning`].
-//! * [`WhenFull`] says what happens at the size limit of the store in memory.
-//! * [`CachedStore`] and [`EncryptedStore`] wrap another store. The latter needs [`EncryptionKeys`].
-//! * [`Store`] is the trait for a store of your own, and the module [`store`] has the types that it uses. A store saves
-//!   a [`StoredResponse`], which fails to decode with [`DamagedResponse`].
+//! * [`WhenFull`] selects what the memory store does at its size limit.
+//! * [`CachedStore`] and [`EncryptedStore`] wrap another store. `EncryptedStore` needs [`EncryptionKeys`].
+//! * [`Store`] is the trait for a custom store, and the [`store`] module has the types that the trait uses. A store
+//!   saves each response as a [`StoredResponse`]. [`DamagedResponse`] is the error for one that cannot be decoded.
 //!
 //! **Operate a service**
 //!
-//! * [`KeyStatus`] says what became of a key. [`Settled`] and [`Erased`] are the results of changing keys by hand.
-//! * [`Purge`] removes expired records. In the background, it has a [`PurgeHandle`] and a [`PurgeStatus`].
+//! * [`KeyStatus`] is a key's current state. [`Settled`] and [`Erased`] are the results of manual changes to keys.
+//! * [`Purge`] deletes expired records. A background purge has a [`PurgeHandle`] and a [`PurgeStatus`].
 //!
 //! **Write clients and tests**
 //!
-//! * The module [`client`] has layers that add keys to requests and retry them.
-//! * The module [`testing`] simulates crashes of your handler, injects faults into a store, and checks a store of your
-//!   own.
+//! * The [`client`] module has layers that add keys to requests and retry them.
+//! * The [`testing`] module simulates crashes of your handler, injects faults into a store, and checks a custom store.
 //!
-//! **Name the types of a Tower stack**
+//! **Name the types in a Tower stack**
 //!
-//! * [`Idempotency`] is the service of the layer, with its [`ResponseFuture`] and [`Body`]. In actix-web, the service
-//!   is [`ActixMiddleware`].
+//! * [`Idempotency`] is the layer's service, with its [`ResponseFuture`] and [`Body`]. In actix-web, the service is
+//!   [`ActixMiddleware`].
 //! * [`RunToEnd`] is the service of [`RunToEndLayer`], with its [`RunToEndFuture`].
-//!
-//! **Keep an older set-up**
-//!
-//! * [`Outcome`] says whether a response is final, which a resumable layer knows by itself.
-//! * [`Checked`] frees the key if an axum extractor refuses the request, which a `recommended` layer does by itself.
-//! * In transactional mode, [`PostgresTransaction`], [`MySqlTransaction`] and [`SqliteTransaction`] are the
-//!   [`SqlTransaction`] of each store. You run queries on its [`TransactionGuard`]. [`TransactionError`] and
-//!   [`NoTransaction`] are their errors.
-//!
-//! # Glossary
-//!
-//! | Term | Meaning |
-//! | --- | --- |
-//! | [key](IdempotencyKey) | The name that a client gives to a request and repeats in each retry. |
-//! | [scope](Scope) | The user or tenant that a key belongs to. The same key in two scopes names two requests. |
-//! | guarded request | A request that the layer protects. By default, that is a POST or PATCH with a key. |
-//! | [fingerprint](Fingerprinter) | A hash of the parts of a request that must be equal in a retry. A used key with another fingerprint is a *mismatch*. |
-//! | [store](Store) | The database or the memory that holds the records. |
-//! | [record](store::Record) | What the store keeps for one scope and key: the fingerprint, the state, and the steps or the response. |
-//! | [claim](store::Claim) | The atomic write that makes one run the owner of a record. |
-//! | [token](store::Token) | A random value that identifies the owner. The store refuses a write with any other token, which is called *fencing*. |
-//! | run | One execution of your handler, or of the work of a [`Once`]. |
-//! | [lease](IdempotencyLayer::lease) | The time for which a run owns its record. It is renewed while the run lasts, so it ends soon after a crash. |
-//! | interrupted | Describes a run that ended without a final response and may have taken effect, for example after a crash or a panic. |
-//! | takeover | The claim of an abandoned record by a new run. |
-//! | [attempt](Attempt::number) | The number of a run. It is 1 at first, and one more after each interrupted run. |
-//! | replay | A stored response that is sent to a retry. |
-//! | [retention](IdempotencyLayer::retention) | The time for which a response is kept. After that, the key counts as new. |
-//! | [decision](Attempt::decide) | A named read or choice whose value later attempts get. |
-//! | [step](Attempt::step) | A named part of a run whose result is stored, so that later attempts skip it. |
-//! | [receipt](Attempt::commit_once) | The result of your own transaction, which that transaction saves itself. |
-//! | [half done](guide::recovery) | Describes work that was interrupted after it had begun a step or committed a receipt. |
-//! | [settle](IdempotencyLayer::settle), [release](IdempotencyLayer::release) | To end an abandoned record by hand. Settling gives it a response, and releasing frees its key. [Settling a step](IdempotencyLayer::settle_step) lets the work go on instead. |
-//!
-//! A record is in one of four states. Stores report them as a [`State`](store::State), and [`IdempotencyLayer::status`]
-//! reports them as a [`KeyStatus`], which has other names for them:
-//!
-//! | The record is | Meaning | `State` | `KeyStatus` |
-//! | --- | --- | --- | --- |
-//! | absent | The key is new, was freed or has expired. | no record | [`Unknown`](KeyStatus::Unknown) |
-//! | in flight | A run owns the record, and its lease has not ended. | [`InFlight`](store::State::InFlight) | [`Running`](KeyStatus::Running) |
-//! | abandoned | The last run was interrupted, and its lease has ended. | [`Abandoned`](store::State::Abandoned) | [`Interrupted`](KeyStatus::Interrupted) |
-//! | completed | The response is stored, or at least its status. | [`Completed`](store::State::Completed) | [`Completed`](KeyStatus::Completed), [`NotReplayable`](KeyStatus::NotReplayable) |
 //!
 //! # What it does not do
 //!
-//! * It cannot make an effect outside of the store's database happen exactly once. If the process dies within a step,
-//!   only the other service can recognize the repeated call, by the key of the step.
-//! * It does not retry a request by itself, because it never stores one. Your [clients](guide::clients) have to retry
-//!   with the same key.
-//! * It does not limit the number of open requests. It can limit the number of runs with
-//!   [`max_runs`](IdempotencyLayer::max_runs).
+//! * It cannot make a side effect outside the store's database happen exactly once. If the process crashes in the
+//!   middle of a step, the step is repeated, and the other service has to deduplicate the call by the step's key.
+//! * It does not retry requests, because it never stores them. Your clients have to [retry with the same
+//!   key](guide::behaviour#retry-rules-for-clients).
+//! * It does not limit the number of open requests. [`max_runs`](IdempotencyLayer::max_runs) limits only the number of
+//!   handlers that run at the same time.
 //!
 //! # Features
 //!
-//! * `memory` (default): [`MemoryStore`], which keeps records in the memory of the process.
-//! * `axum` (default): extractors for axum 0.8, and [`scope_from`]. Keep it on if you use axum, because a nested router
-//!   hides the start of the path, and without this feature two routes could look like one.
+//! * `memory` (default): [`MemoryStore`], which keeps records in the process's memory.
+//! * `axum` (default): extractors for axum 0.8, and [`scope_from`]. Keep it enabled if you use axum. A nested router
+//!   hides the path's prefix, so without this feature the layer could mistake one route for another.
 //! * `actix-web`: the layer as middleware for actix-web 4, with extractors. See [its guide](guide::actix).
-//! * `cache`: [`CachedStore`], which replays the responses of this process without asking the store again.
-//! * `client`: the module [`client`], whose layers add a key to each unsafe request and retry what is safe to retry.
-//! * `reqwest-middleware`: the same for reqwest 0.13, as [one middleware](guide::clients#a-client-in-rust).
+//! * `cache`: [`CachedStore`], which replays responses that this process has stored without querying the store again.
+//! * `client`: the [`client`] module, whose layers add a key to each unsafe request and retry after retryable errors.
+//! * `reqwest-middleware`: that client as [one middleware](guide::behaviour#a-client-in-rust) for reqwest 0.13.
 //! * `encryption`: [`EncryptedStore`], which encrypts responses before another store saves them.
 //! * `mysql`: [`MySqlStore`] and [`MySqlTransaction`], for MySQL and MariaDB. It needs Rust 1.94.
 //! * `postgres`: [`PostgresStore`] and [`PostgresTransaction`]. It needs Rust 1.94.
-//! * `tls-rustls`: TLS for these two stores. You do not need it if you turn on a TLS feature of sqlx 0.9 yourself.
+//! * `tls-rustls`: TLS for MySQL and PostgreSQL. You do not need it if you enable a TLS feature of sqlx 0.9 yourself.
 //! * `sqlite`: [`SqliteStore`] and [`SqliteTransaction`]. It needs Rust 1.94, and a C compiler for the bundled SQLite.
 //! * `redis`: [`RedisStore`], for Redis and Valkey, on one server or in a cluster.
 //! * `tracing`: a span for each guarded request, without keys or bodies. Warnings reach your subscriber without this
 //!   feature.
-//! * `metrics`: [counters, histograms and gauges](guide::observability#metrics) for an exporter that uses version 0.25 of the
-//!   crate `metrics`.
-//! * `metrics-0_24`: the same, also for an exporter that uses version 0.24.
+//! * `metrics`: [counters, histograms and gauges](guide::observability#metrics) for an exporter that uses version 0.25
+//!   of the `metrics` crate.
+//! * `metrics-0_24`: the same metrics, also for an exporter that uses version 0.24.
 //! * `utoipa`: adds the key header and the layer's responses to an OpenAPI document.
-//! * `cli`: the program `idempotency`, with which [operators](guide::operating) look up and settle keys.
-//! * `testing`: the module [`testing`], with a crash test for your handlers and a conformance kit for stores.
+//! * `cli`: the `idempotency` CLI, with which [operators](guide::operating) look up and reconcile keys.
+//! * `testing`: the [`testing`] module, with a crash test for your handlers and a conformance kit for stores.
 //!
 //! # Runtime
 //!
-//! Guarded requests need a Tokio runtime with its time driver. The layer uses it to renew leases, to enforce time
-//! limits, and to finish runs whose client has disconnected. While requests run, a helper thread wakes the runtime a
-//! few times per lease, so that its timers still fire if a handler blocks a worker thread.
+//! Guarded requests need a Tokio runtime with the time driver enabled. The layer uses the runtime to renew leases, to
+//! enforce timeouts, and to finish runs whose client has disconnected. While requests run, a helper thread wakes the
+//! runtime a few times per lease, so that timers still fire if a handler blocks a worker thread.
 //!
-//! With Tokio older than 1.49, runtimes that take turns on one thread must not share a layer, because only one of them
-//! would renew leases.
+//! With Tokio older than 1.49, do not share a layer between runtimes that alternate on one thread, because only one of
+//! those runtimes would renew leases.
 //!
-// If the feature of an item is off, its links lead to the list of features.
+// If an item's feature is disabled, links to that item lead to the list of features.
 #![cfg_attr(feature = "axum", doc = "[`scope_from`]: IdempotencyLayer::scope_from")]
 #![cfg_attr(not(feature = "actix-web"), doc = "[`ActixMiddleware`]: #features")]
 #![cfg_attr(not(feature = "axum"), doc = "[`Checked`]: #features", doc = "[`scope_from`]: #features")]

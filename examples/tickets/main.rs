@@ -1,7 +1,7 @@
-//! A ticket shop on PostgreSQL: the whole server for the README's handler.
+//! A ticket shop on PostgreSQL: the complete server for the README's handler.
 //!
-//! It reads a price, charges a card, and books a seat or refunds the charge. It does
-//! each once, even after `kill -9`, and even if the client never comes back.
+//! It reads a price, charges a card, and books a seat or refunds the charge. Each of
+//! these takes effect once, even after `kill -9`, and even if the client never retries.
 //!
 //! ```sh
 //! createdb shop && psql shop -f examples/tickets/schema.sql
@@ -10,8 +10,8 @@
 //!     -H 'Authorization: Bearer anna'
 //! ```
 //!
-//! The schema contains the order `cart-1`. A page gets its order from the server
-//! whenever it loads, and again after a 4xx:
+//! The schema contains the order `cart-1`. A web page reads its order from the server
+//! each time it loads, and again after a 4xx:
 //!
 //! ```sh
 //! curl -X PUT 127.0.0.1:3000/v1/shows/7/order -H 'Authorization: Bearer anna'
@@ -47,11 +47,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let layer = IdempotencyLayer::new(store)
         .resumable()
         .require_key()
-        // Four clicks on "Pay" are one payment, even if each has a new card token.
+        // Repeated clicks on "Pay" are one payment, even with new card tokens.
         .key_source(KeySource::custom(order_id_and_round))
         .fingerprint(Fingerprinter::custom(path_only))
         .scope_from(pool.clone(), |User(id)| id) // Each user has their own keys.
-        // Finishes an order from its decision if nobody retries it in five minutes.
+        // Finishes an interrupted order if no retry arrives within five minutes.
         .recover_from("order", |attempt, order| fulfil(attempt, own, order));
     let app = Router::new()
         .route("/v1/tickets", post(buy).route_layer(layer))
@@ -71,8 +71,8 @@ async fn buy(
     State(pool): State<PgPool>,
     Json(click): Json<Click>,
 ) -> Reply {
-    // Read: is this the user's unpaid order, in its current round? Once the charge has
-    // begun, a retry gets this decision, with its price and its card.
+    // Check that this is the user's unpaid order, in its current round. Once the charge
+    // has started, a retry reuses this result, including the price and the card.
     match attempt.decide("order", || check(&pool, user, click)).await? {
         Some(order) => fulfil(attempt, pool, order).await,
         None => Ok((StatusCode::CONFLICT, "sold out, or not an open order".into())),
@@ -80,10 +80,10 @@ async fn buy(
 }
 
 async fn fulfil(attempt: Attempt, pool: PgPool, order: Order) -> Reply {
-    // Call. A declined card is a value, and after an error the retry calls again.
+    // A declined card is `Ok(None)`. After an `Err`, the retry repeats the step.
     let charged = attempt.step("charge", |key| charge(&pool, key, &order)).await?;
     let failure = if let Some(id) = charged {
-        // Write. `Ok(Err(SoldOut))` rolls back and is remembered, so no retry books.
+        // `Ok(Err(SoldOut))` rolls back and is recorded, so a retry cannot book later.
         let booked =
             attempt.commit("book", &pool, async |tx| book(tx, &order, &id).await);
         if booked.await?.is_ok() {
@@ -94,12 +94,12 @@ async fn fulfil(attempt: Attempt, pool: PgPool, order: Order) -> Reply {
     } else {
         (StatusCode::PAYMENT_REQUIRED, "declined".into())
     };
-    // This payment has definitely failed, so the next one gets a new key.
+    // This payment has definitely failed, so open a new round with a new key.
     attempt.commit("reopen", &pool, async |tx| next_round(tx, &order).await).await?;
     Ok(failure)
 }
 
-/// A click on "Pay". The page repeats what `order_for_show` has told it.
+/// A click on "Pay". The page sends the values that `order_for_show` returned.
 #[derive(Deserialize)]
 struct Click {
     id: String,
@@ -110,7 +110,7 @@ struct Click {
     card: Option<String>,
 }
 
-/// All that a recovery needs to know, because requests are not stored.
+/// Everything that a recovery needs, because the layer does not store requests.
 #[derive(Serialize, Deserialize)]
 struct Order {
     id: String,
@@ -137,7 +137,7 @@ fn order_id_and_round(
     key.map(Some).map_err(Rejection::KeyMalformed)
 }
 
-/// Leaves the body out, because the key already identifies the payment. A click with
+/// Ignores the body, because the key already identifies the payment. A click with
 /// a new card token then resumes that payment instead of getting `key-reused`.
 fn path_only(head: &Parts, _: &Bytes) -> Fingerprint {
     Fingerprint::from_bytes(Sha256::digest(head.uri.path()).into())
@@ -163,8 +163,8 @@ async fn order_for_show(
     Ok(Json(json!({ "id": id, "round": round, "show": show, "status": status })))
 }
 
-/// Any other ID or round would be a new key, and so a second payment. This check also
-/// holds after the key has expired.
+/// Accepts only the current round of the user's unpaid order. Any other ID or round
+/// would be a new key, and so a second payment. This also works after a key expires.
 async fn check(pool: &PgPool, user: i64, click: Click) -> sqlx::Result<Option<Order>> {
     let Click { id, round, show, card } = click;
     let price = "
@@ -183,13 +183,14 @@ async fn book(
 ) -> sqlx::Result<Result<(), SoldOut>> {
     let insert = query("insert into payments values ($1, $2, $3)").bind(charge);
     insert.bind(&order.id).bind(order.cents).execute(&mut *tx).await?;
-    // The last seat may have gone since the decision.
+    // Another buyer may have taken the last seat since `check` ran.
     let take = query("update shows set seats = seats - 1 where id = $1 and seats > 0");
     let taken = take.bind(order.show).execute(tx).await?.rows_affected();
     Ok(if taken == 1 { Ok(()) } else { Err(SoldOut) })
 }
 
-/// Never call this after a timeout, because that charge may have succeeded.
+/// Lets the order be paid again. Never call this after a gateway timeout, because the
+/// charge may have succeeded.
 async fn next_round(tx: &mut PgConnection, order: &Order) -> sqlx::Result<()> {
     let next = query("update orders set round = $2 + 1 where id = $1 and round = $2");
     next.bind(&order.id).bind(order.round).execute(tx).await.map(drop)
@@ -206,7 +207,7 @@ impl FromRequestParts<PgPool> for User {
         head: &mut Parts,
         db: &PgPool,
     ) -> Result<Self, AnyError> {
-        // The layer asks first, so the handler finds the user here.
+        // The layer runs this extractor first, and the handler reuses its result.
         if let Some(user) = head.extensions.get() {
             return Ok(*user);
         }

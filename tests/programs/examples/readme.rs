@@ -1,4 +1,4 @@
-//! The README's lines for plain mode in production, on PostgreSQL.
+//! The README's production example for plain mode, on PostgreSQL.
 
 use std::sync::{
     Arc,
@@ -20,7 +20,7 @@ mod printed {
     use axum::Extension;
     use tower_idempotency::{IdempotencyLayer, PostgresStore, store::StoreError};
 
-    /// Your authentication adds this to each request, in a layer outside of this one.
+    /// Your authentication middleware, in an outer layer, adds this to each request.
     #[derive(Clone)]
     pub struct UserId(pub u64);
 
