@@ -1,4 +1,4 @@
-//! Scoping keys by account, as `docs/tenants.md` advises.
+//! Scoping keys by account, as `docs/production.md` advises.
 
 use axum::{
     Router,
