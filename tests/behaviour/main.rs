@@ -141,4 +141,5 @@ mod docs {
     mod includes;
     mod readme;
     mod rustdoc;
+    mod stored_responses;
 }

@@ -1,0 +1,233 @@
+//! Each cell of the table "Which responses are stored" in `docs/behaviour.md` is what the layer does.
+
+use std::{collections::BTreeSet, panic::AssertUnwindSafe};
+
+use http::Extensions;
+use support::{prelude::*, read};
+
+const NOTHING: &str = "no step or commit";
+const SUCCEEDED: &str = "a step or commit succeeded";
+const FAILED: &str = "the only step failed";
+
+/// The ways in which a handler ends. `409+` is a 409 with `Retry-After`.
+const ENDINGS: [&str; 22] = [
+    "201", "303", "307", "308", "400", "401", "402", "403", "404", "408", "409", "409+", "413", "415", "422", "425",
+    "429", "500", "503", "504", "panic", "error",
+];
+
+/// The rows of the table, of which the first has the names of the columns.
+struct Table(Vec<Vec<String>>);
+
+impl Table {
+    fn read() -> Self {
+        let page = read("docs/behaviour.md").replace("409 with `Retry-After`", "409+");
+        let section = page.split("\n## Which responses are stored\n").nth(1).unwrap().split("\n## ").next().unwrap();
+        let lines = section.lines().filter(|line| line.starts_with('|') && !line.starts_with("| ---"));
+        let cells = |line: &str| Vec::from_iter(line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()));
+        Self(lines.map(cells).collect())
+    }
+
+    /// Returns the index of the first row that matches.
+    fn row(&self, before: &str, ending: &str) -> usize {
+        let class = format!("{}xx", &ending[..1]);
+        let matches = |row: &Vec<String>| {
+            (row[0] == before || row[0] == "anything")
+                && row[1].split([' ', ',']).any(|word| word == ending || word == class)
+        };
+        self.0.iter().position(matches).unwrap_or_else(|| panic!("no row has {ending} after \"{before}\""))
+    }
+
+    fn cell(&self, column: &str, before: &str, ending: &str) -> &str {
+        let column = self.0[0].iter().position(|name| name == column).expect("the table has this column");
+        &self.0[self.row(before, ending)][column]
+    }
+}
+
+/// Returns the layers for the first three columns.
+fn columns<S: Store>(layer: IdempotencyLayer<S>) -> [(&'static str, IdempotencyLayer<S>); 3] {
+    let layer = patient(layer);
+    [("`new`", layer.clone()), ("`recommended`", layer.clone().recommended()), ("`resumable`", layer.resumable())]
+}
+
+fn patient<S: Store>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
+    layer.scope(|_| Some("anna".into())).wait(PATIENCE).store_timeout(PATIENCE).without_purge().without_search()
+}
+
+fn new_key() -> String {
+    uuid::Uuid::new_v4().to_string()
+}
+
+/// Makes the step that the first column of a row describes.
+async fn step(extensions: Extensions, before: &'static str) {
+    if before != NOTHING {
+        let attempt = extensions.get::<Attempt>().unwrap();
+        let result: Result<(), ()> = if before == FAILED { Err(()) } else { Ok(()) };
+        let returned = attempt.step("charge", move |_| std::future::ready(result)).await;
+        assert_eq!(returned.is_ok(), result.is_ok());
+    }
+}
+
+fn end(ending: &str) -> Handled {
+    let head = match ending {
+        "panic" => panic!("the handler panics"),
+        "error" => return Err("the service fails"),
+        "409+" => Response::builder().status(409).header("retry-after", "1"),
+        status => Response::builder().status(status),
+    };
+    Ok(head.body(Full::default()).unwrap())
+}
+
+/// Sends a request whose handler does `work` and ends, and then a retry. Describes the result in the table's words.
+async fn observe<F>(
+    layer: &IdempotencyLayer<impl Store>,
+    key: &str,
+    ending: &'static str,
+    work: impl Fn(Extensions) -> F + Clone + Send + 'static,
+) -> String
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let handler =
+        move |request: Request<Body<Full<Bytes>>>| work(request.extensions().clone()).map(move |()| end(ending));
+    let first = AssertUnwindSafe(call(layer, key, handler)).catch_unwind().await;
+
+    // No configuration stores or replaces a 429.
+    let tell_attempt = |request: Request<Body<Full<Bytes>>>| {
+        let number = request.extensions().get::<Attempt>().unwrap().number().to_string();
+        let response: Handled = Ok(Response::builder().status(429).body(Full::from(number)).unwrap());
+        std::future::ready(response)
+    };
+    let retried = call(layer, key, tell_attempt).await.unwrap();
+    let fate = match retried.text() {
+        _ if retried.is_replay() => "stored",
+        "1" => "released",
+        "2" => "interrupted",
+        _ => panic!("{ending}: {retried:?}"),
+    };
+
+    let Ok(Ok(first)) = first else {
+        assert!(matches!(ending, "panic" | "error"), "{ending}: the client got no response");
+        return fate.to_owned();
+    };
+    assert!(!retried.is_replay() || retried.status == first.status, "{first:?} {retried:?}");
+    if ending.starts_with(first.status.as_str()) {
+        fate.to_owned()
+    } else {
+        assert_eq!(first.problem(), "not-committed", "{ending}");
+        format!("{fate}, client gets 503")
+    }
+}
+
+#[test]
+fn the_cases_cover_every_row_and_column() {
+    let table = Table::read();
+    let cases = [NOTHING, SUCCEEDED, FAILED].map(|before| ENDINGS.map(|ending| table.row(before, ending)));
+    assert_eq!(BTreeSet::from_iter(cases.into_iter().flatten()), BTreeSet::from_iter(1..table.0.len()));
+    assert_eq!(table.0[0][2..], ["`new`", "`recommended`", "`resumable`", "transactional mode"]);
+}
+
+#[tokio::test]
+async fn the_table_holds_with_and_without_a_step() {
+    let table = Table::read();
+    for (column, layer) in columns(IdempotencyLayer::new(MemoryStore::new())) {
+        for before in [NOTHING, SUCCEEDED, FAILED] {
+            for ending in ENDINGS {
+                let seen = observe(&layer, &new_key(), ending, move |extensions| step(extensions, before)).await;
+                assert_eq!(seen, table.cell(column, before, ending), "{column}, {before}, {ending}");
+            }
+        }
+    }
+}
+
+#[cfg(feature = "sqlite")]
+mod on_sqlite {
+    use sqlx::{SqliteConnection, SqlitePool};
+    use support::sqlite::{self, Folder};
+    use tower_idempotency::{SqliteStore, SqliteTransaction};
+
+    use super::*;
+
+    const TRANSACTIONAL: &str = "transactional mode";
+    const COMMITS: &str = ", writes commit";
+
+    async fn database(folder: &Folder) -> (SqlitePool, SqliteStore) {
+        let pool = folder.pool().await;
+        sqlite::run(&pool, "create table writes (name text not null)").await;
+        let store = sqlite::patient(pool.clone());
+        store.migrate_receipts().await.unwrap();
+        (pool, store)
+    }
+
+    async fn insert(connection: &mut SqliteConnection, name: &str) -> sqlx::Result<()> {
+        sqlx::query("insert into writes values ($1)").bind(name).execute(connection).await.map(drop)
+    }
+
+    async fn commit(extensions: Extensions, pool: SqlitePool) {
+        let attempt = extensions.get::<Attempt>().unwrap();
+        attempt.commit("book", &pool, async |tx| insert(tx, "booked").await).await.unwrap();
+    }
+
+    async fn step_and_write(extensions: Extensions, before: &'static str, name: String) {
+        step(extensions.clone(), before).await;
+        let mut tx = extensions.get::<SqliteTransaction>().unwrap().begin().await.unwrap();
+        insert(&mut tx, &name).await.unwrap();
+    }
+
+    /// As [`observe`], for a handler that writes in the layer's transaction.
+    async fn observe_writes(
+        layer: &IdempotencyLayer<SqliteStore>,
+        pool: &SqlitePool,
+        before: &'static str,
+        ending: &'static str,
+    ) -> String {
+        let key = new_key();
+        let name = key.clone();
+        let seen =
+            observe(layer, &key, ending, move |extensions| step_and_write(extensions, before, name.clone())).await;
+        let rows = sqlite::number(pool, &format!("select count(*) from writes where name = '{key}'")).await;
+        if rows == 0 { seen } else { format!("{seen}{COMMITS}") }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_table_holds_after_a_commit() {
+        let (table, folder) = (Table::read(), Folder::new());
+        let (pool, store) = database(&folder).await;
+        for (column, layer) in columns(IdempotencyLayer::new(store)) {
+            for ending in ENDINGS {
+                let pool = pool.clone();
+                let seen =
+                    observe(&layer, &new_key(), ending, move |extensions| commit(extensions, pool.clone())).await;
+                assert_eq!(seen, table.cell(column, SUCCEEDED, ending), "{column}, {ending}");
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_table_holds_in_transactional_mode() {
+        let (table, folder) = (Table::read(), Folder::new());
+        let (pool, store) = database(&folder).await;
+        let layer = patient(IdempotencyLayer::transactional(store)).recommended();
+        for before in [NOTHING, SUCCEEDED, FAILED] {
+            for ending in ENDINGS {
+                let seen = observe_writes(&layer, &pool, before, ending).await;
+                assert_eq!(seen, table.cell(TRANSACTIONAL, before, ending), "{before}, {ending}");
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn transactional_mode_follows_the_other_columns_without_recommended_and_before_begin() {
+        let (table, folder) = (Table::read(), Folder::new());
+        let (pool, store) = database(&folder).await;
+        let layer = patient(IdempotencyLayer::transactional(store));
+        let recommended = layer.clone().recommended();
+        for ending in ENDINGS {
+            let commits = if table.cell(TRANSACTIONAL, NOTHING, ending).ends_with(COMMITS) { COMMITS } else { "" };
+            let expected = format!("{}{commits}", table.cell("`new`", NOTHING, ending));
+            assert_eq!(observe_writes(&layer, &pool, NOTHING, ending).await, expected, "{ending}");
+
+            let seen = observe(&recommended, &new_key(), ending, |extensions| step(extensions, NOTHING)).await;
+            assert_eq!(seen, table.cell("`recommended`", NOTHING, ending), "{ending}");
+        }
+    }
+}
