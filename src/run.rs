@@ -1,14 +1,16 @@
-//! The protocol. [`PendingClaim::start`] claims a record, [`Run::work`] does the work, and [`Run::end`] stores its outcome.
+//! The engine, which claims a record, runs the work and stores its outcome.
+//!
+//! A front end calls [`PendingClaim::start`], [`Run::work`] and [`Run::end`] in that order.
 //!
 //! ```text
 //! claim ──► ours ───────► the work ──► complete   retries get the stored response
 //!   │                              ├─► release    the key is as before
 //!   │                              └─► abandon    the next run has a higher attempt number
-//!   └─────► another's ──► replay, wait, refuse, or take over an abandoned record
+//!   └─────► another's ──► replay, wait, reject, or take over an abandoned record
 //! ```
 //!
-//! Nothing in this file or its folder knows a request, a front end or a driver, except that `steps/commit.rs` takes a
-//! pool of sqlx. Of a response, the engine reads only the status.
+//! The engine knows nothing about requests, front ends or database drivers, except that `steps/commit.rs` takes a sqlx
+//! pool. The status is the only part of a response that the engine reads.
 
 // Each module imports only from those below it. Rustdoc shows the methods of `Attempt` in this order too, and the blank
 // lines keep rustfmt from sorting the modules.

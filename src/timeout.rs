@@ -1,4 +1,4 @@
-//! The time limit of a store call.
+//! Applies a timeout to a store call, and catches its panics.
 
 use std::{
     future::poll_fn,
@@ -15,8 +15,8 @@ use crate::{
     store::StoreError,
 };
 
-/// Awaits a store call with a time limit. A panic counts as a failure like any other. Observers get the name of the
-/// operation. The limit is a function, because the future of each request contains what it borrows.
+/// Awaits a store call with a timeout. A panic counts as an ordinary failure. `operation` names the call in metrics and
+/// logs. The timeout is passed as a function, which keeps each request's future smaller than a `Duration` would.
 pub(crate) fn with_timeout<C, T>(
     warnings: &Throttle,
     longest: impl Fn() -> Duration,

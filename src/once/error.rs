@@ -1,4 +1,4 @@
-//! Why work has no result.
+//! The errors that a call of `Once` can return.
 
 use std::{convert::Infallible, error::Error, fmt, time::Duration};
 
@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use crate::{key::KeyError, reject::Rejection, store::StoreError};
 
-/// The reason why [`OnceKey::run`](crate::OnceKey::run) has no result.
+/// The error returned by [`OnceKey::run`](crate::OnceKey::run).
 ///
-/// A queue consumer can use it to decide whether it needs the message again. [`DetailedError`] also says when.
+/// A queue consumer can use this error to decide whether the message should be redelivered. [`DetailedError`] also says
+/// how long to wait.
 ///
 /// ```
 /// use tower_idempotency::OnceError;
@@ -16,11 +17,11 @@ use crate::{key::KeyError, reject::Rejection, store::StoreError};
 /// /// Returns whether the queue should deliver the message again.
 /// fn deliver_again<E>(error: &OnceError<E>) -> bool {
 ///     match error {
-///         // An error of your own. You know whether another try can succeed.
+///         // The work's own error. Only you know whether it is retryable.
 ///         OnceError::Failed(_) => true,
 ///         // Another consumer is doing the work, or the store is down.
 ///         OnceError::Refused(reason) if reason.retry_after().is_some() => true,
-///         // A person has to look at this, for example at a key with another input.
+///         // This needs manual intervention, as when a key is reused for another input.
 ///         OnceError::Refused(_) => false,
 ///         // The work is done, but its result cannot be read.
 ///         OnceError::Unreadable { .. } => false,
@@ -32,24 +33,26 @@ use crate::{key::KeyError, reject::Rejection, store::StoreError};
 pub enum OnceError<E> {
     /// The work ran and returned this error.
     Failed(E),
-    /// The call was refused, in most cases before the work ran. The most common reasons are:
+    /// The call was rejected, in most cases before the work ran. The most common reasons are:
     ///
-    /// * [`InFlight`](Rejection::InFlight): the work is running elsewhere. [`DetailedError::retry_after`] says
-    ///   how long its lease lasts.
-    /// * [`Mismatch`](Rejection::Mismatch): the key was used for another input.
+    /// * [`InFlight`](Rejection::InFlight): the work is running elsewhere. [`DetailedError::retry_after`] says how long
+    ///   that run's lease lasts.
+    /// * [`Mismatch`](Rejection::Mismatch): the key was already used with a different input.
     /// * [`OutcomeUnknown`](Rejection::OutcomeUnknown): an earlier run was interrupted, and
-    ///   [`on_abandoned`](crate::Once::on_abandoned) does not let the work run again.
+    ///   [`on_abandoned`](crate::Once::on_abandoned) blocks the retry.
     /// * [`StoreUnavailable`](Rejection::StoreUnavailable): the store is down.
     /// * [`NotReplayable`](Rejection::NotReplayable): the work was done earlier, but its result was not stored.
     /// * [`KeyMalformed`](Rejection::KeyMalformed): the key is empty, too long, or not printable ASCII.
+    #[doc(alias = "Rejected")]
     Refused(Rejection),
-    /// The work was done earlier, but its result does not have the type that you asked for. Another version of your
-    /// program may have written it. The call that did the work gets this too, if its result cannot be read back from
-    /// JSON or comes back changed. The work does not run again.
+    /// The work is done, but its stored result does not have the type that you asked for. The work does not run again.
+    ///
+    /// Another version of your application may have written the result. The call that did the work also gets this error
+    /// if the result does not survive a round trip through JSON.
     Unreadable {
         /// The stored result.
         json: Bytes,
-        /// Why it cannot be read.
+        /// The deserialization error.
         error: serde_json::Error,
     },
 }
@@ -59,7 +62,8 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
         match self {
             Self::Failed(error) => error.fmt(f),
             Self::Refused(Rejection::NotReplayable { .. }) => f.write_str(
-                "the work was done earlier, but its result was erased, was too large to keep, or cannot be written as JSON",
+                "the work was done earlier, but its result was erased, was too large to store, or cannot be \
+                 serialized to JSON",
             ),
             Self::Refused(rejection) => f.write_str(match rejection {
                 Rejection::KeyMalformed(KeyError::TooLong) => {
@@ -69,24 +73,26 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
                 Rejection::Mismatch => "the work did not run, because its key was used for another input",
                 Rejection::InFlight => "the work is still running elsewhere; try again to get its result",
                 Rejection::OutcomeUnknown => {
-                    "the work did not run again, because an earlier run was interrupted and may have taken effect; \
-                     look that up, and then call `settle_step`, `retract_step`, `resume`, `settle` or `release`"
+                    "the work did not run again, because an earlier run was interrupted and may have had a side \
+                     effect; check what that run did, and then call `settle_step`, `retract_step`, `resume`, `settle` \
+                     or `release`"
                 }
                 Rejection::StoreUnavailable => "the work did not run, because the store is unavailable",
                 Rejection::StoreFull => "the work did not run, because the store has no room for another key",
-                Rejection::TooManyRuns => "the work did not run, because too many others are running",
+                Rejection::TooManyRuns => "the work did not run, because the `max_runs` limit is reached",
                 Rejection::NotCommitted => {
-                    "it is not known whether the work was committed; try again, and it runs only if it was not"
+                    "it is not known whether the work was committed; try again, which repeats the work only if it was \
+                     not committed"
                 }
                 Rejection::RecordDamaged => {
-                    "the work may have been done before, so it did not run; the record of its key cannot be read"
+                    "the work did not run, because its key's record cannot be read and the work may already be done"
                 }
                 Rejection::TimedOut => "the work took too long and was interrupted",
                 other => other.title(),
             }),
-            // An error without a position is about the result of this very call.
+            // An error without a position comes from the round-trip check of this call's own result.
             Self::Unreadable { error, .. } if error.line() == 0 => {
-                write!(f, "the work is done, but its result cannot be used again: {error}")
+                write!(f, "the work is done, but its result cannot be replayed: {error}")
             }
             Self::Unreadable { error, .. } => {
                 write!(f, "the work was done earlier, but its result does not have the expected type: {error}")
@@ -95,7 +101,7 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
     }
 }
 
-/// `E` need not be an error, so [`Failed`](OnceError::Failed) has no source. See [`flatten`](OnceError::flatten).
+/// `E` need not implement `Error`, so [`Failed`](OnceError::Failed) has no source. See [`flatten`](OnceError::flatten).
 impl<E: fmt::Debug + fmt::Display> Error for OnceError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
@@ -107,7 +113,10 @@ impl<E: fmt::Debug + fmt::Display> Error for OnceError<E> {
 }
 
 impl<E> OnceError<E> {
-    /// Returns your own error as it is, with its [`source`](Error::source), and converts the others to its type.
+    /// Converts this error to the work's error type.
+    ///
+    /// The work's own error is returned unchanged, with its [`source`](Error::source). The other variants are converted
+    /// with `From`.
     ///
     /// Use `.map_err(OnceError::flatten)?` with `anyhow::Error`, a boxed error, or an enum with a variant for
     /// `OnceError<Infallible>`.
@@ -118,7 +127,7 @@ impl<E> OnceError<E> {
         self.split().map_or_else(|own| own, E::from)
     }
 
-    /// Boxes the error. Your own error keeps its type and its [`source`](Error::source).
+    /// Boxes the error. The work's own error keeps its type and its [`source`](Error::source).
     pub fn into_boxed(self) -> Box<dyn Error + Send + Sync>
     where
         E: Into<Box<dyn Error + Send + Sync>>,
@@ -135,19 +144,23 @@ impl<E> OnceError<E> {
     }
 }
 
-/// A [`OnceError`] together with the time until a retry, the attempt and the store's error.
-/// [`OnceFuture::detailed`](crate::OnceFuture::detailed) returns it.
+/// A [`OnceError`] together with the retry delay, the attempt number and the store's error.
+///
+/// [`OnceFuture::detailed`](crate::OnceFuture::detailed) returns this type.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DetailedError<E> {
     /// What went wrong.
     pub error: OnceError<E>,
-    /// How long to wait after a refusal before another try can succeed. For work that is in flight, this is the rest of
-    /// its lease, rounded up to seconds. It is `None` if waiting does not help, or if the work itself failed.
+    /// How long to wait after a rejection before a retry can succeed.
+    ///
+    /// For work that is in flight, this is the remaining time of its lease, rounded up to whole seconds. The value is
+    /// `None` if waiting does not help, or if the work itself failed.
     pub retry_after: Option<Duration>,
-    /// The number of the attempt, if this call has claimed the key.
+    /// The attempt number, if this call claimed the key.
     pub attempt: Option<u32>,
-    /// Why the claim or the commit failed. Its source is the error of the database, which may quote your data.
+    /// The store error that made the claim or the commit fail. Its source is the database's error, which may quote your
+    /// data.
     pub cause: Option<StoreError>,
 }
 

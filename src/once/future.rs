@@ -1,4 +1,4 @@
-//! The future of one call of `Once`, which erases the types of its work and restores them in its result.
+//! The generic future of one `Once` call, which erases and restores the work's types.
 
 use std::{
     fmt,
@@ -25,19 +25,20 @@ use crate::{
 const SAME_TYPE: &str = "a job returns the values of its own work and its own decoder";
 
 /// The future returned by [`OnceKey::run`](crate::OnceKey::run).
-#[must_use = "nothing runs before it is awaited"]
+#[must_use = "the work does not run until you await this future"]
 pub struct OnceFuture<T: 'static, E: 'static> {
     running: Running,
     output: PhantomData<fn() -> (T, E)>,
 }
 
 impl<T, E> OnceFuture<T, E> {
-    /// Says which errors of the work mean that nothing was done. After such an error in attempt 1, the key is free, and
-    /// the next run is attempt 1 again, unless a step has finished or was dropped half way. In
-    /// [resumable](crate::Once::resumable) work, a step counts as soon as it has begun, unless you
-    /// [retract](Attempt::retract_step) it.
+    /// Declares which of the work's errors mean that it had no side effect.
     ///
-    /// By default, each error counts as an interruption, because the work may have taken effect before it failed.
+    /// After such an error in attempt 1, the key is released, and the next run is attempt 1 again. The key is not
+    /// released if a step has finished, or was cancelled while it was running. In [resumable](crate::Once::resumable)
+    /// work, any started step prevents the release, unless you [retract](Attempt::retract_step) that step.
+    ///
+    /// By default, an error counts as an interruption, because the work may have had a side effect before it failed.
     ///
     /// ```
     /// # #[cfg(feature = "memory")]
@@ -69,8 +70,7 @@ impl<T, E> OnceFuture<T, E> {
         self
     }
 
-    /// Adds details to an error: the time until a retry is worth it, the attempt, and the database's reason for a
-    /// failed commit.
+    /// Awaits the result, and adds details to an error: the retry delay, the attempt number and the store's error.
     ///
     /// # Errors
     ///

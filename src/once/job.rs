@@ -1,4 +1,6 @@
-//! One call of `Once`, from its claim to its result. Nothing here is generic, so users do not compile it again.
+//! One `Once` call, from its claim to its result.
+//!
+//! Nothing here is generic, so applications do not compile it again for each type of work.
 
 use std::{
     any::Any,
@@ -67,7 +69,7 @@ impl Running {
             let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
             observe::identified(&id);
             let mut pending_claim = PendingClaim::new(engine.started(), id, fingerprint, finishing);
-            // A queue that gets a message back every second may drop it before the lease of a dead consumer ends.
+            // A queue that redelivers every second may give up on the message before a dead consumer's lease ends.
             pending_claim.waits_for_lease = true;
             let polled_in = Origin::current();
             let is_spawned = polled_in.is_none();
@@ -92,7 +94,7 @@ impl Running {
         }
     }
 
-    /// If this is called twice, the first test counts.
+    /// If this is called twice, the first predicate wins.
     pub(super) fn nothing_done_if(&self, test: Test) {
         let _ = self.is_nothing.set(test);
     }
@@ -106,7 +108,7 @@ impl Future for Running {
     }
 }
 
-/// Claims the record and does the work. Returns `Err` for a reply in place of its result.
+/// Claims the record and does the work. Returns `Err` if the caller gets a replay or a rejection instead.
 async fn perform(
     pending_claim: &mut PendingClaim,
     engine: &Engine,
@@ -171,8 +173,8 @@ async fn perform(
     Ok(result.map(Ran::Now))
 }
 
-/// Returns the report for a result, whether the work or a recovery has returned it. Without its JSON, or if that is too
-/// large, only the fact is stored that there was one.
+/// Returns the report for a result of the work or of a recovery. If the JSON is missing or too large, the record is
+/// completed as not replayable.
 pub(super) fn success(run: &Run, json: Option<String>) -> WorkReport {
     let engine = run.engine();
     let stored =
@@ -183,21 +185,21 @@ pub(super) fn success(run: &Run, json: Option<String>) -> WorkReport {
     WorkReport::new(FinalWrite::Complete(stored), ResponseKind::Success)
 }
 
-/// Returns the record for the response of an `ask` callback.
+/// Converts the response of an `ask` callback to its stored form, which keeps only the `Content-Type` header.
 pub(super) fn keep_type(response: &mut Response<Bytes>) -> StoredResponse {
     StoredResponse::filtered(response, |name| name == header::CONTENT_TYPE)
 }
 
-/// Returns the JSON that is worth storing, and what the caller gets.
+/// Returns the JSON to store, if any, and the result for the caller.
 fn encode(result: AnyValue, encode: Encode) -> (Option<String>, Result<AnyValue, OnceError<AnyValue>>) {
     let flawed =
         |json: String, why| Err(OnceError::Unreadable { json: json.into(), error: serde_json::Error::custom(why) });
     match encode(&result) {
         Encoded::Intact(json) => (Some(json), Ok(result)),
         Encoded::Unreadable(json, error) => {
-            (Some(json.clone()), flawed(json, format!("its type cannot read its own JSON ({error})")))
+            (Some(json.clone()), flawed(json, format!("its type cannot deserialize its own JSON ({error})")))
         }
-        Encoded::Changed(json) => (None, flawed(json, "it comes back from JSON as another value".to_owned())),
+        Encoded::Changed(json) => (None, flawed(json, "it is read back from JSON as another value".to_owned())),
         Encoded::Unwritable => (None, Ok(result)),
     }
 }

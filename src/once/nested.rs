@@ -1,4 +1,4 @@
-//! What a call of `Once` adds within other work, so that its key never expires before that work is done.
+//! Keeps the result of a nested `Once` call until the outer work has finished.
 
 use crate::{
     reject::Rejection,
@@ -6,7 +6,7 @@ use crate::{
     run::{FinalState, FinalWrite, Keeper, Nested, Reply, ResponseKind, Run, WorkReport},
 };
 
-/// Returns the result that a reply stands for, if the key has one.
+/// Returns the key's stored result, if the reply shows that there is one.
 pub(super) fn result_in(reply: &Reply) -> Option<StoredResponse> {
     match reply {
         Reply::Stored(result) => Some(result.clone()),
@@ -15,11 +15,12 @@ pub(super) fn result_in(reply: &Reply) -> Option<StoredResponse> {
     }
 }
 
-/// Ends the run and returns its reply if its key has, or may have, run for the outer work and expired since.
+/// Handles a nested key whose record has expired. If the key has run for the outer work, or may have, this ends the run
+/// and returns the reply as `Err`.
 pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nested>) -> Result<(), Reply> {
     let found = match run.is_blank().await {
         Ok(true) => keeper.find().await,
-        // Its steps resume the work.
+        // The record has steps, so the work can resume from them.
         Ok(false) => return Ok(()),
         Err(error) => Err(error),
     };

@@ -1,4 +1,4 @@
-//! What an application can do with a running `Once`: drain it, and look up or change keys and their steps.
+//! Operator methods of `Once`: draining, status lookups, and commands for keys and steps.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,14 +11,15 @@ use crate::{
     store::{Record, RecordId, StoreError},
 };
 
-/// Operating a running `Once`. [`OnceKey::id`](crate::OnceKey::id) gives you the `id` of a key.
+/// Operations: status lookups, reconciliation, erasure and shutdown. [`OnceKey::id`](crate::OnceKey::id) returns a
+/// key's `id`.
 impl Once {
-    /// Returns what became of a key, without running anything and without comparing inputs.
+    /// Returns the status of a key, without running any work or comparing inputs.
     ///
     /// # Errors
     ///
-    /// Fails if the store does. The error [is a rejection](StoreError::is_rejected) if the work is done, but its result
-    /// is not a `T`.
+    /// Fails if the store fails. Also fails if the work is done but its result is not a `T`;
+    /// [`StoreError::is_rejected`] is then true.
     pub async fn status<T: DeserializeOwned>(&self, id: &RecordId) -> Result<KeyStatus<T>, StoreError> {
         self.engine
             .started()
@@ -26,14 +27,17 @@ impl Once {
             .await
     }
 
-    /// Returns a `Once` whose commands for an abandoned key are rejected if the key or the step may have run since this record
-    /// was read. See [`IdempotencyLayer::as_of`](crate::IdempotencyLayer::as_of).
+    /// Returns a `Once` whose commands for an abandoned key are safe against an outdated lookup.
+    ///
+    /// A command is rejected if the key or the step may have run again since `record` was read. See
+    /// [`IdempotencyLayer::as_of`](crate::IdempotencyLayer::as_of).
     #[must_use = "only the commands of the returned `Once` are checked"]
     pub fn as_of(&self, record: &Record) -> Self {
         Self { as_of: Some(LookedUp::of(record)), ..self.clone() }
     }
 
-    /// Gives an unfinished step of an abandoned key its result, so the next call or recovery runs the rest of the work.
+    /// Records the result of an unfinished step of an abandoned key. The next call or recovery then runs the rest of
+    /// the work.
     ///
     /// # Errors
     ///
@@ -47,8 +51,8 @@ impl Once {
         self.engine.resume(id, Some(StepChange::result(name, result)?), self.as_of).await
     }
 
-    /// Declares that an unfinished step of an abandoned key never took effect, so the next call or recovery **runs it
-    /// again**.
+    /// Declares that an unfinished step of an abandoned key had no side effect. The next call or recovery **runs the
+    /// step again**.
     ///
     /// # Errors
     ///
@@ -57,7 +61,10 @@ impl Once {
         self.engine.resume(id, Some(StepChange::retraction(name)), self.as_of).await
     }
 
-    /// Lets the work of an abandoned key go on with the next call or recovery, even if you refuse reruns.
+    /// Lets the next call or recovery resume the work of an abandoned key.
+    ///
+    /// If no step is unfinished, this allows one more attempt even if [`on_abandoned`](Self::on_abandoned) blocks
+    /// retries.
     ///
     /// # Errors
     ///
@@ -66,37 +73,46 @@ impl Once {
         self.engine.resume(id, None, self.as_of).await
     }
 
-    /// Stores a result for an abandoned key, after you have found out what its work did. Later calls get this result,
-    /// so it must have the type that they expect.
+    /// Stores a result for an abandoned key, after you have checked what its work did.
+    ///
+    /// Later calls get this result, so it must have the type that they expect.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if the result cannot be written as JSON.
+    /// Fails if the store fails, or if the result cannot be serialized to JSON.
+    #[doc(alias = "reconcile")]
     pub async fn settle<T: Serialize + ?Sized>(&self, id: &RecordId, result: &T) -> Result<Settled, StoreError> {
         let json = serde_json::to_string(result).map_err(StoreError::rejected)?;
         self.engine.started().settle(id, stored_result(json), self.as_of).await
     }
 
-    /// Frees an abandoned key, after you have found out that its work did nothing. The next call runs as attempt 1,
-    /// **and runs finished steps again**, so this logs a warning that names them.
+    /// Releases an abandoned key, after you have checked that its work had no side effect.
+    ///
+    /// The next call runs as attempt 1, **and runs finished steps again**. If the key has finished steps, this method
+    /// logs a warning that names them.
     ///
     /// # Errors
     ///
-    /// Fails if the store does.
+    /// Fails if the store fails.
+    #[doc(alias = "unlock")]
     pub async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
         self.engine.started().release_as_of(id, self.as_of).await
     }
 
-    /// Waits until all work has ended and its results are stored, for at most `deadline`. Returns how many runs are
-    /// left. See [`IdempotencyLayer::drain`](crate::IdempotencyLayer::drain).
-    #[must_use = "what is left is lost when the runtime ends"]
+    /// Waits for at most `deadline` until all work has ended and its results are stored. Returns the number of runs
+    /// that are still active.
+    ///
+    /// Call this method during a graceful shutdown. See [`IdempotencyLayer::drain`](crate::IdempotencyLayer::drain).
+    #[doc(alias = "graceful_shutdown")]
+    #[must_use = "runs that are still active are lost when the runtime shuts down"]
     pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
         let active_runs = Arc::clone(&self.engine.active_runs);
         async move { active_runs.drain(deadline).await }
     }
 
-    /// Deletes the result of finished work, and keeps its key. Later calls do not run, and get
-    /// [`NotReplayable`](crate::Rejection::NotReplayable).
+    /// Deletes the stored result of completed work, but keeps its key.
+    ///
+    /// Later calls do not run the work, and get [`NotReplayable`](crate::Rejection::NotReplayable).
     ///
     /// # Errors
     ///
@@ -105,7 +121,7 @@ impl Once {
         self.engine.started().erase(id).await
     }
 
-    /// [Erases](Self::erase) each result of a scope, and counts the records that it leaves.
+    /// [Erases](Self::erase) every result in a scope, and counts the records that could not be erased.
     ///
     /// # Errors
     ///
@@ -114,7 +130,8 @@ impl Once {
         self.engine.started().erase_scope(scope).await
     }
 
-    /// Removes the key of finished work, so **the next call runs it again**, as attempt 1 and with all its steps.
+    /// Removes the record of completed work, so **the next call runs the work again**, as attempt 1 and with all its
+    /// steps.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The options of `Once`.
+//! The setters of `Once`.
 
 use std::{fmt::Display, time::Duration};
 
@@ -14,43 +14,76 @@ use crate::{
     run::{Attempt, OnAbandoned, OnOutage, Recovery, WorkReport},
 };
 
-/// Options. The setters of [`IdempotencyLayer`](crate::IdempotencyLayer) with the same names have the details.
+/// Options. For details, see the [`IdempotencyLayer`](crate::IdempotencyLayer) setters with the same names.
 impl Once {
-    /// Declares that every effect of the work is in a [step](Attempt::step) or a commit, and includes
-    /// [`recommended`](Self::recommended). See [`IdempotencyLayer::resumable`](crate::IdempotencyLayer::resumable).
+    /// Declares that every side effect of the work is in a [step](Attempt::step) or a commit, so a retry can resume it.
     ///
-    /// An error before anything has taken effect frees the key, so the next call is attempt 1 again. If the work returns
-    /// `Ok` although a step has failed, the call is refused with [`NotCommitted`](crate::Rejection::NotCommitted).
+    /// This includes [`recommended`](Self::recommended). See
+    /// [`IdempotencyLayer::resumable`](crate::IdempotencyLayer::resumable).
+    ///
+    /// If the work returns an error before any side effect, the key is released, and the next call is attempt 1 again.
+    /// If the work returns `Ok` although a step has failed, the call is rejected with
+    /// [`NotCommitted`](crate::Rejection::NotCommitted).
+    #[doc(alias = "durable_execution")]
     #[must_use]
     pub fn resumable(self) -> Self {
         self.change(|options| options.set_up = SetUp::Resumable)
     }
 
-    /// Sets plain mode up for production, with the parts of
-    /// [`IdempotencyLayer::recommended`](crate::IdempotencyLayer::recommended) that do not concern HTTP. Your own
-    /// settings take precedence, whether you make them before or after this call.
+    /// Configures plain mode for production.
     ///
-    /// * A call whose work is already running [waits](Self::wait) for the result, even if the work runs in this
-    ///   process. It waits for up to 5 s longer than the lease. At most [1,000 calls](Self::max_waiters) wait at the
-    ///   same time.
-    /// * One background task [purges](crate::Purge) expired records. Another reports [half-done
-    ///   work](crate::guide::recovery) that nobody repeats, whose records are kept until it is finished. Both tasks
-    ///   begin with the first call, and end when this `Once` and its clones are dropped. If no call comes, the search
-    ///   begins by itself within a minute.
+    /// This applies the parts of [`IdempotencyLayer::recommended`](crate::IdempotencyLayer::recommended) that do not
+    /// concern HTTP. Your own settings take precedence, whether you make them before or after this call.
+    ///
+    /// * If the work is already running, even in this process, a second call [waits](Self::wait) for the result. The
+    ///   wait lasts for at most the lease plus 5 s. At most [1,000 calls](Self::max_waiters) wait at the same time.
+    /// * A background task [purges](crate::Purge) expired records.
+    /// * A second task, the [recovery scan](crate::guide::recovery), reports partially completed work that nobody
+    ///   retries. The records of such work are kept until the work is finished.
+    ///
+    /// Both tasks start with the first call, and stop when this `Once` and its clones are dropped. If no call arrives,
+    /// the recovery scan starts by itself within a minute.
     #[must_use]
     pub fn recommended(self) -> Self {
         self.change(|options| options.set_up = options.set_up.max(SetUp::Recommended))
     }
 
-    /// Finishes half-done work from the value of its [decision](Attempt::decide) with this name, if nobody repeats it.
+    /// Sets a function that finishes partially completed work if nobody retries it.
     ///
-    /// Pass the function that your work calls after `decide`. Its result is stored for later calls. If it fails, its
-    /// error is logged, and it is called again later. Call this once for each kind of work, and give each kind in the
-    /// store its own name for that decision.
+    /// The function receives the saved value of the [decision](Attempt::decide) named `decision`. Pass the same
+    /// function that your work calls after `decide`. The function's result is stored for later calls. If the function
+    /// fails, its error is logged, and it is called again later with exponential backoff.
     ///
-    /// The function follows the rules of a repeated call, so it repeats an unfinished step only if
-    /// [`on_abandoned`](Self::on_abandoned) allows that. It runs in a task of its own, so it has to take any lock and
-    /// set any task-local itself.
+    /// ```
+    /// use std::io;
+    /// use tower_idempotency::{Attempt, Once, StepError, Store};
+    /// # async fn amount_due(_: u64) -> io::Result<u64> { Ok(1999) }
+    /// # async fn refund(_: String, _: u64) -> io::Result<String> { Ok("re_1".into()) }
+    ///
+    /// type Error = StepError<io::Error>;
+    ///
+    /// fn refunds(store: impl Store) -> Once {
+    ///     Once::new(store).resumable().recover_from("refund amount", pay_back)
+    /// }
+    ///
+    /// /// The work that the consumer runs for each message.
+    /// async fn handle(attempt: Attempt, order: u64) -> Result<String, Error> {
+    ///     let cents = attempt.decide("refund amount", || amount_due(order)).await?;
+    ///     pay_back(attempt, cents).await
+    /// }
+    ///
+    /// /// Everything after the decision. After a crash, the recovery calls this too.
+    /// async fn pay_back(attempt: Attempt, cents: u64) -> Result<String, Error> {
+    ///     attempt.step("refund", |key| refund(key, cents)).await
+    /// }
+    /// ```
+    ///
+    /// Call `recover_from` once for each kind of work. The decision's name identifies the kind, so kinds that share a
+    /// store need different names.
+    ///
+    /// The function follows the same rules as a retry, so it repeats an unfinished step only if
+    /// [`on_abandoned`](Self::on_abandoned) allows that. The function runs in its own task, so it must take any locks
+    /// and set any task-locals that it needs.
     ///
     /// # Panics
     ///
@@ -79,20 +112,23 @@ impl Once {
         }))
     }
 
-    /// Sets how long a result is kept. Make it longer than the time within which a message or job can come again.
-    /// Default: 24 h.
+    /// Sets the retention (TTL), which is how long a result is stored. Default: 24 h.
+    ///
+    /// Make the retention longer than the period in which a message or job can be redelivered.
     ///
     /// # Panics
     ///
     /// Panics if the retention is below 1 s. [`Duration::MAX`] means forever.
+    #[doc(alias("ttl", "expiry"))]
     #[must_use]
     #[track_caller]
     pub fn retention(self, retention: Duration) -> Self {
         self.set(|options| &mut options.retention, checked::retention(retention))
     }
 
-    /// Drops work that runs for longer than this. Its run counts as interrupted. Default: no limit, or 30 minutes with
-    /// [`resumable`](Self::resumable).
+    /// Sets the timeout for one run of the work. Default: no limit, or 30 minutes with [`resumable`](Self::resumable).
+    ///
+    /// Work that takes longer is cancelled, and its run counts as interrupted.
     ///
     /// # Panics
     ///
@@ -103,7 +139,9 @@ impl Once {
         self.set(|options| &mut options.run_timeout, checked::run_timeout(longest))
     }
 
-    /// Sets how long after its start an unfinished step may be repeated. Default: 23 hours.
+    /// Sets how long after its first start an unfinished step may still be repeated. Default: 23 hours.
+    ///
+    /// Choose a little less than the time for which the service that you call keeps its idempotency keys.
     #[must_use]
     pub fn repeat_steps_for(self, longest: Duration) -> Self {
         self.set(|options| &mut options.repeat_steps_for, longest)
@@ -115,21 +153,26 @@ impl Once {
         self.change(|options| options.without_purge = true)
     }
 
-    /// Turns off the search for half-done work, so this `Once` neither reports nor [recovers](Self::recover) it.
+    /// Turns off the recovery scan, so this `Once` neither reports nor [recovers](Self::recover) partially completed
+    /// work.
+    #[doc(alias = "without_scan")]
     #[must_use]
     pub fn without_search(self) -> Self {
         self.change(|options| options.without_search = true)
     }
 
-    /// Sets a function that finishes or undoes half-done work if nobody repeats it. Default: none. See
-    /// [`IdempotencyLayer::recover`](crate::IdempotencyLayer::recover).
+    /// Sets a function that finishes or compensates partially completed work if nobody retries it. Default: none.
     ///
-    /// Later calls get the result of the function, so it must have the type that they expect. The function gets the
-    /// half-done work of all scopes of this `Once`, so use a separate `Once` and name for each kind of work.
+    /// See [`IdempotencyLayer::recover`](crate::IdempotencyLayer::recover).
+    ///
+    /// Later calls get the function's result, so that result must have the type that they expect. The function receives
+    /// partially completed work from all scopes of this `Once`, so use a separate `Once` and a separate `name` for each
+    /// kind of work.
     ///
     /// # Panics
     ///
     /// Panics if the name is blank.
+    #[doc(alias = "compensate")]
     #[must_use]
     #[track_caller]
     pub fn recover<T, F>(self, name: &str, function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static) -> Self
@@ -150,8 +193,12 @@ impl Once {
         })
     }
 
-    /// Sets how long half-done work waits to be repeated, before it is [recovered](Self::recover) or a warning is
-    /// logged. Default: 5 minutes.
+    /// Sets how long partially completed work waits for a retry, before it is [recovered](Self::recover) or a warning
+    /// is logged. Default: 5 minutes from the end of its lease.
+    ///
+    /// The value must be from 100 ms to 24 h. In production, make it longer than a step's call to another service can
+    /// take, so that the interrupted call has ended before the recovery starts. After each failed recovery the delay
+    /// doubles, up to an hour.
     ///
     /// # Panics
     ///
@@ -162,28 +209,35 @@ impl Once {
         self.set(|options| &mut options.recover_after, checked::recover_after(pause))
     }
 
-    /// Limits how many calls [wait](Self::wait) at the same time. Further ones are refused at once. Default: no limit,
-    /// or 1,000 with [`recommended`](Self::recommended).
+    /// Limits how many calls [wait](Self::wait) at the same time. Default: no limit, or 1,000 with
+    /// [`recommended`](Self::recommended).
+    ///
+    /// Further calls are rejected immediately with [`InFlight`](crate::Rejection::InFlight).
     #[must_use]
     pub fn max_waiters(self, waiters: usize) -> Self {
         self.set(|options| &mut options.max_waiters, waiters)
     }
 
-    /// Sets how long a crash can block a key. Default: 30 s.
+    /// Sets the lease, which is the longest time that a key stays locked after its process has crashed. Default: 30 s.
+    ///
+    /// The lease is renewed while the work runs, so it does not limit how long the work may take.
     ///
     /// # Panics
     ///
     /// Panics if the lease is below 100 ms or above 24 h.
+    #[doc(alias = "lock_timeout")]
     #[must_use]
     #[track_caller]
     pub fn lease(self, term: Duration) -> Self {
         self.set(|options| &mut options.lease, checked::lease(term))
     }
 
-    /// Sets how long a call waits for the result while its work is running elsewhere.
+    /// Sets how long a call waits for the result if the same key's work is already running.
     ///
-    /// By default, a call waits for the rest of the lease of another process, and for at most a minute. So if that
-    /// process has died, this call does the work. It does not wait for work that this `Once` or a clone is running.
+    /// By default, a call waits until the other process's current lease ends, but for at most a minute. If that process
+    /// has died, the waiting call then does the work. By default, a call does not wait for work that this `Once` or one
+    /// of its clones is running. With [`recommended`](Self::recommended), a call waits for the lease plus 5 s in both
+    /// cases.
     ///
     /// # Panics
     ///
@@ -194,7 +248,7 @@ impl Once {
         self.set(|options| &mut options.wait, checked::wait(longest))
     }
 
-    /// Sets the time limit for a single store call. Default: 5 s.
+    /// Sets the timeout for a single store call. Default: 5 s.
     ///
     /// # Panics
     ///
@@ -205,18 +259,21 @@ impl Once {
         self.set(|options| &mut options.store_timeout, checked::store_timeout(longest))
     }
 
-    /// Limits how much work runs at the same time. Further calls are refused. Default: no limit.
+    /// Limits how many runs are active at the same time. Default: no limit.
+    ///
+    /// Further calls are rejected with [`TooManyRuns`](crate::Rejection::TooManyRuns).
     ///
     /// # Panics
     ///
     /// Panics if the number is 0 or above Tokio's `Semaphore::MAX_PERMITS`.
+    #[doc(alias("concurrency_limit", "backpressure"))]
     #[must_use]
     #[track_caller]
     pub fn max_runs(self, runs: usize) -> Self {
         self.set(|options| &mut options.max_runs, checked::max_runs(runs))
     }
 
-    /// Limits the [steps](crate::Attempt::step) of one key. Default: 1000.
+    /// Limits the number of [steps](crate::Attempt::step), commits and decisions of one key. Default: 1000.
     ///
     /// # Panics
     ///
@@ -238,19 +295,21 @@ impl Once {
         self.set(|options| &mut options.response_limit, checked::response_limit(bytes))
     }
 
-    /// Refuses a call at once while its work is running elsewhere, instead of [waiting](Self::wait).
+    /// Rejects a call immediately if the same key's work is already running, instead of [waiting](Self::wait) for it.
     #[must_use]
     pub fn no_wait(self) -> Self {
         self.set(|options| &mut options.wait, Duration::ZERO)
     }
 
-    /// Sets what happens to a key after an interrupted run. Default: [`OnAbandoned::Rerun`].
+    /// Sets whether the work runs again after an interrupted run. Default: [`OnAbandoned::Rerun`].
     #[must_use]
     pub fn on_abandoned(self, decision: OnAbandoned) -> Self {
         self.set(|options| &mut options.on_abandoned, decision)
     }
 
-    /// Sets what happens to a call if the store is unavailable. Default: [`OnOutage::Refuse`].
+    /// Sets whether calls fail closed or fail open while the store is unavailable. Default: [`OnOutage::Refuse`], which
+    /// fails closed.
+    #[doc(alias("fail_open", "fail_closed"))]
     #[must_use]
     pub fn on_outage(self, decision: OnOutage) -> Self {
         self.set(|options| &mut options.on_outage, decision)

@@ -1,16 +1,16 @@
-//! The result of work, and whether that work ran now.
+//! The result of a `Once` call, and whether it was replayed.
 
-/// The result of [`OnceKey::run`](crate::OnceKey::run), and whether its work ran now.
+/// The result of [`OnceKey::run`](crate::OnceKey::run), which also says whether this call did the work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ran<T> {
-    /// The work ran in this call.
+    /// This call did the work.
     Now(T),
-    /// The work was done earlier. This is its result.
+    /// An earlier call did the work, and this is its stored result.
     Earlier(T),
 }
 
 impl<T> Ran<T> {
-    /// Returns the result of the work, whenever it ran.
+    /// Returns the work's result, whichever call did the work.
     #[must_use]
     pub fn into_result(self) -> T {
         match self {

@@ -9,13 +9,14 @@ use crate::{
     store::TransactionalStore,
 };
 
-/// For older set-ups: transactional mode. [Resumable](Self::resumable) work writes in `commit` instead.
+/// Transactional mode. [Resumable](Self::resumable) work uses `commit` for its database writes instead.
 impl Once {
-    /// Like [`new`](Self::new), but also commits what the work writes to the store's database. The writes and the
-    /// result commit together, or neither does.
+    /// Creates a `Once` that commits the work's database writes in the same transaction as its result.
     ///
-    /// The work gets its [transaction](crate::Attempt::transaction) from its attempt. The transaction commits if the
-    /// work returns `Ok`, and is rolled back if it returns `Err`.
+    /// The writes must go to the store's database. Either the writes and the result both commit, or neither does.
+    ///
+    /// The work gets its [transaction](crate::Attempt::transaction) from its `Attempt`. The transaction commits if the
+    /// work returns `Ok`, and is rolled back if the work returns `Err`.
     ///
     /// ```
     /// # #[cfg(feature = "sqlite")]

@@ -1,4 +1,4 @@
-//! What a front end holds: its coordinator, its recovery functions, and the background tasks.
+//! A front end's handle to the engine, its recovery functions and its background tasks.
 
 use std::{
     ops::Deref,
@@ -22,20 +22,20 @@ use crate::{
     task::Background,
 };
 
-/// How long the search of an unused handle waits at most.
+/// The longest time before an unused handle starts its recovery scan.
 const LONGEST_STANDBY: Duration = Duration::from_secs(60);
 
 /// What a layer or a `Once` shares with its clones.
 #[derive(Debug, Clone)]
 pub(crate) struct EngineHandle {
     pub(crate) coordinator: Arc<Coordinator>,
-    /// What the search knows of this handle, for as long as the handle exists.
+    /// The recovery scan's view of this handle. The scan holds it weakly, so it ends with the handle.
     scan_target: Arc<ScanTarget>,
     purge: Option<Arc<Background>>,
     scan: Option<Arc<Scan>>,
-    /// Set once the search knows this handle.
+    /// Set once this handle is registered with the recovery scan.
     joined_scan: OnceLock<()>,
-    /// The timer that starts the search if nothing uses this handle.
+    /// The timer that starts the recovery scan if nothing uses this handle.
     standby: Arc<Background>,
 }
 
@@ -54,8 +54,8 @@ impl EngineHandle {
         }
     }
 
-    /// Returns a handle with these rules. It shares the store and the runs with this one, and each background task that
-    /// both have.
+    /// Returns a handle with this policy. The two handles share the store, the active runs, and each background task
+    /// that both enable.
     pub(crate) fn with_policy(&self, policy: Policy, recovery: Option<Recovery>) -> Arc<Self> {
         let can_scan = self.store.as_inspect().is_some();
         if policy.searches && !self.policy.searches && !can_scan {
@@ -83,7 +83,7 @@ impl EngineHandle {
         handle
     }
 
-    /// Starts the purge and the search for half-done work, if there are any and they are not running.
+    /// Starts the purge and the recovery scan, if they are enabled and not yet running.
     pub(crate) fn started(&self) -> &Arc<Coordinator> {
         if let Some(purge) = &self.purge {
             purge.keep_running(|| Purge::new(Arc::clone(&self.store)).forever());
@@ -92,7 +92,7 @@ impl EngineHandle {
         &self.coordinator
     }
 
-    /// Lets the work of an abandoned record go on. The search of this handle looks for it at once.
+    /// Lets the work of an abandoned record resume, and wakes this handle's recovery scan.
     pub(crate) async fn resume(
         &self,
         id: &RecordId,
@@ -106,8 +106,9 @@ impl EngineHandle {
         Ok(settled)
     }
 
-    /// Starts the search after a while, because no work may come after a crash. What that crash has left is not due any
-    /// sooner. A handle that the next setter replaces drops its timer, so no recovery runs under unfinished options.
+    /// Starts the recovery scan after a delay, because no request may arrive after a crash. The work that the crash
+    /// left is not due any sooner. Each setter replaces the handle and drops its timer, so no recovery runs with a
+    /// partial configuration.
     fn stand_by(self: &Arc<Self>) {
         let pause = self.policy.lease.min(self.policy.recover_after).min(LONGEST_STANDBY);
         let handle = Arc::downgrade(self);

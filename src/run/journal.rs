@@ -1,4 +1,6 @@
-//! What a run knows about its steps, and whether a step may begin. Uses no clock and no store.
+//! The journal: a run's view of its steps, which decides whether a step may start.
+//!
+//! This module uses no clock and no store.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -31,53 +33,53 @@ mod unresolved;
 pub(super) struct Journal {
     mode: Mode,
     role: Role,
-    /// Whether the mode is that of an inner layer, which a later attempt has to learn from the record.
+    /// Whether the mode comes from an inner layer. A later attempt has to learn that from the record.
     is_stacked: bool,
     steps: table::Table,
     calls: Calls,
     record: stored::Record,
     reactions: lenient::Reactions,
-    /// The worst mistake of the work. No later call makes up for it.
+    /// The worst rule violation by the work. No later call cancels it.
     mistake: Effects,
-    /// The name by which the recovery function of this layer gets the record.
+    /// The name that assigns the record to this layer's recovery function.
     owner: Option<Owner>,
 }
 
-/// What an attempt has asked of its journal.
+/// The calls that this attempt has made.
 #[derive(Debug, Default)]
 struct Calls {
     any: bool,
     item: bool,
     read: bool,
-    /// It has looked for the result of a step that the record does not have.
+    /// Whether the attempt has asked for the result of a step that the record does not have.
     absent_result: bool,
     has_overtaken: bool,
-    /// The position of the last finished step that it has called or read.
+    /// The position of the last finished step that the attempt has called or read.
     latest: usize,
-    /// The positions of the running steps that are no items.
+    /// The positions of the running steps that are not items.
     running: Vec<usize>,
     /// The positions of the steps whose latest call has ended without a result.
     open: BTreeSet<usize>,
     /// The positions of the steps that had sent nothing, and whose calls are waiting or running now.
     reentered: BTreeSet<usize>,
-    /// The positions of its decisions and refusals.
+    /// The positions of this attempt's decisions and recorded business errors.
     decided: Vec<usize>,
     skipped: HashSet<String>,
     /// The names whose latest call has reported a failure of the engine.
     failed: HashSet<String>,
-    /// The failed calls for whose repeat another call has waited in vain. Further ones need not wait again.
+    /// The failed calls that another call has already waited for until its timeout. Further calls need not wait again.
     given_up: HashSet<String>,
-    /// The steps that failed because those of earlier attempts could not be read. The journal does not have them yet.
+    /// The steps that failed because the earlier attempts' steps could not be read. The journal does not have them yet.
     unread: Vec<String>,
-    /// The hashes of the transactions within which a step was refused.
+    /// The name hashes of the transactions inside which a step was rejected.
     spoiled: Vec<String>,
-    /// How many nested runs have not given it an answer.
+    /// How many nested runs have not returned a conclusive result.
     nested: usize,
     /// How many of those have returned an error that may be a business error.
     nested_errors: usize,
     /// How many of those are running in other tasks, for which the work may not wait.
     spawned: usize,
-    /// How many nested runs it has created that have been neither polled nor dropped.
+    /// How many nested runs were created and have been neither polled nor dropped.
     created: usize,
 }
 
@@ -88,12 +90,12 @@ pub(super) struct Called<'a> {
     pub(super) within: String,
     /// Whether it is an item or within one.
     pub(super) is_item: bool,
-    /// Whether it is itself one turn of a loop, as `item` and `commit_item` declare.
+    /// Whether the call is itself one iteration of a loop, as `item` and `commit_item` declare.
     pub(super) is_turn: bool,
     pub(super) effect: Effect,
 }
 
-/// When the work of a step takes effect.
+/// When a step's side effect happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     AnyTime,
@@ -106,23 +108,23 @@ pub(super) enum Effect {
 /// What a call of a step has to do.
 pub(super) enum Next {
     Work,
-    /// Name the step in the record, and ask again.
+    /// Record the step's intent, and call `next` again.
     Announce,
     /// Return the result, because the step has finished.
     Deliver,
-    /// Wait for the step with this name, which an earlier attempt has begun.
+    /// Wait for the step with this name, which an earlier attempt has started, to be replayed.
     WaitFor(String),
     /// Wait for the call with this name, which has failed in this attempt, to be repeated.
     WaitForRepeat(String),
 }
 
-/// What the run around the journal can see when a step is called.
+/// The state of the run at the moment when a step is called.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Circumstances {
     pub(super) max_steps: usize,
     /// The time in milliseconds since 1970.
     pub(super) now: u64,
-    /// Whether a write of the record would keep the open transaction of the run from committing.
+    /// Whether writing the record would prevent the run's open transaction from committing.
     pub(super) has_snapshot: bool,
 }
 
@@ -154,7 +156,8 @@ impl Journal {
         if let Some(failed) = self.failed_before(call, known) {
             return Ok(Next::WaitForRepeat(failed.to_owned()));
         }
-        // If a later step finishes without them, the next attempt would take them for renamed ones.
+        // Add the steps whose read failed. If a later step finished without them, the next attempt would mistake them
+        // for renamed steps.
         if !self.calls.unread.is_empty() && self.first_awaited(usize::MAX).is_none() {
             for unread in std::mem::take(&mut self.calls.unread) {
                 self.steps.add(&unread);
@@ -175,8 +178,8 @@ impl Journal {
         let stored = &mut step.stored;
         if stored.is_void && stored.is_finished() {
             return Err(Failure::Changed(format!(
-                "an earlier attempt had two steps with the name {name:?}, or used the transaction of the run in this receipt, \
-                 so its result is void; settle the key, or leave the step out with `Attempt::skip_step`"
+                "an earlier attempt had two steps with the name {name:?}, or used the run's transaction in this \
+                 commit, so the saved result is void; settle the key, or omit the step with `Attempt::skip_step`"
             )));
         }
         stored.is_item = call.is_item || stored.is_item && stored.is_finished();
@@ -221,7 +224,7 @@ impl Journal {
         self.mistake = self.mistake.max(effects);
     }
 
-    /// Notes that a step was refused within the transaction with this hash, which therefore lacks some of its work.
+    /// Notes that a step was rejected inside the transaction with this hash, so that transaction is incomplete.
     pub(super) fn spoil(&mut self, name_hash: &str) {
         self.calls.spoiled.push(name_hash.to_owned());
     }
@@ -244,7 +247,7 @@ impl Journal {
         }
     }
 
-    /// Ends the work of a step. If it has not finished, it may begin again.
+    /// Ends a step's work. If the step has not finished, it may start again.
     pub(super) fn end(&mut self, name: &str, has_returned: bool) {
         let index = self.steps.add(name);
         let step = &mut self.steps[index];
@@ -317,7 +320,7 @@ impl Journal {
 
     pub(super) fn effects(&self) -> Effects {
         let of_steps = self.steps.iter().map(|step| self.effects_of(step));
-        // Resumable work says with `skip_step` that it can do without a call, whatever has made that call fail.
+        // Resumable work marks a call as optional with `skip_step`, whatever made that call fail.
         let is_missed = |name| self.mode != Mode::Resumable || !self.calls.skipped.contains(name);
         let of_calls = if self.calls.failed.iter().any(is_missed) { Effects::Failed } else { Effects::None };
         let of_nested = if self.calls.nested > self.calls.spawned { Effects::StepInDoubt } else { Effects::None };
@@ -328,7 +331,7 @@ impl Journal {
         if self.mode == Mode::Resumable { resumable::effects(step) } else { step.effects() }
     }
 
-    /// Returns whether a step has finished that is no decision.
+    /// Returns whether any step other than a decision has finished.
     pub(super) fn has_finished_steps(&self) -> bool {
         self.steps.iter().any(|step| step.stored.is_finished() && step.may_have_taken_effect())
     }
@@ -342,8 +345,9 @@ impl Journal {
         self.steps.position(name).map(|index| &self.steps[index].stored)
     }
 
-    /// Refuses a second call in the same place. If the first one did its work, the next attempt may leave that call out,
-    /// for example in a loop over what is still open, and the second call would get its result.
+    /// Rejects a second call with the same name in the same place. If the first call did its work, its result is
+    /// voided. The next attempt may omit the first call, for example in a loop over the remaining items, and the second
+    /// call would then get the wrong result.
     fn clash(&mut self, index: usize) -> Failure {
         let name = self.steps[index].stored.name.clone();
         if self.steps[index].work != Work::NotBegun {
@@ -360,5 +364,5 @@ impl Journal {
 }
 
 fn duplicate(name: &str, place: &str) -> Failure {
-    Failure::Changed(format!("this run has two steps with the name {name:?}{place}; give each its own"))
+    Failure::Changed(format!("this run has two steps with the name {name:?}{place}; give each step a unique name"))
 }

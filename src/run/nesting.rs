@@ -1,4 +1,4 @@
-//! Work within other work: a `Once` within a run, and a layer within a layer.
+//! Nested work: a `Once` inside a run, and a layer inside another layer.
 
 pub(super) mod copies;
 pub(super) mod inner_layer;

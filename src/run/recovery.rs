@@ -1,8 +1,8 @@
 //! Finishes or compensates partially completed work that nobody retries.
 //!
-//! A record is partially completed if it is abandoned and has a step or a receipt. A step that has only begun counts
-//! too, because it may have had a side effect. A recovery is a run that has a function in place of a request, so it
-//! ends as any other run does.
+//! A record is partially completed if it is abandoned and has a step or a receipt. An unfinished step counts too,
+//! because it may have had a side effect. A recovery is a run that calls a function instead of handling a request, so
+//! it ends like any other run.
 
 pub(super) mod scan;
 
@@ -48,20 +48,21 @@ use crate::{
     task::MustFinish,
 };
 
-/// How long the function may take if runs have no time limit. Calls that hang would otherwise take all turns for good.
+/// The recovery function's timeout if runs have none. Otherwise calls that hang would hold all permits forever.
 const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
 
-/// How long a client that has not come back in time may still come.
+/// How late a client's retry may still arrive. A recovered response is kept for at least this long.
 pub(super) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 type Recover = dyn for<'a> Fn(&'a Run) -> Recovered<'a> + Send + Sync;
 
 type Compensate = dyn Fn(Attempt) -> BoxFuture<'static, Result<StoredResponse, BoxError>> + Send + Sync;
 
-/// A call of the user's function. It ends with what its response means, and with the reason if it has not finished the work.
+/// A call of the user's function. It returns the report for its response, and the error if it has not finished the
+/// work.
 pub(crate) type Recovered<'a> = BoxFuture<'a, (WorkReport, Option<BoxError>)>;
 
-/// The user's functions for half-done work.
+/// The user's recovery functions.
 #[derive(Debug, Clone)]
 pub(crate) struct Recovery(Vec<Recoverer>);
 
@@ -73,19 +74,19 @@ struct Recoverer {
     encode: Function<Encode<'static>>,
 }
 
-/// A layer or a `Once` as the search knows it.
+/// A layer or a `Once`, as the recovery scan sees it.
 #[derive(Debug)]
 pub(super) struct ScanTarget {
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) recovery: Option<Recovery>,
-    /// How often its options were changed, so it is higher than that of each one that it was made from.
+    /// How many times its options were changed. A derived layer always has a higher revision than its source.
     pub(super) revision: u64,
 }
 
-/// A half-done record whose turn for a recovery has come.
+/// A partially completed record whose recovery is due.
 pub(super) struct Due {
     pub(super) owner: Weak<ScanTarget>,
-    /// Names the function that gets it.
+    /// The name of the record's recovery function.
     pub(super) name: Arc<str>,
     pub(super) has_unfinished_step: bool,
     pub(super) id: RecordId,
@@ -101,7 +102,7 @@ pub(super) struct Due {
 pub(super) enum Tried {
     Finished,
     Failed,
-    /// It has not got the record, for example because another run was faster.
+    /// The recovery did not get the record, for example because another run was faster.
     NotBegun,
 }
 
@@ -165,7 +166,7 @@ impl Recovery {
         Self(vec![Recoverer { kind: Kind { name, decision: Some(decision.into()), reads }, function, encode }])
     }
 
-    /// Adds later functions. Each replaces the one for the same records.
+    /// Adds functions that were registered later. Each replaces any earlier function for the same records.
     pub(crate) fn and(mut self, later: Self) -> Self {
         self.0.retain(|own| later.kinds().all(|kind| kind.decision != own.kind.decision));
         self.0.extend(later.0);
@@ -212,7 +213,7 @@ impl Due {
         (pending_claim.claim.replaces, pending_claim.takeover.idle_secs) =
             (Some(self.token), whole_secs(self.since + waited));
         pending_claim.claim.token = Token::after(self.token.recoveries() + 1);
-        // If it has no turn, it leaves the record as it is.
+        // Without a `max_runs` permit, leave the record untouched.
         if pending_claim.try_acquire_permit() {
             Route::Unknown.around(observe::request(recoverer.perform(pending_claim))).await
         } else {
@@ -220,9 +221,10 @@ impl Due {
         }
     }
 
-    /// Sets the rules of a completer. It goes on after finished steps, and repeats others only as a retry may.
+    /// Sets the rules for a completer. A completer resumes after finished steps, and repeats unfinished steps only if a
+    /// retry may.
     fn complete(&self, policy: &mut Policy, retries: &OnAbandoned) {
-        // Its function passes errors on as resumable work does, whatever the set-up is.
+        // A `recover_from` function propagates errors as resumable work does, whatever the layer's configuration is.
         (policy.role, policy.mode) = (Role::Completer, Mode::Resumable);
         match retries {
             OnAbandoned::Rerun => {}
@@ -262,7 +264,7 @@ impl Recoverer {
             return WorkReport::interrupted();
         }
         match select(pin!(run.context.lease_lost()), (self.function.0)(run)).await {
-            // Another instance may soon call the function too.
+            // The lease is lost, so stop: another instance may soon call the function too.
             Either::Left(_) => WorkReport::interrupted(),
             Either::Right(((report, error), _)) => {
                 run.context.journal().unresolved_step().inspect(|step| observe::left_unresolved(step.name()));

@@ -1,4 +1,4 @@
-//! What the runs of a process share, and what the parts of one run share.
+//! State shared by the runs of a process, and by the parts of one run.
 
 pub(super) mod active_runs;
 pub(super) mod attempt;

@@ -1,9 +1,9 @@
-//! Steps: the parts of a run that never run again once they have finished.
+//! Steps, commits and decisions: the checkpoints from which a later attempt resumes.
 //!
-//! Each method that takes a closure is compiled again for every closure, in the user's crate. So it only awaits the
-//! user's future and converts its result. What precedes and follows that is non-generic, and returns a boxed future,
-//! because an `async fn` is compiled in the crate that polls it. The user's future is never a trait object while it is
-//! suspended, so a step is `Send` exactly if its work is.
+//! Each method that takes a closure is compiled again for every closure, in the user's crate. Such a method therefore
+//! only awaits the user's future and converts its result. The code before and after that is non-generic, and returns a
+//! boxed future, because an `async fn` is compiled in the crate that polls it. The user's future is never a trait
+//! object while it is suspended, so a step is `Send` if and only if its work is.
 
 // Rustdoc shows the methods of `Attempt` in the order of these modules. The blank lines keep rustfmt from sorting them.
 mod decision;

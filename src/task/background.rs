@@ -1,4 +1,4 @@
-//! A task in the background that ends with its owner.
+//! A background task that is aborted when its owner is dropped.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -11,7 +11,7 @@ pub(crate) struct Background(Mutex<Option<AbortHandle>>);
 impl Background {
     /// Starts the task, unless it is running. A layer may be created outside of a runtime, or outlive its first one.
     pub(crate) fn keep_running<F: Future<Output = ()> + Send + 'static>(&self, start: impl FnOnce() -> F) {
-        // If it is locked, another request is doing this.
+        // If the lock is taken, another request is already starting the task.
         let Ok(mut task) = self.0.try_lock() else { return };
         if task.as_ref().is_none_or(AbortHandle::is_finished)
             && let Ok(runtime) = Handle::try_current()

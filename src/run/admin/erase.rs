@@ -1,4 +1,4 @@
-//! Erases the responses of completed keys, and forgets such keys.
+//! Erases the stored responses of completed keys, or removes their records.
 
 use std::sync::Arc;
 
@@ -14,19 +14,21 @@ use crate::{
 /// The number of records that are listed with one call.
 const PAGE: usize = 256;
 
-/// How often erasing reads a record that changes before it is written.
+/// How many tries `erase` makes if the record changes between its read and its write.
 const MAX_TRIES: usize = 3;
 
-/// What [`erase_scope`](crate::IdempotencyLayer::erase_scope) did, and which records it left as they were.
+/// The result of [`erase_scope`](crate::IdempotencyLayer::erase_scope): how many records were erased, and how many were
+/// not.
 #[must_use = "records without a response were not erased"]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Erased {
-    /// The number of completed records. Each of them has only its status now.
+    /// The number of completed records, whose responses were erased. Each keeps only its status code.
     pub completed: u64,
-    /// The number of records that are in flight. They keep their steps, and get a response later.
+    /// The number of in-flight records, which were not erased. They keep their steps, and will store a response later.
     pub in_flight: u64,
-    /// The number of abandoned records. They keep their steps and receipts, which a retry needs.
+    /// The number of abandoned records, which were not erased. They keep their steps and receipts, because a retry
+    /// needs them.
     pub abandoned: u64,
     /// The number of records that are damaged, or encrypted with a key that the store does not have.
     pub unreadable: u64,
@@ -49,8 +51,10 @@ impl Coordinator {
                 Err(otherwise) => return Ok(otherwise),
             };
             if response.is_sealed() {
-                // The service could not read a plain replacement.
-                return Err(StoreError::damaged("the response is sealed, and the wrapper that opens it is missing"));
+                // The service could not read an unencrypted replacement.
+                return Err(StoreError::damaged(
+                    "the response is encrypted, but the store is not wrapped in `EncryptedStore`",
+                ));
             }
             let status = StoredResponse::not_replayable(response.status());
             if self.with_timeout("complete", self.store.erase(id, token, &status)).await? == Fenced::Applied {
@@ -74,7 +78,7 @@ impl Coordinator {
                 let outcome = match record.phase {
                     Phase::InFlight { .. } => Ok(Settled::InFlight),
                     Phase::Abandoned { .. } => Ok(Settled::Abandoned),
-                    // The list leaves out a long scope.
+                    // A listing omits a long scope, so use the caller's.
                     Phase::Completed { .. } => self.erase(&RecordId::new(scope.clone(), record.key)).await,
                 };
                 match outcome {
@@ -106,7 +110,7 @@ impl Coordinator {
         };
         Ok(match self.with_timeout("release", self.store.forget(id, token)).await? {
             Fenced::Applied => Settled::Done,
-            // It is not tried again, because a response that is there now may be that of the second run.
+            // Do not retry, because any response in the record now may belong to a second run of the key.
             Fenced::Lost => self.completed(id).await?.err().unwrap_or(Settled::Completed),
         })
     }

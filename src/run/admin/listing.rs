@@ -23,9 +23,9 @@ use crate::{
 pub struct Entry {
     pub name: String,
     pub stage: Stage,
-    /// When a step that is in doubt first began, if the record says so.
+    /// When an unfinished step was first started, if the record has that time.
     pub began: Option<SystemTime>,
-    /// The key that a step of this name passes to its work, and what `stable_key` returns for this name.
+    /// The key that this step passes to its work. The next field is what `stable_key` returns for its name.
     pub key: String,
     pub stable_key: String,
 }
@@ -33,19 +33,19 @@ pub struct Entry {
 /// What the record says about an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// A decision, or a commit that has refused.
+    /// A decision, or a commit that returned a business error.
     Decided,
     Committed,
-    /// A commit or a decision that has not finished, and so has had no effect.
+    /// A commit or a decision that has not finished, and so has had no side effect.
     NotCommitted,
     Finished,
-    /// A step that has begun and not finished.
+    /// A step that was started and has not finished.
     InDoubt,
-    /// A step whose work has said that it sent nothing.
+    /// A step whose work has declared that it sent nothing.
     Unsent,
-    /// A step to which an operator has given a result that no attempt has read yet.
+    /// A step whose result an operator has recorded. No attempt has read that result yet.
     Settled,
-    /// A step of which an operator has said that it never took effect.
+    /// A step that an operator has declared to have had no side effect.
     Retracted,
 }
 
@@ -54,17 +54,18 @@ pub enum Stage {
 pub struct Outlook {
     pub retry: bool,
     pub recovery: bool,
-    /// Whether its retries come from other work, in which it is nested.
+    /// Whether the key is nested in other work, which is what retries it.
     pub is_nested: bool,
 }
 
-/// Returns a filter whose first page has this record, if it exists. The stores of this crate read nothing else for it.
+/// Returns a filter whose first page contains this record, if it exists. This crate's stores read no other record for
+/// that filter.
 #[must_use]
 pub fn only(id: &RecordId) -> Filter {
     Filter::new().scope(id.scope().clone()).part(Part::Key(id.key().clone()))
 }
 
-/// Limits a filter to the records that a SQL store has marked for the search. A record may be on two pages.
+/// Limits a filter to the records that a SQL store has marked for the recovery scan. A record may appear on two pages.
 #[must_use]
 pub fn marked(filter: Filter) -> Filter {
     filter.part(Part::PurgedIn(MARKED))
@@ -86,7 +87,7 @@ pub fn entries(id: &RecordId, record: &Record, receipts: &[StoredResponse]) -> R
     Ok(Journal::of_record(record, receipts)?.stored_steps().map(entry).collect())
 }
 
-/// Returns why no recovery can finish a key, if the recovery scan of a service has marked it: `blocked`, `step-too-old`,
+/// Returns why no recovery can finish a key, if a service's recovery scan has marked it: `blocked`, `step-too-old`,
 /// `wrong-result` or `no-recovery`. Each takeover removes the mark.
 #[must_use]
 pub fn stuck(summary: &Summary) -> Option<&'static str> {
@@ -97,7 +98,7 @@ pub fn stuck(summary: &Summary) -> Option<&'static str> {
 ///
 /// # Errors
 ///
-/// Says why not.
+/// Returns a message that explains why the step cannot be changed.
 pub fn check_changeable<'a>(name: &str, all: impl Iterator<Item = (&'a str, Stage)> + Clone) -> Result<(), String> {
     const MOST_NAMES: usize = 10;
     let Some((_, stage)) = all.clone().find(|(other, _)| *other == name) else {
@@ -110,12 +111,16 @@ pub fn check_changeable<'a>(name: &str, all: impl Iterator<Item = (&'a str, Stag
     Err(match stage {
         Stage::InDoubt | Stage::Unsent | Stage::Settled | Stage::Retracted => return Ok(()),
         Stage::Finished => {
-            format!("the step {name:?} has finished, so its result stands; `resume` lets the work go on")
+            format!(
+                "the step {name:?} has finished, so its result cannot be changed; use `resume` to continue the work"
+            )
         }
-        Stage::Committed => format!("{name:?} is a transaction that has committed, so its result stands"),
-        Stage::Decided => format!("{name:?} is a decision or a refusal that has finished, so its result stands"),
+        Stage::Committed => format!("{name:?} is a transaction that has committed, so its result cannot be changed"),
+        Stage::Decided => {
+            format!("{name:?} is a finished decision or a recorded business error, so its result cannot be changed")
+        }
         Stage::NotCommitted => {
-            format!("{name:?} is a transaction or a decision that has had no effect, so the next attempt runs it")
+            format!("{name:?} is a transaction or a decision that has had no effect, so the next attempt runs it again")
         }
     })
 }

@@ -1,4 +1,4 @@
-//! An operator's commands for an abandoned key: resume its work, settle it with a response, or release it.
+//! Operator commands for an abandoned key: resume, settle and release.
 
 use std::time::Duration;
 
@@ -19,21 +19,23 @@ use crate::{
     store::{Claim, Claimed, Fenced, Lease, Record, RecordId, State, StoreError, Token, Unfit},
 };
 
-/// The result of a command for one key or step, such as [`settle`](crate::IdempotencyLayer::settle).
+/// The outcome of an operator's command for one key or step, such as [`settle`](crate::IdempotencyLayer::settle).
 #[must_use = "only `Done` means that the record was changed"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Settled {
-    /// The command has changed the record.
+    /// The command changed the record.
     Done,
-    /// There is no record. Nothing was changed.
+    /// The key has no record. Nothing was changed.
     Absent,
     /// The key is in flight, perhaps because a retry has just taken it over. Nothing was changed.
     InFlight,
     /// The key already has a response. Nothing was changed.
     Completed,
-    /// The key was not released, because a transaction has committed a [receipt](crate::Attempt::commit_once). Settle
-    /// the key, or let a retry finish it. Its record is kept until then.
+    /// The key was not released, because one of its transactions has committed a
+    /// [receipt](crate::Attempt::commit_once).
+    ///
+    /// Settle the key, or let a retry finish the work. The record is kept until then.
     HasReceipt,
     /// The key is abandoned, so it has no response to erase or forget. Nothing was changed.
     Abandoned,
@@ -52,7 +54,7 @@ impl From<Fenced> for Settled {
 #[derive(Debug)]
 pub(crate) struct StepChange<'a> {
     name: &'a str,
-    /// Its result as JSON, or `None` if it never took effect.
+    /// The step's result as JSON, or `None` if the step had no side effect.
     result: Option<String>,
 }
 
@@ -87,7 +89,7 @@ impl Coordinator {
         }
     }
 
-    /// Lets the work of an abandoned record go on, after a change to one of its steps if there is one.
+    /// Lets the work of an abandoned record resume, optionally after changing one of its steps.
     pub(in crate::run) async fn resume(
         &self,
         id: &RecordId,
@@ -95,14 +97,14 @@ impl Coordinator {
         as_of: Option<LookedUp>,
     ) -> Result<Settled, StoreError> {
         match self.abandoned(id, as_of, change).await? {
-            // The change is tried before the takeover, so that a refusal leaves the record as it is.
+            // Try the change before the takeover, so that an invalid change leaves the record untouched.
             Ok(abandoned) if self.changed_steps(id, &abandoned, change).await?.is_none() => Ok(Settled::InFlight),
             Ok(abandoned) => self.take_over_for(id, &abandoned, Command::Resume(change)).await,
             Err(otherwise) => Ok(otherwise),
         }
     }
 
-    /// Returns the list that lets the work of a record go on, or `None` if the record has another token by now.
+    /// Returns the step list with which the work can resume, or `None` if the record's fencing token has changed.
     async fn changed_steps(
         &self,
         id: &RecordId,
@@ -129,9 +131,9 @@ impl Coordinator {
         abandoned: &Record,
         command: Command<'_>,
     ) -> Result<Settled, StoreError> {
-        // Taken over first, so that a late run in another process cannot believe that its own response was stored. If
-        // this is interrupted, the record is kept forever. The service may have another policy than this layer, and a
-        // key that has to be settled must not expire.
+        // Take the record over first, so that a slow run in another process cannot believe that its own response was
+        // stored. If this command is interrupted, the record is kept forever: the service may have a different policy
+        // than this layer, and a key that has to be settled must not expire.
         let lease = Lease { unsettled: Duration::MAX, ..self.policy.lease() };
         let claim = Claim::new(Token::random().succeeding(abandoned.token), abandoned.fingerprint, lease)
             .replacing(abandoned.token);
@@ -139,14 +141,14 @@ impl Coordinator {
             Err(error) => Err(error),
             Ok(Claimed::Existing(Record { state: State::Completed(_), .. })) => Ok(Settled::Completed),
             Ok(Claimed::Existing(record)) if record.token != claim.token => Ok(Settled::InFlight),
-            // This includes a claim that the store repeated.
+            // This includes a claim that the store executed twice.
             Ok(_) => match command {
                 Command::End(final_write) => self.end_taken(id, &claim, &final_write).await,
                 Command::Resume(change) => self.resume_taken(id, &claim, change, LastCalls::of(abandoned)).await,
             },
         };
         if matches!(settled, Err(_) | Ok(Settled::HasReceipt)) {
-            // Abandoned again, so that you can retry before the lease ends.
+            // Abandon the record again, so that the operator can retry without waiting for the lease to end.
             let _ = self.write(id, &claim, &FinalWrite::Abandon, None).await;
         }
         settled
@@ -170,7 +172,7 @@ impl Coordinator {
         change: Option<&StepChange<'_>>,
         calls: LastCalls,
     ) -> Result<Settled, StoreError> {
-        // Until the takeover, a late run could still finish a step or commit.
+        // Read the record again, because a slow run could finish a step or a commit until the takeover.
         let Some(record) = self.look_up(id).await?.filter(|record| record.token == claim.token) else {
             return Ok(Settled::InFlight);
         };
@@ -203,7 +205,7 @@ impl Coordinator {
 
     /// Returns the record if it is abandoned, and otherwise the reason why it cannot be settled.
     ///
-    /// Each command replaces the token of this record, so no attempt can come between this check and the change.
+    /// Each command replaces the record's fencing token, so no attempt can run between this check and the change.
     async fn abandoned(
         &self,
         id: &RecordId,

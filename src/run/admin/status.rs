@@ -8,28 +8,30 @@ use crate::{
     store::{RecordId, State, StoreError},
 };
 
-/// What became of a key, as [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
-/// [`Once::status`](crate::Once::status) report it.
+/// The status of a key, as returned by [`IdempotencyLayer::status`](crate::IdempotencyLayer::status) and
+/// [`Once::status`](crate::Once::status).
 ///
-/// The [glossary](crate#glossary) maps these names to the states of a record.
+/// Each variant corresponds to a [state of the key's record](crate::guide::concepts#record-states).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]
 pub enum KeyStatus<T> {
-    /// There is no record: the key has not arrived, was freed or has expired. A request may still be on its way, so
-    /// send it again **with the same key**.
+    /// The record is absent: the key has not arrived, was released or has expired.
+    ///
+    /// The original request may still be on its way, so retry **with the same key**.
     Unknown,
-    /// The record is in flight, which means that a run holds its lease. After a crash, you get this status until the
-    /// lease ends.
+    /// The record is in flight, which means that a run holds its lease. After a crash, the key keeps this status until
+    /// the lease ends.
     Running,
-    /// The record is abandoned, because its last run was interrupted. That run may have taken effect. Nothing continues
-    /// until the key is retried, recovered or settled.
+    /// The record is abandoned, because its last run was interrupted.
+    ///
+    /// That run may have had a side effect. The work does not continue until the key is retried, recovered or settled.
     Interrupted,
-    /// The work has ended with this response or result. A response can be an error.
+    /// The record is completed with this response or result. The response may have an error status.
     Completed(T),
-    /// The work has ended, but its response or result was not stored.
+    /// The record is completed, but its response or result was not stored.
     NotReplayable {
-        /// The status of the response, or 200 for a result.
+        /// The response's status code, or 200 for the result of a `Once`.
         status: StatusCode,
     },
 }
@@ -47,7 +49,9 @@ impl Coordinator {
             State::InFlight { .. } => KeyStatus::Running,
             State::Abandoned { .. } => KeyStatus::Interrupted,
             State::Completed(stored) if stored.is_sealed() => {
-                return Err(StoreError::damaged("the response is sealed, and the wrapper that opens it is missing"));
+                return Err(StoreError::damaged(
+                    "the response is encrypted, but the store is not wrapped in `EncryptedStore`",
+                ));
             }
             State::Completed(stored) if stored.is_replayable() => KeyStatus::Completed(decode(stored)?),
             State::Completed(stored) => KeyStatus::NotReplayable { status: stored.status() },

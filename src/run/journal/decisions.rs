@@ -1,10 +1,10 @@
-//! Decisions in the journal. They have no effect, so they are saved only with the next step or receipt.
+//! Decisions in the journal, which are saved only with the next step or receipt.
 
 use super::{Journal, Origin, Saved, Work};
 use crate::store::steps::Flag;
 
 impl Journal {
-    /// Notes that a decision is about to be made. Like a receipt, it has had no effect if it does not finish.
+    /// Notes that a decision is about to be made. Like a commit, an unfinished decision has had no side effect.
     pub(super) fn prepare_decision(&mut self, index: usize) {
         let step = &mut self.steps[index];
         if (step.origin, step.work) == (Origin::ThisRun, Work::NotBegun) {
@@ -12,11 +12,11 @@ impl Journal {
         }
     }
 
-    /// Finishes a decision, or a transaction that was rolled back with a refusal.
+    /// Finishes a decision, or a transaction that was rolled back with a business error.
     pub(in crate::run) fn finish_decision(&mut self, name: &str, result: String) {
         self.finish(name, Some(result));
         let index = self.steps.add(name);
-        // A later attempt may leave it out. Releases that do not know the flag understand that too.
+        // A later attempt may omit a decision. Storing it as an item tells that to releases that do not know the flag.
         self.steps[index].stored.is_item = true;
         self.steps[index].stored.flags.add(Flag::Decision);
         self.steps[index].saved = Saved::Tentative;
@@ -30,7 +30,8 @@ impl Journal {
         }
     }
 
-    /// Returns whether the next attempt would make a decision or a refusal of this one anew.
+    /// Returns whether a decision or a business error of this attempt is unsaved, so the next attempt would evaluate it
+    /// again.
     pub(in crate::run) fn has_unsaved_choice(&self) -> bool {
         self.unsaved_decisions().next().is_some()
     }

@@ -1,4 +1,4 @@
-//! Records the intent of a step before it begins, and the name of the recovery function that owns the record.
+//! Records a step's intent before it starts, and names the record's recovery function.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use crate::{
 };
 
 impl Journal {
-    /// Switches to the rules of resumable work, for a resumable layer within the owner of the record.
+    /// Switches to the rules of resumable work, for a resumable layer inside the layer that owns the record.
     pub(in crate::run) fn tighten(&mut self) {
         (self.mode, self.is_stacked) = (Mode::Resumable, true);
     }
 
-    /// Notes what later attempts have to know of a step that is about to begin.
+    /// Notes what later attempts have to know about a step that is about to start.
     pub(super) fn prepare(&mut self, index: usize, call: &Called<'_>, now: u64) {
         if self.mode == Mode::Plain {
             return;
@@ -40,7 +40,7 @@ impl Journal {
         if self.mode == Mode::Resumable { self.note_fallback(index) } else { self.note_reaction(index) }
     }
 
-    /// Marks a step that is no item, and the others that are running beside it.
+    /// Flags a step that is not an item as concurrent, together with the other steps that are running.
     fn note_concurrency(&mut self, index: usize) {
         for other in if self.steps[index].stored.is_item { Vec::new() } else { self.running_beside(index) } {
             [index, other].into_iter().for_each(|at| self.steps[at].stored.flags.add(Flag::Concurrent));
@@ -54,11 +54,12 @@ impl Journal {
     pub(super) fn must_announce(&self, call: &Called<'_>, around: Circumstances) -> bool {
         let is_receipt = call.effect == Effect::WithCommit;
         match self.mode {
-            // What the work has decided has to be in the record before it acts on that. A receipt carries a few decisions.
+            // Decisions have to be in the record before the work acts on them. A receipt can carry a few decisions
+            // itself.
             _ if self.unsaved_decisions().nth(if is_receipt { receipts::MOST_NAMES } else { 0 }).is_some() => true,
-            // Retries have to be refused before a new step of a recovery can take effect.
+            // Retries have to be blocked before a recovery's new step can have a side effect.
             _ if self.leaves_handlers_path() => self.is_unnamed(call.name),
-            // A claim reads only the list, and has to learn from it that an inner layer's rules apply.
+            // A claim reads only the step list, so that list has to show that an inner layer's rules apply.
             _ if is_receipt && self.is_stacked && !self.lists_stacked_step() && self.is_unnamed(call.name) => true,
             _ if is_receipt => self.has_many_unnamed_before(call.name),
             Mode::Plain => false,
@@ -83,7 +84,7 @@ impl Journal {
         self.role == Role::Compensator || self.role == Role::Completer && self.steps.iter().any(is_left_out)
     }
 
-    /// Makes the next write say that the recovery function with this name gets the record.
+    /// Makes the next write assign the record to the recovery function with this name.
     pub(in crate::run) fn give_to(&mut self, name: &Arc<str>) {
         let is_recovering = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
         self.owner = Some(Owner { name: Arc::clone(name), is_recovering });

@@ -1,4 +1,6 @@
-//! The items of a loop do not depend on each other. The calls within one item do, as those of a handler do.
+//! The rules for loop items, which are independent of each other.
+//!
+//! The calls inside one item do depend on each other, as a handler's calls do.
 
 use std::iter::once;
 
@@ -9,7 +11,7 @@ use super::{
 use crate::run::rules::mode::Mode;
 
 impl Journal {
-    /// Returns the first of these steps that is not in another item than this call.
+    /// Returns the first of these steps that does not belong to a different item than this call.
     pub(super) fn first_outside_other_items(
         &self,
         call: &Called<'_>,
@@ -28,20 +30,21 @@ impl Journal {
         })
     }
 
-    /// Returns whether this call follows a transaction that has failed, may have committed, and is not in another item.
+    /// Returns whether this call follows a failed transaction that may have committed. Transactions in other items do
+    /// not count.
     pub(in crate::run) fn follows_commit_in_doubt(&self, call: &Called<'_>) -> bool {
         let is_in_doubt = |step: &Step| step.commit == Commit::InDoubt && step.stored.name != call.name;
         let in_doubt = self.calls.open.iter().copied().filter(|at| is_in_doubt(&self.steps[*at]));
         !call.is_turn && self.first_outside_other_items(call, in_doubt).is_some()
     }
 
-    /// Returns the first of the `later` steps with which an earlier attempt went on within the item of this transaction.
+    /// Returns the first of the `later` steps with which an earlier attempt continued inside this transaction's item.
     pub(super) fn reaction_in_item(&self, own: usize, mut later: impl Iterator<Item = usize>) -> Option<usize> {
         let item = self.turns_around(own).next().filter(|item| *item != own && self.mode == Mode::Resumable)?;
         later.find(|at| self.steps[*at].may_have_taken_effect() && self.enclosing(*at).any(|outer| outer == item))
     }
 
-    /// Returns the positions of this step and those around it, as far as each is one turn of a loop.
+    /// Returns the positions of the loop iterations among this step and its enclosing steps.
     fn turns_around(&self, index: usize) -> impl Iterator<Item = usize> {
         once(index).chain(self.enclosing(index)).filter(|at| self.steps[*at].is_turn)
     }

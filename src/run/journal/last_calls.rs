@@ -1,14 +1,14 @@
-//! Which attempt may last have called each step, so that an operator's outdated lookup can be rejected.
+//! Tracks the last attempt that may have called each step, to detect outdated operator lookups.
 //!
-//! An unfinished step is repeated without a write, so every takeover counts as a call of every step. Only an owner that
-//! knows better says so with its last write, in the header `steps-called`:
+//! An unfinished step is repeated without a write, so by default every takeover counts as a call of every step. An
+//! owner that knows which steps it did not call says so in its final write, in the header `steps-called`:
 //!
 //! ```text
 //! holder series attempt [hash:attempt]...
 //! ```
 //!
-//! The header counts only while the record has the token that `holder` stands for. So a crash, or a release that does not
-//! know the header, makes all earlier lookups outdated.
+//! The header is valid only while the record has the fencing token that `holder` identifies. A crash, or a version of
+//! this crate that does not know the header, therefore makes all earlier lookups outdated.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -29,8 +29,8 @@ static CALLED: HeaderName = HeaderName::from_static("steps-called");
 #[derive(Debug, Clone)]
 pub(in crate::run) struct LastCalls {
     holder: u32,
-    /// Identifies the attempts that have passed this knowledge on. A key that is released counts from 1 again, so a number
-    /// alone may name an attempt of another record.
+    /// Identifies the chain of attempts that has passed this header on. A released key counts from 1 again, so an
+    /// attempt number alone may refer to a different record.
     series: u32,
     /// The last attempt that may have had any side effect.
     any: u32,
@@ -38,7 +38,8 @@ pub(in crate::run) struct LastCalls {
     earlier: BTreeMap<String, u32>,
 }
 
-/// The attempt that an operator has looked up. Its text is the field `attempt_id` of the CLI, or only the number.
+/// The attempt that an operator has looked up. Its text form is the CLI's `attempt_id` field, or just the attempt
+/// number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LookedUp {
     /// The number of the attempt.
@@ -58,7 +59,7 @@ impl LastCalls {
         calls
     }
 
-    /// Replaces the assumption with what the same owner has written, if it has.
+    /// Replaces the assumption with the header that the same owner has written, if there is one.
     pub(in crate::run) fn read(&mut self, steps: Option<&StoredResponse>) {
         let written = steps.filter(|steps| !steps.is_sealed()).and_then(|steps| {
             let (response, _) = steps.decode();
@@ -88,7 +89,8 @@ impl LastCalls {
         Self { any: attempt, earlier, ..*self }
     }
 
-    /// Adds the header to the steps that the owner with this token and attempt writes last, unless it would say nothing.
+    /// Adds the header to the final step list of the owner with this token and attempt, unless it would add no
+    /// information.
     pub(in crate::run) fn write(&self, steps: StoredResponse, token: Token, attempt: u32) -> StoredResponse {
         if self.any == attempt && self.earlier.is_empty() || steps.is_sealed() {
             return steps;
@@ -104,7 +106,8 @@ impl LastCalls {
 }
 
 impl LookedUp {
-    /// Returns the attempt of this record. If that is still running, no lookup can be final, so this is before all attempts.
+    /// Returns this record's attempt. A lookup is inconclusive unless the record is abandoned, so any other record
+    /// gives attempt 0, which `check` rejects.
     #[must_use]
     pub fn of(record: &Record) -> Self {
         let attempt = if let State::Abandoned { .. } = record.state { record.attempt } else { 0 };
@@ -115,7 +118,7 @@ impl LookedUp {
     ///
     /// # Errors
     ///
-    /// Says why not.
+    /// Returns a message that explains why the lookup is outdated.
     pub fn check(self, record: &Record, step: Option<&str>, is_retraction: bool) -> Result<(), String> {
         let (calls, attempt) = (LastCalls::of(record), self.attempt);
         let last = step.map_or(calls.any, |name| calls.of_step(name));
@@ -124,13 +127,13 @@ impl LookedUp {
         let why = match step {
             _ if attempt == 0 => "the key was not abandoned at that time".to_owned(),
             Some(name) if last > attempt => format!("attempt {last} may have called the step {name:?} since"),
-            None if last > attempt => format!("attempt {last} may have taken effect since"),
+            None if last > attempt => format!("attempt {last} may have had a side effect since"),
             _ if attempt > record.attempt || self.series.is_some_and(|series| series != calls.series) => {
                 format!(
                     "this record has had no such attempt {attempt}, so the key may have been released and run again"
                 )
             }
-            // Otherwise the repeat of an old script would undo a correction, and the step would take effect twice.
+            // Otherwise rerunning an old script would undo a correction, and the step's side effect would happen twice.
             Some(name) if is_retraction && attempt < record.attempt && has_result() => {
                 format!("the step {name:?} has been settled, perhaps after a later lookup")
             }

@@ -1,8 +1,9 @@
-//! The rules for work that is not resumable, and for the function of `recover`. Such code also skips steps for good
-//! reasons, so an unresolved step restricts it only by degrees.
+//! The rules for unresolved steps in non-resumable work and in `recover` functions.
 //!
-//! An item, or a step after whose failure its attempt continued, blocks only errors. A success without writes is never
-//! discarded, because each retry would repeat its side effects. Such cases are logged instead.
+//! Such code also omits steps for good reasons, so the restrictions are graded.
+//!
+//! An unresolved item, or a step whose failure its attempt ignored, only prevents errors from being stored. A success
+//! without writes is never discarded, because each retry would repeat its side effects. Such cases are logged instead.
 
 use std::collections::BTreeSet;
 
@@ -15,27 +16,28 @@ use crate::{
     store::steps::Flag,
 };
 
-/// What tells a reaction to a failure, such as a refund, from a call in another branch of a join.
+/// The state that distinguishes a reaction to a failure, such as a refund, from a call in another branch of a join.
 #[derive(Debug, Default)]
 pub(super) struct Reactions {
-    /// The positions of the steps that have failed since the last one began.
+    /// The positions of the steps that have failed since the last step started.
     just_failed: Vec<usize>,
     /// The positions of the items that are called, and have not ended.
     items: BTreeSet<usize>,
-    /// The positions of the transactions that have run beside an item. Later items belong to that loop.
+    /// The positions of the transactions that have run concurrently with an item. Later items belong to that loop.
     beside_loop: BTreeSet<usize>,
 }
 
-/// Why an attempt may have left out a finished step on purpose.
+/// The reasons why an attempt may have omitted a finished step on purpose.
 #[derive(Debug, Clone, Copy, Default)]
 struct Excuses {
-    /// It has entered a loop, which takes only the items that are still open.
+    /// The attempt has entered a loop, which processes only the remaining items.
     has_met_item: bool,
-    /// It is a recovery, and has looked at a step that finished later.
+    /// The attempt is a recovery, and has looked at a step that finished later.
     has_met_later: bool,
-    /// It is a recovery that depends on no step, so it has not taken another path either.
+    /// The attempt is a recovery that depends on no step, so it has not taken another path either.
     ignores_steps: bool,
-    /// It is a recovery with a step of its own, such as a refund, so its error does not say that nothing was charged.
+    /// The attempt is a recovery with its own step, such as a refund, so its error does not claim that nothing was
+    /// charged.
     has_own_step: bool,
 }
 
@@ -56,12 +58,13 @@ impl Journal {
         is_superseded(&self.steps[index], self.role, self.excuses(index))
     }
 
-    /// Returns whether a recovery says that nothing was charged, because it knows a step by another name.
+    /// Returns whether a recovery would wrongly report that nothing was charged, because it knows a step by another
+    /// name.
     pub(super) fn denies(&self, restriction: Restriction, is_error: bool) -> bool {
         self.role == Role::Compensator && restriction >= Restriction::Errors && (is_error || self.calls.absent_result)
     }
 
-    /// Notes that a step is about to begin, so the work goes on after its latest failures.
+    /// Notes that a step is about to start, so the work is continuing after its latest failures.
     pub(super) fn note_reaction(&mut self, index: usize) {
         let mut failed = std::mem::take(&mut self.reactions.just_failed);
         failed.retain(|other| *other != index);
@@ -80,7 +83,7 @@ impl Journal {
         self.go_on_without(failed);
     }
 
-    /// Notes that the work goes on after the failure of its latest steps, so it can do without them.
+    /// Notes that the work continues after its latest steps have failed, so those steps are optional.
     pub(in crate::run) fn go_on(&mut self) {
         let failed = std::mem::take(&mut self.reactions.just_failed);
         self.go_on_without(failed);
@@ -89,7 +92,7 @@ impl Journal {
     fn go_on_without(&mut self, failed: Vec<usize>) {
         for index in failed {
             let flags = &mut self.steps[index].stored.flags;
-            // Another branch of a join goes on whatever has become of this one.
+            // Another branch of a join continues regardless of this step's outcome.
             if !flags.has(Flag::Concurrent) {
                 flags.add(Flag::Tolerated);
             }
@@ -103,7 +106,7 @@ impl Journal {
     }
 }
 
-/// Returns what a step keeps the attempt from doing, if each step is in the record before it begins.
+/// Returns the restriction that a step puts on the attempt, given that each step's intent is recorded before it starts.
 fn restriction(step: &Step, role: Role, excuses: Excuses) -> Restriction {
     let stored = &step.stored;
     match step.visit {
@@ -117,7 +120,7 @@ fn restriction(step: &Step, role: Role, excuses: Excuses) -> Restriction {
         _ if stored.is_finished() && stored.is_item && excuses.has_met_item => Restriction::None,
         _ if is_superseded(step, role, excuses) && excuses.has_own_step => Restriction::Doubtful,
         _ if is_superseded(step, role, excuses) => Restriction::Errors,
-        // Correct handlers leave these out too, so nothing tells their success from one that buries a charge.
+        // Correct handlers omit these steps too, so their success looks the same as a success that ignores a charge.
         Visit::Covered => Restriction::Errors,
         _ if stored.is_finished() && excuses.ignores_steps => Restriction::Errors,
         _ if stored.is_item || !stored.is_finished() && stored.flags.has(Flag::Tolerated) => Restriction::Errors,

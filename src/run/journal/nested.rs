@@ -1,7 +1,7 @@
-//! Nested runs in the journal. They have records of their own, so one finished item stands for all of them.
+//! Nested runs in the journal, where one finished item represents all of them.
 //!
-//! Its result is the time at which the first one began, in milliseconds since 1970. Releases that keep no copies of their
-//! results write `null`.
+//! Each nested run has its own record. The item's result is the time at which the first nested run started, in
+//! milliseconds since 1970. Versions of this crate that keep no copies of nested results write `null`.
 
 use super::{Effect, Journal, Saved, Sent, Step, Visit};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 
 pub(super) const NAME: &str = "(nested Once)";
 
-/// An unresolved step, with which the work asks an operator whether nested keys without a record may run.
+/// An unresolved step that makes an operator decide whether nested keys without a record may run.
 const EXPIRED: &str = "(expired Once)";
 
 impl Journal {
@@ -36,7 +36,7 @@ impl Journal {
         }
     }
 
-    /// Notes that a run in another task has ended, so its failure counts as that of any other nested run.
+    /// Notes that a run in another task has ended, so its failure now counts like that of any other nested run.
     pub(in crate::run) fn join_nested(&mut self) {
         self.calls.spawned -= 1;
     }
@@ -45,7 +45,8 @@ impl Journal {
         self.calls.created + self.calls.spawned > 0
     }
 
-    /// Allows for nested runs that may begin after this attempt has ended. If a retry follows, it needs their decisions.
+    /// Allows for nested runs that may start after this attempt has ended. A retry needs the decisions that led to
+    /// them.
     pub(in crate::run) fn expect_spawned_runs(&mut self, is_retried: bool, now: u64) {
         self.meet_nested();
         if is_retried {
@@ -88,7 +89,7 @@ impl Journal {
         }
     }
 
-    /// Says when the nested runs began, if an earlier release has left that out.
+    /// Records when the nested runs started, if an earlier version of this crate has omitted that time.
     pub(in crate::run) fn date_nested(&mut self, begun_at: u64) {
         let Some(index) = self.steps.position(NAME) else { return };
         if let (Some(order), Some("null")) = (self.steps[index].stored.order, self.steps[index].stored.result()) {
@@ -97,7 +98,8 @@ impl Journal {
         }
     }
 
-    /// Returns whether nested runs began no later than this time, and no operator has said that the others may follow.
+    /// Returns whether nested runs started at or before this time, and no operator has allowed the remaining ones to
+    /// run.
     pub(in crate::run) fn has_nested_before(&self, time: u64) -> bool {
         let begun_at = self.find(NAME).and_then(|step| step.result()?.parse::<u64>().ok());
         begun_at.is_some_and(|begun_at| begun_at <= time) && !self.is_finished(EXPIRED)
@@ -116,7 +118,7 @@ impl Journal {
         self.steps.iter().filter(|step| step.stored.is_finished() && !step.saved.is_pending()).map(Step::name_hash)
     }
 
-    /// Returns whether a call or a commit of this run may have taken effect without a result.
+    /// Returns whether a step or a commit of this run may have had a side effect without saving a result.
     pub(in crate::run) fn has_unresolved_step(&self) -> bool {
         let is_call = |step: &&Step| step.effect.is_none_or(|effect| effect == Effect::AnyTime);
         self.effects() > Effects::Finished
@@ -132,14 +134,14 @@ impl Journal {
         }
     }
 
-    /// Returns whether nothing but one such run may have taken effect.
+    /// Returns whether the only possible side effect is one nested run that returned such an error.
     pub(in crate::run) fn has_only_nested_error(&self) -> bool {
         let is_harmless =
             |step: &Step| !step.may_have_taken_effect() || step.stored.name == NAME && step.sent == Sent::Latest;
         self.calls.nested_errors == 1 && self.steps.iter().all(is_harmless)
     }
 
-    /// Takes such errors for business errors, because the work has responded with a non-retryable error.
+    /// Treats the nested runs' errors as business errors, because the work has responded with a non-retryable error.
     pub(in crate::run) fn accept_nested_errors(&mut self) {
         let errors = std::mem::take(&mut self.calls.nested_errors);
         if errors > 0 {

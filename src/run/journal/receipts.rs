@@ -1,4 +1,4 @@
-//! Receipts in the journal. They finish only by a merge of what the store has.
+//! Commits in the journal, which finish only when their receipts are merged in.
 
 use super::{Commit, Journal, Saved, Step, Work};
 use crate::{
@@ -6,7 +6,8 @@ use crate::{
     store::{StoredStep, steps::encode},
 };
 
-/// How many other steps a receipt names at most. If there are more, the list in the record names them once for all.
+/// The maximum number of other steps that a receipt names. If there are more, the record's step list names them
+/// instead.
 pub(super) const MOST_NAMES: usize = 4;
 
 impl Journal {
@@ -15,8 +16,9 @@ impl Journal {
         self.steps.position(name).is_some_and(|index| self.steps.unnamed.range(..index).nth(MOST_NAMES).is_some())
     }
 
-    /// Returns a receipt. It names the earlier steps that nothing else names, so the next attempt does not take them for
-    /// renamed ones. The results of unsaved decisions follow its own, because the first result is that of the receipt.
+    /// Encodes a receipt. The receipt also names the earlier steps that are not stored anywhere else, so that the next
+    /// attempt does not mistake them for renamed steps. Unsaved decisions come last, because readers take the first
+    /// result to be the receipt's own.
     pub(in crate::run) fn encode_receipt(&mut self, name: &str, result: Option<String>) -> StoredResponse {
         let index = self.steps.add(name);
         let begun = |index: usize| {
@@ -33,15 +35,15 @@ impl Journal {
         receipts.sort_by_key(|steps| steps.iter().find_map(|step| step.order));
         for mut steps in receipts {
             let Some(own) = steps.iter_mut().find(|step| step.is_finished()) else { continue };
-            // It finished with its commit, and other steps may have finished since its statement was made.
+            // The step finished at its commit, and other steps may have finished since its statement was created.
             own.order = Some(self.steps.next_order());
             let name = own.name.clone();
-            // An operator has retracted such a call after the receipt had named it.
+            // Drop the calls that an operator has retracted since the receipt named them.
             steps.retain(|named| named.is_finished() || !self.is_retracted(&named.name));
             self.merge(steps);
             self.record.has_receipts = true;
             let step = self.step(&name);
-            // Only the list can say that it is void.
+            // Only the step list can mark a result as void, so a void result still has to be written there.
             if !step.stored.is_void {
                 step.saved = Saved::InReceipt;
             } else if step.work != Work::NotBegun {
@@ -82,12 +84,12 @@ impl Journal {
         self.steps.position(name).is_some_and(|index| self.steps[index].commit == Commit::InDoubt)
     }
 
-    /// Returns whether the work may believe that a transaction has not committed. Another run can make that false.
+    /// Returns whether the work may believe that a transaction has not committed. Another run could still commit it.
     pub(in crate::run) fn has_declined_commit(&self) -> bool {
         self.steps.iter().any(|step| step.commit != Commit::None && !step.work.is_running())
     }
 
-    /// Returns the positions of the commits in doubt whose work has ended, so it makes no further statement.
+    /// Returns the positions of the commits in doubt whose work has ended, and so can create no further statement.
     pub(in crate::run) fn commits_in_doubt(&self) -> Vec<usize> {
         let is_in_doubt = |step: &Step| step.commit == Commit::InDoubt && !step.work.is_running();
         (0..self.steps.len()).filter(|index| is_in_doubt(&self.steps[*index])).collect()

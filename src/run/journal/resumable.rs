@@ -1,4 +1,6 @@
-//! The rules for resumable work. Its retry repeats no side effect, so no response is stored over an unresolved step.
+//! The rules for unresolved steps in resumable work.
+//!
+//! A retry of resumable work repeats no side effect, so no response is stored while a step is unresolved.
 
 use super::{
     Called, Effect, Journal,
@@ -12,7 +14,7 @@ use crate::{
     store::steps::Flag,
 };
 
-/// Returns what a step keeps the attempt from doing. `has_met_item` says whether the attempt has entered a loop.
+/// Returns the restriction that a step puts on the attempt. `has_met_item` says whether the attempt has entered a loop.
 pub(super) fn restriction(step: &Step, has_met_item: bool) -> Restriction {
     let stored = &step.stored;
     match step.visit {
@@ -21,7 +23,7 @@ pub(super) fn restriction(step: &Step, has_met_item: bool) -> Restriction {
         _ if !step.may_have_taken_effect() => Restriction::None,
         _ if !stored.is_finished() => Restriction::Everything,
         Visit::Read | Visit::Called => Restriction::None,
-        // A loop may take only the items that are still open. That looks the same as one that stops at its first success.
+        // A loop may process only the remaining items. That looks the same as a loop that stops at its first success.
         _ if stored.is_item && has_met_item && stored.flags.has(Flag::AfterFailure) => Restriction::Doubtful,
         _ if stored.is_item && has_met_item => Restriction::None,
         _ if stored.is_item => Restriction::Errors,
@@ -39,8 +41,8 @@ pub(super) fn effects(step: &Step) -> Effects {
 }
 
 impl Journal {
-    /// Returns a failed call of this attempt that the work cannot go on from, because the next attempt may see it succeed,
-    /// and take another path.
+    /// Returns a failed call of this attempt that blocks `call`. The next attempt may see the failed call succeed, and
+    /// take another path.
     pub(super) fn failed_before(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
         let is_repeat = |own: usize| {
             let step = &self.steps[own];
@@ -58,17 +60,17 @@ impl Journal {
         self.mode == Mode::Resumable && self.steps.position(name).is_some_and(|index| self.steps[index].is_open())
     }
 
-    /// Returns whether a transaction that has failed in an earlier attempt has to wait for all other steps, as a new one
-    /// does. Those after it may be another way to do the same, unless they ran beside it.
+    /// Returns whether a transaction that failed in an earlier attempt has to wait for all other steps, as a new
+    /// transaction does. The steps after it may be a fallback for it, unless they ran concurrently with it.
     pub(super) fn commits_anew(&self, step: &Step) -> bool {
-        // `reaction_to` guards one that was skipped.
+        // `reaction_to` guards a transaction that was skipped.
         let is_alone = !step.stored.flags.has(Flag::Concurrent) && !step.stored.flags.has(Flag::Tolerated);
         let has_failed = !step.stored.is_finished() && !step.may_have_taken_effect();
         let is_new_here = (step.origin, step.work) == (Origin::AnotherRun, Work::NotBegun);
         self.mode.tracks_half_done() && is_new_here && has_failed && is_alone
     }
 
-    /// Returns whether the work can do without this call, so it need not wait long for anything.
+    /// Returns whether this call is optional, and so need not wait long for other steps.
     pub(in crate::run) fn is_optional(&self, name: &str) -> bool {
         let is_tolerated = || self.find(name).is_some_and(|step| step.flags.has(Flag::Tolerated));
         self.mode == Mode::Resumable && (self.calls.skipped.contains(name) || is_tolerated())
@@ -90,14 +92,14 @@ impl Journal {
         }
     }
 
-    /// Follows a call that has failed. The work may have said before that it can do without it.
+    /// Skips a call that has just failed, if the work has already marked that call as optional.
     pub(super) fn skip_again(&mut self, name: &str) {
         if self.mode == Mode::Resumable && self.calls.skipped.contains(name) {
             self.skip(name);
         }
     }
 
-    /// Tells later attempts that the work has done without a call that has no result.
+    /// Tells later attempts that the work has continued without this unfinished call.
     pub(super) fn tolerate(&mut self, index: usize) {
         let stored = &self.steps[index].stored;
         if !stored.is_finished() && !stored.flags.has(Flag::Tolerated) {
@@ -106,7 +108,7 @@ impl Journal {
         }
     }
 
-    /// Accounts for the steps that the handler has left behind before this decision, because a completer begins after it.
+    /// Skips the finished or optional steps that precede this decision, because a completer starts after the decision.
     pub(in crate::run) fn pass_steps_before(&mut self, decision: &str) {
         for index in 0..self.steps.position(decision).unwrap_or_default() {
             let stored = &self.steps[index].stored;

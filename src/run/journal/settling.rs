@@ -1,4 +1,4 @@
-//! The steps of a record as an operator sees and changes them.
+//! How an operator reads and changes the steps of a record.
 
 use super::{Effect, Journal, Saved, Sent, Step, Work, last_calls::LastCalls, nested};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Journal {
-    /// Returns what the list and the receipts of a record say together, for a reader that runs nothing.
+    /// Merges a record's step list and its receipts into a journal, for a reader that runs no work.
     pub(in crate::run) fn of_record(record: &Record, receipts: &[StoredResponse]) -> Result<Self, StoreError> {
         let mut journal = Self::new(Mode::Tracked, Role::Handler, true);
         journal.owner = record.steps.iter().chain(receipts).find_map(Owner::of);
@@ -28,7 +28,7 @@ impl Journal {
         self.steps.iter().map(|step| &step.stored)
     }
 
-    /// Gives a call its result, or without one makes it a call that has sent nothing.
+    /// Records a call's result. Without a result, marks the call as one that has sent nothing.
     pub(in crate::run) fn settle(&mut self, name: &str, result: Option<&str>) {
         let (index, order) = (self.steps.add(name), self.steps.next_order());
         let stored = &mut self.steps[index].stored;
@@ -45,8 +45,8 @@ impl Journal {
         (stored.result, stored.is_void) = (result.map(str::to_owned), false);
     }
 
-    /// Returns whether the next call of this step is the one that an operator has allowed, however old the step is. If its
-    /// first call was before `forgotten`, the gateway takes that call for a new one, so the age of the step restarts.
+    /// Returns whether an operator has retracted this step, which allows one more call however old the step is. If the
+    /// first call was before `forgotten`, the gateway treats the next call as new, so the step's age restarts.
     pub(in crate::run) fn admit_retracted(&mut self, name: &str, forgotten: u64) -> bool {
         let is_allowed = |step: &Step| step.sent == Sent::Nothing && step.stored.flags.has(Flag::KeepsTime);
         let Some(index) = self.steps.position(name).filter(|at| is_allowed(&self.steps[*at])) else { return false };
@@ -54,7 +54,7 @@ impl Journal {
         true
     }
 
-    /// Returns the list with which an operator who holds the record with this token lets its work go on.
+    /// Returns the step list that lets the work resume. The operator holds the record with this token.
     pub(in crate::run) fn encode_resumed(&mut self, token: Token) -> StoredResponse {
         self.steps.list(|_| true).encode_resumed(token, self.owner.as_ref())
     }
@@ -62,7 +62,7 @@ impl Journal {
     /// Adds what this attempt has called to the calls of earlier ones.
     pub(in crate::run) fn last_calls(&self, earlier: &LastCalls, attempt: u32) -> LastCalls {
         let is_uncalled = |step: &Step| step.work == Work::NotBegun || step.effect == Some(Effect::Never);
-        // Other work may have side effects outside of its steps.
+        // Non-resumable work may have side effects outside of its steps.
         let has_only_steps = self.mode == Mode::Resumable && self.role != Role::Compensator && !self.is_stacked;
         let has_nested_runs = self.calls.nested > 0 || self.has_spawned_runs() || self.find(nested::NAME).is_some();
         if has_only_steps && !has_nested_runs && self.steps.iter().all(is_uncalled) {
@@ -73,12 +73,12 @@ impl Journal {
         earlier.and(attempt, uncalled.map(|step| step.stored.name()))
     }
 
-    /// Returns the result that an operator has given this step, for as long as it can be corrected.
+    /// Returns the result that an operator has recorded for this step, as long as it can still be corrected.
     pub(in crate::run) fn settled_result(&self, name: &str) -> Option<String> {
         self.find(name).filter(|step| step.flags.has(Flag::Settled))?.result.clone()
     }
 
-    /// Makes that result final with the next write.
+    /// Makes the operator's result permanent with the next write.
     pub(in crate::run) fn accept_settled(&mut self, name: &str) {
         let step = self.step(name);
         step.stored.flags.take(Flag::Settled);

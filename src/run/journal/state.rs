@@ -1,4 +1,6 @@
-//! The states of one step in one attempt, and what each means for the run. Uses no clock and no store.
+//! The states of one step in one attempt, and what they mean for the run.
+//!
+//! This module uses no clock and no store.
 
 use std::cell::OnceCell;
 
@@ -20,11 +22,11 @@ pub(super) struct Step {
     /// The kind of its latest call in this attempt, if its work has begun.
     pub(super) effect: Option<Effect>,
     pub(super) sent: Sent,
-    /// Whether the call that is running has said that it sends nothing.
+    /// Whether the running call has declared that it sent nothing.
     is_retracted: bool,
-    /// Whether an earlier attempt has done without it.
+    /// Whether an earlier attempt has continued without this step.
     pub(super) was_optional: bool,
-    /// Whether this attempt has called it as one turn of a loop.
+    /// Whether this attempt has called the step as one iteration of a loop.
     pub(super) is_turn: bool,
     pub(super) saved: Saved,
     pub(super) commit: Commit,
@@ -38,11 +40,12 @@ pub(super) enum Origin {
     AnotherRun,
 }
 
-/// How far this attempt has come back to a step.
+/// How far this attempt has got in replaying a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Visit {
     Unseen,
-    /// It began and finished during a step that this attempt has passed, so a task of that step may have called it.
+    /// The step started and finished during another step that this attempt has replayed, so a task of that other step
+    /// may have called it.
     Covered,
     /// This attempt has read what the record says about it.
     Read,
@@ -52,15 +55,15 @@ pub(super) enum Visit {
     Delivered,
 }
 
-/// What has become of the work of a step in this attempt.
+/// The state of a step's work in this attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Work {
     NotBegun,
     Running,
     Returned,
-    /// It was dropped half way, and has not finished since.
+    /// The work was cancelled while running, and has not finished since.
     Dropped,
-    /// It runs again after it was dropped.
+    /// The work is running again after it was cancelled.
     Repeating,
 }
 
@@ -81,17 +84,17 @@ pub(super) enum Saved {
     InReceipt,
     /// The store has not confirmed it yet.
     NotYet,
-    /// It is a decision on which nothing depends yet, so no list contains its result.
+    /// The step is a decision that nothing depends on yet, so no step list contains its result.
     Tentative,
 }
 
-/// What has become of the transaction of a receipt that is not delivered.
+/// The state of a commit's transaction, until the commit's result is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Commit {
     None,
-    /// The work believes that it has not committed. Another run can make that false.
+    /// The work believes that the transaction has not committed. Another run could still commit it.
     Declined,
-    /// It has a statement, so it may commit, or may have.
+    /// The receipt's statement was issued, so the transaction may commit, or may already have committed.
     InDoubt,
 }
 
@@ -116,7 +119,7 @@ impl Work {
         if self == Self::Dropped { Self::Repeating } else { Self::Running }
     }
 
-    /// An error does not show what an earlier call has done.
+    /// Work that was cancelled once stays in doubt, because a later error does not show what the cancelled call did.
     pub(super) fn end(self, has_returned: bool) -> Self {
         if has_returned && self == Self::Running { Self::Returned } else { Self::Dropped }
     }
@@ -148,7 +151,7 @@ impl Step {
         }
     }
 
-    /// Returns how the steps within it identify it.
+    /// Returns the hash by which nested steps refer to this step.
     pub(super) fn name_hash(&self) -> &str {
         self.name_hash.get_or_init(|| name_hash(&self.stored.name))
     }
@@ -161,27 +164,28 @@ impl Step {
         self.stored.is_finished() && self.stored.flags.has(Flag::Decision)
     }
 
-    /// Returns whether this attempt has begun its work, and has neither a result nor left it out on purpose.
+    /// Returns whether this attempt has started the step's work, and has neither got a result nor skipped the step.
     pub(super) fn is_open(&self) -> bool {
         self.work != Work::NotBegun && self.visit < Visit::Skipped && !self.stored.is_finished()
     }
 
-    /// The record has to assume more, because it names a step before its call begins.
+    /// This is more precise than the stored step, because the record has a step's intent before its call starts.
     pub(super) fn may_have_taken_effect(&self) -> bool {
         self.sent != Sent::Nothing && self.stored.may_have_taken_effect()
     }
 
-    /// Returns whether an operator has told the work to call it again, and no attempt has finished it since.
+    /// Returns whether an operator has retracted the step so that it runs again, and no attempt has finished it since.
     pub(super) fn is_requested(&self) -> bool {
         self.stored.flags.has(Flag::Retracted) && !self.stored.is_finished()
     }
 
-    /// Returns whether an earlier attempt has only named this step, so it is as good as new.
+    /// Returns whether an earlier attempt has only recorded this step's intent, so the step counts as new.
     pub(super) fn is_unsent(&self) -> bool {
         (self.origin, self.work, self.sent) == (Origin::AnotherRun, Work::NotBegun, Sent::Nothing)
     }
 
-    /// Takes back the latest call. While that is running, this counts only if it ends with an error.
+    /// Retracts the latest call. If that call is still running, the retraction counts only if the call returns an
+    /// error.
     pub(super) fn retract(&mut self) {
         self.is_retracted = true;
         if !self.work.is_running() {

@@ -1,4 +1,4 @@
-//! The journal and the list of steps in the record.
+//! Encodes the journal as the record's step list, and merges stored lists into it.
 
 use super::{Journal, Origin, Saved, Sent, Step, Visit, Work};
 use crate::{
@@ -13,8 +13,9 @@ pub(super) struct Record {
     content: Content,
     /// Whether the latest write has failed, so it may still arrive.
     has_failed_write: bool,
-    /// How many finished steps a write contained that timed out. In a store that keeps no versions, it may still arrive
-    /// and replace a later one, so this run can promise no further step. The next attempt has another token.
+    /// The number of finished steps in a write that timed out. In a store that does not version step lists, that write
+    /// may still arrive and overwrite a later one, so this run cannot safely start another step. The next attempt is
+    /// safe, because it has a different fencing token.
     unconfirmed: Option<usize>,
     /// Whether the list repeats the receipts, because the store may lose them.
     lists_receipts: bool,
@@ -27,7 +28,7 @@ enum Content {
     /// The steps of earlier attempts still have to be read.
     Unread,
     Nothing,
-    /// The store shows that this key has begun something.
+    /// The store shows that this key has started something.
     Something,
 }
 
@@ -77,13 +78,13 @@ impl Journal {
         self.steps.iter().any(|step| step.saved == Saved::NotYet)
     }
 
-    /// Returns what the record keeps, or `None` if it has to stay as it is. Unless `keeps_all` is set, steps that have
-    /// only failed are not worth a write.
+    /// Returns the step list to write, or `None` if the stored list must not change. Unless `keeps_all` is set, steps
+    /// that have only failed do not justify a write.
     pub(in crate::run) fn encode(&mut self, keeps_all: bool) -> Option<StoredResponse> {
         if self.is_unread() || !(keeps_all || self.steps.iter().any(|step| step.effects() > Effects::None)) {
             return None;
         }
-        // A receipt is listed only to show its place before a step, so the list does not grow with each of them.
+        // A receipt is listed only to show that it precedes a step, so the list does not grow with every receipt.
         let in_list = self.steps.iter().filter(|step| step.saved != Saved::InReceipt);
         let last = if self.record.has_receipts { in_list.filter_map(|step| step.stored.order).max() } else { None };
         let lists_all = self.record.lists_receipts;
@@ -93,8 +94,8 @@ impl Journal {
         Some(self.steps.list(is_listed).encode(Some(version), self.owner.as_ref()))
     }
 
-    /// Prepares the last write, by flagging the steps that have sent nothing. No earlier write may say so, because it could
-    /// arrive after the step has begun again.
+    /// Prepares the final write by flagging the steps that have sent nothing. An earlier write must not carry that
+    /// flag, because it could arrive after the step has started again.
     pub(in crate::run) fn flag_unsent(&mut self) {
         let is_unsent = |step: &&mut Step| step.sent == Sent::Nothing && !step.stored.is_finished();
         for Step { stored, .. } in self.steps.iter_mut().filter(is_unsent) {
@@ -135,7 +136,7 @@ impl Journal {
 
     /// Drops the largest result that is not saved yet. Its step stays finished. Returns whether there was one.
     pub(in crate::run) fn shrink(&mut self) -> bool {
-        // The work is about to act on a decision, so later attempts cannot do without its result.
+        // Never drop a decision: the work is about to act on it, so later attempts need its result.
         let unsaved = self.steps.iter_mut().filter(|step| step.saved == Saved::NotYet && !step.is_decision());
         let results = unsaved.map(|step| &mut step.stored.result);
         let dropped = results.max_by_key(|result| result.as_ref().map(String::len)).and_then(Option::take);
@@ -154,8 +155,8 @@ impl Journal {
         }
     }
 
-    /// Notes that the unfinished steps of earlier attempts began no later than `latest`. Those whose time is unknown,
-    /// because an earlier release has written them, count as begun at `unknown`.
+    /// Notes that the earlier attempts' unfinished steps started no later than `latest`. Steps that an earlier version
+    /// of this crate wrote without a time count as started at `unknown`.
     pub(in crate::run) fn date(&mut self, latest: u64, unknown: Option<u64>) {
         let is_begun = |step: &&mut Step| step.origin == Origin::AnotherRun && step.sent != Sent::Nothing;
         for step in self.steps.iter_mut().filter(is_begun).filter(|step| !step.stored.is_finished()) {
@@ -163,22 +164,23 @@ impl Journal {
         }
     }
 
-    /// Adds the steps of other runs. A step that has finished here or there stays finished.
+    /// Adds the steps of other runs. A step that has finished in either list stays finished.
     pub(super) fn merge(&mut self, others: Vec<StoredStep>) {
         self.record.content = Content::Something;
         for mut other in others {
             let is_new = self.steps.position(&other.name).is_none();
             let index = self.steps.add(&other.name);
-            // An earlier release keeps the flag `Unsent` when it sends the call, and removes the other.
+            // An earlier version keeps the flag `Unsent` when it sends the call, but removes `Receipt`. So both are
+            // required.
             let is_unsent = other.flags.take(Flag::Unsent) && other.flags.take(Flag::Receipt);
-            // It also dates such a call, which has not begun.
+            // Such a version also gives an unsent call a start time, although the call has not started.
             other.begun_at.take_if(|_| is_unsent && !other.flags.has(Flag::KeepsTime));
             let step = &mut self.steps[index];
-            // Resumable work shares its record with no other run, so a step that it knows is one of its own.
+            // Resumable work never shares its record with another run, so any step that it already knows is its own.
             if !is_unsent && (is_new || self.mode != Mode::Resumable && other.may_have_taken_effect()) {
                 step.sent = Sent::Earlier;
             }
-            // While the list says that it has sent nothing, it has to be announced again.
+            // While the list says that the step has sent nothing, its intent has to be recorded again.
             if step.sent != Sent::Nothing || step.origin == Origin::ThisRun && !is_new {
                 self.steps.unnamed.remove(&index);
             }
@@ -191,7 +193,7 @@ impl Journal {
             if step.stored.is_finished() {
                 continue;
             }
-            // What this run has made of the failure of its own call is no longer true.
+            // Another run has finished the step, so this run's reaction to the failure of its own call is outdated.
             let is_overtaken = other.is_finished() && self.mode.tracks_half_done() && step.work == Work::Returned;
             if is_overtaken && step.visit == Visit::Called {
                 (step.visit, step.work) = (Visit::Unseen, Work::NotBegun);

@@ -1,6 +1,6 @@
-//! The steps of a journal, their indexes, and the list that was last encoded from them.
+//! The journal's steps, their indexes, and a cache of their encoded list.
 //!
-//! Each write of a run holds all its steps. So that a long loop does not format them again and again, the table notes the
+//! Each write of a run contains all its steps. To avoid encoding them repeatedly in a long loop, the table tracks the
 //! first step that was borrowed mutably, and encodes only from there.
 
 use std::{
@@ -19,9 +19,9 @@ pub(super) struct Table {
     /// In the order in which they began.
     steps: Vec<Step>,
     positions: HashMap<String, usize>,
-    /// The positions of the steps of other runs that are no items.
+    /// The positions of other runs' steps that are not items.
     pub(super) expected: BTreeSet<usize>,
-    /// The positions of the steps that the record does not show as they are, neither in its list nor in a receipt.
+    /// The positions of the steps whose current state is in neither the record's step list nor a receipt.
     pub(super) unnamed: BTreeSet<usize>,
     pub(super) finished: usize,
     highest_order: Option<usize>,
@@ -48,7 +48,7 @@ impl Table {
         })
     }
 
-    /// Returns the place of the next step in the order of finishing. A decision that was never saved leaves a gap in it.
+    /// Returns the next number in the order of finishing. A decision that was never saved leaves a gap in that order.
     pub(super) fn next_order(&self) -> usize {
         self.highest_order.map_or(0, |highest| highest + 1).max(self.finished)
     }
@@ -85,7 +85,7 @@ impl Table {
     }
 }
 
-/// Returns a decision as it was while it was being made.
+/// Returns a decision in its unfinished form, without its result.
 fn undecided(decision: &StoredStep) -> StoredStep {
     let mut begun = StoredStep { within: decision.within.clone(), ..StoredStep::begun(&decision.name) };
     begun.flags.add(Flag::Receipt);

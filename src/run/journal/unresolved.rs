@@ -1,4 +1,4 @@
-//! Unresolved steps: an attempt has to replay or skip each step that an earlier attempt has begun.
+//! Unresolved steps: an attempt must replay or skip each step that an earlier attempt started.
 
 use std::iter::successors;
 
@@ -18,10 +18,12 @@ use crate::{
 };
 
 impl Journal {
-    /// Returns the strongest restriction, and the step that causes it. `is_error` says whether the attempt ends with an error.
+    /// Returns the strongest restriction, and the step that causes it. `is_error` says whether the attempt ends with an
+    /// error.
     pub(in crate::run) fn restriction(&self, is_error: bool) -> Option<(Restriction, &StoredStep)> {
         let restrictions = (0..self.steps.len()).map(|index| (self.restriction_of(index), index));
-        // An error before such a step would drop the work. Only the function of `recover` may decide that.
+        // Storing an error before a step that an operator has retracted would drop the work. Only a `recover` function
+        // may decide that.
         let keeps_requests = is_error && self.mode == Mode::Resumable && self.role != Role::Compensator;
         let is_requested = |step: &Step| keeps_requests && step.is_requested() && step.visit != Visit::Skipped;
         let requested = (0..self.steps.len()).filter(|at| is_requested(&self.steps[*at]));
@@ -45,7 +47,8 @@ impl Journal {
         (0..self.steps.len()).find(is_owed).map(|index| &self.steps[index].stored)
     }
 
-    /// Returns the first step whose work has failed or is still running, or else one that an earlier attempt has left so.
+    /// Returns the first step whose work has failed or is still running, or else an earlier attempt's unfinished,
+    /// unresolved step.
     pub(in crate::run) fn unresolved_step(&self) -> Option<&StoredStep> {
         self.steps
             .iter()
@@ -54,25 +57,26 @@ impl Journal {
             .or_else(|| self.first_unfinished_unresolved())
     }
 
-    /// Returns whether a step or a commit of any attempt may have taken effect, or an operator has told the work to go on.
-    /// The record has to show that.
+    /// Returns whether the work is partially completed: a step or a commit of any attempt may have had a side effect,
+    /// or an operator has retracted a step so that it runs again. The record has to show that.
     pub(in crate::run) fn is_half_done(&self) -> bool {
         self.mode.tracks_half_done()
             && self.steps.iter().any(|step| step.may_have_taken_effect() || step.is_requested())
     }
 
-    /// The same as the search may see it before the last write. It cannot tell whether an announced call was sent.
+    /// Returns whether the recovery scan may see the work as partially completed before the final write. The scan
+    /// cannot tell whether a call with a recorded intent was actually sent.
     pub(in crate::run) fn looks_half_done(&self) -> bool {
         self.mode.tracks_half_done() && self.steps.iter().any(|step| step.stored.needs_recovery())
     }
 
-    /// Returns whether an earlier attempt may have sent this step, which has not finished, and this one has not repeated it.
+    /// Returns whether an earlier attempt may have sent this unfinished step, and this attempt has not repeated it yet.
     pub(in crate::run) fn would_repeat(&self, name: &str) -> bool {
         let is_owed = |step: &Step| step.work == Work::NotBegun && !step.stored.is_finished();
         self.steps.position(name).is_some_and(|at| is_owed(&self.steps[at]) && self.steps[at].may_have_taken_effect())
     }
 
-    /// Returns whether a step that ran beside this finished one has finished before it, and has not returned yet.
+    /// Returns whether a concurrent step finished before this finished step, and has not been replayed yet.
     pub(in crate::run) fn has_faster_rival(&self, name: &str) -> bool {
         let is_racing = |at: usize| self.steps[at].stored.flags.has(Flag::Concurrent) && !self.steps[at].stored.is_item;
         let Some(own) = self.steps.position(name).filter(|own| is_racing(*own)) else { return false };
@@ -116,7 +120,7 @@ impl Journal {
         }
     }
 
-    /// Returns a step with which an earlier attempt went on after this transaction had failed, such as a refund.
+    /// Returns a step with which an earlier attempt continued after this transaction had failed, such as a refund.
     pub(in crate::run) fn reaction_to(&self, name: &str) -> Option<&str> {
         let own = self.steps.position(name)?;
         let stored = &self.steps[own].stored;
@@ -137,7 +141,7 @@ impl Journal {
 
     /// Returns the step of an earlier attempt that this call has to wait for. `known` is the position of its own step.
     pub(super) fn awaited_by(&self, call: &Called<'_>, known: Option<usize>) -> Option<&str> {
-        // No transaction commits over an unresolved step, even if that is an item or has failed before.
+        // No transaction commits while a step is unresolved, even if the transaction is an item or has failed before.
         let commits = call.effect == Effect::WithCommit && self.mode.tracks_half_done();
         let name = |index: usize| self.steps[index].stored.name();
         match known {
@@ -145,7 +149,8 @@ impl Journal {
             _ if !commits && call.is_item => None,
             None => self.first_awaited(usize::MAX),
             Some(own) if self.steps[own].is_unsent() || self.commits_anew(&self.steps[own]) => {
-                // It can replay the steps within it only after it has begun, and so can the other branches of a join.
+                // A step can replay the steps inside it only after it has started. That also applies to the other
+                // branches of a join.
                 let is_entered = |outer| outer == own || self.calls.reentered.contains(&outer);
                 self.awaited(usize::MAX).find(|at| !self.enclosing(*at).any(is_entered)).map(name)
             }
@@ -154,8 +159,8 @@ impl Journal {
         }
     }
 
-    /// Returns an unresolved step that this step begins without, although it may be another way to do the same. Returns
-    /// only one in each run.
+    /// Returns an unresolved step that this step is starting without, although this step may be an alternative to it.
+    /// Returns at most one step per run.
     pub(in crate::run) fn overtaken_by(&mut self, name: &str) -> Option<String> {
         let own = self.steps.position(name).filter(|_| self.mode.tracks_half_done() && !self.calls.has_overtaken)?;
         let is_unresolved =
@@ -178,8 +183,8 @@ impl Journal {
         self.steps.expected.range(..before).copied().filter(|at| self.is_awaited(*at) && !self.is_passed(*at))
     }
 
-    /// Returns whether a new step has to wait for this one, because it may be the same under another name, or another way
-    /// to do the same.
+    /// Returns whether a new step has to wait for this step, because the new step may be this step renamed, or an
+    /// alternative to it.
     fn is_awaited(&self, index: usize) -> bool {
         let step @ Step { stored, visit, .. } = &self.steps[index];
         let is_met = match (visit, self.role) {
@@ -194,14 +199,14 @@ impl Journal {
         }
     }
 
-    /// Notes that this attempt has come to a step, and so has passed those that began and finished within it.
+    /// Notes that this attempt has reached a step, which also covers the steps that started and finished inside it.
     pub(super) fn meet(&mut self, index: usize, visit: Visit) {
         self.steps[index].visit(visit);
         let Some(order) = self.steps[index].stored.order else { return };
         if visit != Visit::Skipped {
             self.calls.latest = self.calls.latest.max(index);
         }
-        // If it has failed and finished later, the steps in between were not within it.
+        // If the step failed first and finished later, the steps in between were not inside it.
         let step = &self.steps[index];
         if step.work != Work::NotBegun || step.stored.flags.has(Flag::Tolerated) || step.is_decision() {
             return;
@@ -214,10 +219,11 @@ impl Journal {
         }
     }
 
-    /// Keeps the unresolved steps within a step that is about to finish, because no later attempt will enter it.
+    /// Flags the unresolved steps inside a step that is about to finish, so that they stay unresolved. No later attempt
+    /// will enter the finished step.
     pub(super) fn keep_unresolved_within(&mut self, outer: usize) {
         let is_left = |index: &usize| {
-            // The step around it has seen this call fail, whether in its work or before that.
+            // The enclosing step has seen this call fail, whether in the call's work or before that work started.
             let is_called = self.mode == Mode::Resumable && self.steps[*index].visit == Visit::Called;
             let is_owed =
                 !is_called && !self.steps[*index].is_open() && self.restriction_of(*index) >= Restriction::Errors;
@@ -242,14 +248,14 @@ impl Journal {
     fn restriction_of(&self, index: usize) -> Restriction {
         let step = &self.steps[index];
         let restriction = match self.mode {
-            // The function of `recover` need not come back to each finished step.
+            // A `recover` function need not replay every finished step.
             Mode::Resumable if self.role == Role::Compensator && step.stored.is_finished() => {
                 Some(self.lenient_restriction(index))
                     .filter(|restriction| *restriction < Restriction::Commits)
                     .unwrap_or(Restriction::Everything)
             }
-            // The handler may have made this call between its decision and the function of `recover_from`. That cannot be
-            // told from another path, so no new step begins, but a success needs none.
+            // The handler may have made this call between its decision and the `recover_from` function. That is
+            // indistinguishable from taking another path, so no new step may start, but a success can be stored.
             Mode::Resumable
                 if self.role == Role::Completer && step.stored.is_finished() && index < self.calls.latest =>
             {
@@ -257,15 +263,16 @@ impl Journal {
             }
             Mode::Resumable => resumable::restriction(step, self.calls.item),
             Mode::Tracked => self.lenient_restriction(index),
-            // The record lacks steps that have only begun, so nothing is sure enough to keep a response from being stored.
+            // The record lacks unfinished steps, so there is never enough evidence to prevent a response from being
+            // stored.
             Mode::Plain if step.may_have_taken_effect() && self.is_awaited(index) => Restriction::Doubtful,
             Mode::Plain => Restriction::None,
         };
         if restriction > Restriction::None && self.is_passed(index) { Restriction::None } else { restriction }
     }
 
-    /// Returns whether this attempt has passed a finished step that encloses this one, or has skipped such a step. Their
-    /// order does not always show it, because a commit can arrive after the step around it has finished.
+    /// Returns whether this attempt has replayed or skipped a step that encloses this step. The order of finishing does
+    /// not always show the nesting, because a commit can arrive after its enclosing step has finished.
     pub(super) fn is_passed(&self, index: usize) -> bool {
         let is_left_out = self.steps[index].stored.flags.has(Flag::LeftOut);
         self.enclosing(index).any(|at| {

@@ -1,4 +1,4 @@
-//! Claims a record, and waits for its owner or takes it over if another run has it.
+//! Claims a record, waits for its current owner, or takes it over.
 //!
 //! A takeover is a second claim. A store that replaced an expired lease by itself would have to know the policy and to
 //! compare fingerprints. The second claim costs a round trip, but only after an interrupted run.
@@ -42,21 +42,21 @@ use crate::{
     task::MustFinish,
 };
 
-/// How often a run tries to take over a record while others are faster, before it is refused with 503.
+/// How many takeover races a request may lose before it is rejected with 503.
 const TAKEOVERS: u32 = 64;
 
-/// The longest wait for a lease that the user has not asked for.
+/// The longest wait for another run's lease if the user has configured no wait.
 const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
 
-/// The claim of a caller that wants to run a key, and what the store has said to it so far.
+/// The claim of a caller that wants to run a key, and the store's replies so far.
 pub(crate) struct PendingClaim {
     coordinator: Arc<Coordinator>,
     pub(crate) id: RecordId,
     pub(in crate::run) claim: Claim,
     /// The attempt of its run, or 0 while it has none.
     pub(crate) attempt: u32,
-    /// The whole seconds that were left of the lease of another run, when a claim last met one. If it awaits a recovery,
-    /// they are those until that begins.
+    /// The whole seconds left of another run's lease, as of the last claim. If the key awaits a recovery, the seconds
+    /// until that recovery starts.
     pub(crate) owner_lease_secs: u32,
     pub(crate) awaits_recovery: bool,
     /// What a claim has last seen of an abandoned record.
@@ -69,8 +69,8 @@ pub(crate) struct PendingClaim {
     pub(crate) waits_for_lease: bool,
 }
 
-/// Gets the stored fingerprint and the run's own after a mismatch. If the record is for the same work all the same, returns
-/// the fingerprint that the run continues with. The keys of its steps depend on that.
+/// Receives the stored fingerprint and the run's own after a mismatch. If the record is nevertheless for the same work,
+/// returns the fingerprint that the run continues with. The run's step keys depend on that fingerprint.
 pub(crate) trait Recognize: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync {}
 
 impl<F: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
@@ -149,7 +149,7 @@ impl PendingClaim {
                 // A drain waits for this run too.
                 Ok(Start::Unprotected) => return Start::Unprotected,
                 Ok(start) => break start,
-                // Another run was faster, and the next search shows what it has left.
+                // Another run was faster than this recovery. The next scan will show what that run has left.
                 Err(_) if self.coordinator.policy.role != Role::Handler => break refusal(Rejection::InFlight),
                 Err(conflict) => conflict,
             };
@@ -157,7 +157,8 @@ impl PendingClaim {
             takeovers += u32::from(!matches!(conflict, Conflict::Owner(_)));
             match conflict {
                 _ if takeovers >= TAKEOVERS => break refusal(Rejection::StoreUnavailable),
-                // If this run is refused, it leaves the record to the earlier run, which may only be slow.
+                // Take the permit first, so that a rejected request leaves the record to the earlier run, which may
+                // only be slow.
                 Conflict::Abandoned(_) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
                 Conflict::Abandoned(token) => self.claim.replaces = Some(token),
                 Conflict::Successor => {}
@@ -242,7 +243,8 @@ impl PendingClaim {
         {
             (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
         }
-        // If this process is still running the key, only a renewal failed, or a retry that ran nothing took over the record.
+        // If this process is still running the key, the record only looks abandoned: a renewal failed, or a retry took
+        // the record over and ran nothing.
         if matches!(record.state, State::Abandoned { .. })
             && record.token != self.claim.token
             && let Some(token) = self.coordinator.active_runs.local_owner(&self.id, record.token)
@@ -264,7 +266,7 @@ impl PendingClaim {
         record
     }
 
-    /// Starts to renew the lease after a successful claim, and takes one of the turns for runs.
+    /// Starts renewing the lease after a successful claim, and takes a `max_runs` permit.
     async fn hold(&mut self, mut since: Instant) -> Result<Start, Conflict> {
         if since.elapsed() >= self.claim.lease.term / RENEWALS_PER_LEASE {
             // The store was slow, so another run may have taken the record over. A renewal has to rule that out.
@@ -273,8 +275,8 @@ impl PendingClaim {
                 Err(error) => return Ok(self.failed(error)),
             };
         }
-        // The record that this claim took over is its own now. If it loses the record, it has to find the new owner
-        // again.
+        // The takeover is complete, so forget the replaced token. If this run loses the record, it has to find the new
+        // owner again.
         let context = {
             let replaced = self.claim.replaces.take().filter(|_| self.attempt > 1);
             let context = self.context(Some(since));
@@ -302,21 +304,21 @@ impl PendingClaim {
     async fn give_back(&self, live: Arc<RunContext>) -> Conflict {
         // If something fails here, the next renewal of the run repeats it.
         if let Ok(Fenced::Applied) = self.coordinator.write(&self.id, &self.claim, &FinalWrite::Abandon, None).await {
-            // Nothing ran under this claim, whether it was for the same request or for another one. With a later
-            // attempt, others ran before.
+            // Nothing ran under this claim, whether it was for the same request or a different one. An attempt number
+            // above 1 means that other runs came before it.
             let _ = live.recover((self.attempt == 1).then_some(self.claim.token)).await;
         }
         Conflict::Owner(live.token())
     }
 
-    /// Handles a failed claim. If the claim was written all the same, its record is freed in the background.
+    /// Handles a failed claim. In case the claim was written anyway, its record is released in the background.
     fn failed(&mut self, error: StoreError) -> Start {
         if let Some(run_guard) = self.run_guard.take_if(|_| error.is_unavailable()) {
             self.context(None).undo_failed_claim(run_guard);
         }
         let rejection = match self.coordinator.policy.outage {
             _ if error.is_damaged() => Rejection::RecordDamaged,
-            // This is no outage, and every retry would run unprotected too.
+            // A rejected claim is not an outage. Failing open would let every retry run unprotected too.
             _ if error.is_rejected() => Rejection::StoreRejected,
             OnOutage::Proceed => {
                 self.run_guard();
@@ -337,7 +339,7 @@ impl PendingClaim {
         self.run_guard.get_or_insert_with(|| self.coordinator.active_runs.enter())
     }
 
-    /// Takes one of the turns for runs. Returns `false` if there is none left.
+    /// Takes a `max_runs` permit. Returns `false` if none is left.
     pub(in crate::run) fn try_acquire_permit(&mut self) -> bool {
         let Some(permits) = self.coordinator.policy.max_runs.clone() else { return true };
         let permit = &mut self.run_guard().permit;

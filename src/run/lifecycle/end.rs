@@ -19,7 +19,7 @@ use crate::{
     store::{Committed, Fenced, Record, State, StoreError},
 };
 
-/// What has become of the record of a run.
+/// The state in which a run has left its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FinalState {
     Completed,
@@ -27,7 +27,7 @@ pub(crate) enum FinalState {
     Abandoned,
 }
 
-/// What the store has said to the last write.
+/// The store's reply to the final write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Written {
     Confirmed,
@@ -37,8 +37,8 @@ enum Written {
 }
 
 impl Run {
-    /// Ends this run as [`judge`](crate::run::rules::final_write::judge) says. After a partial report, the run continues
-    /// instead, unless its transaction or its interruption has ended it.
+    /// Ends this run as [`judge`](crate::run::rules::final_write::judge) decides. After a partial report, the run
+    /// continues instead, unless its transaction or an interruption has ended it.
     ///
     /// # Errors
     ///
@@ -48,9 +48,10 @@ impl Run {
         self.end_with(report, || ())
     }
 
-    /// Does the same as [`end`](Self::end). `let_go` drops whatever may still use the transaction.
+    /// Works like [`end`](Self::end). `let_go` drops whatever may still use the transaction.
     pub(crate) async fn end_with(&mut self, report: WorkReport, let_go: impl FnOnce()) -> Result<FinalState, Reply> {
-        // A rollback may show only now that the transaction has failed. And a commit in doubt may be waiting for its locks.
+        // Roll back first. The rollback may reveal that the transaction has failed, and a commit in doubt may be
+        // waiting for the transaction's locks.
         if !report.commits || self.context.has_misused_transaction() {
             self.roll_back().await;
         }
@@ -69,7 +70,7 @@ impl Run {
         let (mut final_write, client_gets) = self.context.conclude(report, noticed);
         if let FinalWrite::Complete(response) = &mut final_write {
             if self.transaction.is_some() {
-                // The function of `recover` states the outcome of its successes too.
+                // A `recover` function reports its successes as `StatedError` too, so check the status.
                 let is_verdict = is_verdict
                     && (self.context.engine.policy.role != Role::Compensator || response.status().as_u16() >= 400);
                 match Box::pin(self.commit(response)).await {
@@ -121,7 +122,7 @@ impl Run {
         let _ = self.end(WorkReport::interrupted()).await;
     }
 
-    /// Ends a run whose work has not returned. A panic of the work continues after that.
+    /// Ends a run whose work has not returned. If the work panicked, the panic is then resumed.
     pub(crate) async fn stop(&mut self, stopped: Stopped) -> Reply {
         self.abandon().await;
         match stopped {
@@ -132,8 +133,8 @@ impl Run {
 
     /// Ends a run whose commit has not reported a success. Succeeds if the record shows that it has committed.
     async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
-        // This write is fenced, so its result shows whether the commit succeeded. The key is not freed, because the work
-        // may have taken effect elsewhere.
+        // This write carries the fencing token, so its result shows whether the commit succeeded. The key is not
+        // released, because the work may have had side effects outside the database.
         self.context.state().stop();
         let superseding = match self.write_last(FinalWrite::Abandon, false).await {
             Written::Confirmed | Written::Unconfirmed => None,
@@ -153,11 +154,11 @@ impl Run {
         Err(superseding.unwrap_or(Reply::Refused(Rejection::NotCommitted, cause)))
     }
 
-    /// Sends the final write. If the store fails, the write is retried in the
-    /// background, and the run stays active meanwhile. Only the lease of work that was interrupted is left to run out.
+    /// Sends the final write. If the store fails, the write is retried in the background, and the run stays active
+    /// meanwhile. Only an interrupted run makes no retry, and lets its lease expire.
     ///
-    /// At most [`BACKLOG`](crate::run::state::engine::BACKLOG) complete responses wait for the store. For further ones,
-    /// and for a response that the store rejects, only the fact is stored that there was a response.
+    /// At most [`BACKLOG`](crate::run::state::engine::BACKLOG) full responses wait for the store. Further responses,
+    /// and any response that the store rejects, are stored as not replayable.
     async fn write_last(&mut self, mut final_write: FinalWrite, is_interrupted: bool) -> Written {
         let run = &*self.context;
         if let FinalWrite::Abandon = final_write {
@@ -184,7 +185,7 @@ impl Run {
                 if error.is_rejected() || permit.is_none() {
                     final_write.reduce();
                 }
-                // The run is over, so another one may have its turn.
+                // The work is over, so another run may have its permit.
                 run_guard.iter_mut().for_each(|run_guard| run_guard.permit = None);
                 let (run, pending) =
                     (Arc::clone(&self.context), (fenced == Fenced::Applied).then(observe::Level::pending));

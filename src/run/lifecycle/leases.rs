@@ -1,4 +1,4 @@
-//! Renews the leases of active runs. Each runtime has one task for all of them, which ends when none is left.
+//! Renews the leases of active runs, with one task per runtime.
 
 use std::{
     pin::pin,
@@ -34,14 +34,14 @@ use crate::{
     task::RuntimeId,
 };
 
-/// The maximum number of renewals that start at the same time. A slow renewal passes its turn on, so if a part of the
-/// store hangs, the other leases are still renewed.
+/// The maximum number of concurrent renewals. A slow renewal gives up its permit, so if part of the store hangs, the
+/// other leases are still renewed.
 const CONCURRENT: usize = 1024;
 
 /// Starts to renew the leases of this runtime's runs.
 ///
-/// This is a separate task instead of a part of the request's future. Otherwise a handler that blocks its thread or is
-/// not polled would lose its key. All runs share the task, because one for each would cost each request a spawn.
+/// Renewals run in a separate task instead of the request's future. Otherwise a handler that blocks its thread or is
+/// not polled would lose its key. All runs share the task, because a task per run would cost each request a spawn.
 pub(in crate::run) async fn start(coordinator: &Coordinator, dropped: oneshot::Receiver<()>) {
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
     let awake = has_workers.then(|| keep_awake(coordinator.policy.lease / (4 * RENEWALS_PER_LEASE)));
@@ -113,7 +113,7 @@ impl RunContext {
                 Reclaimed::Ours => Some(soon),
                 lost => {
                     self.state().set_tenure(Tenure::Taken);
-                    // That run may end without a response, and this one continues.
+                    // Keep trying, because the other run may end without a response while this run continues.
                     matches!(lost, Reclaimed::Taken).then(|| Instant::now() + third)
                 }
             },
@@ -153,7 +153,7 @@ fn keep_awake(interval: Duration) -> Sender<()> {
     // If no thread can be started, leases are only renewed when the runtime's own timers run.
     let _ = thread::Builder::new().name("idempotency-kick".to_owned()).spawn(move || {
         while dropped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-            // One at a time, because a blocked runtime would collect them.
+            // Keep at most one wake-up task pending, because they would pile up on a blocked runtime.
             if !is_waiting.swap(true, Ordering::AcqRel) {
                 let is_waiting = Arc::clone(&is_waiting);
                 runtime.spawn(async move { is_waiting.store(false, Ordering::Release) });

@@ -1,4 +1,4 @@
-//! Prepares a run after a takeover: asks the user's `on_abandoned` callback, and loads the earlier steps.
+//! Prepares a run after a takeover: calls the `on_abandoned` callback, and loads earlier steps.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,10 +26,10 @@ use crate::{
     store::{StoreError, search::Stuck},
 };
 
-/// Returns the record for the response of an [`OnAbandoned::ask`] callback.
+/// Converts the response of an [`OnAbandoned::ask`] callback to its stored form.
 pub(in crate::run) type Encode<'a> = dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync + 'a;
 
-/// The rejection of a retry that cannot read the steps of earlier attempts, and the failure of the store behind it.
+/// The rejection for a retry that cannot read the earlier attempts' steps, and the store error that caused it.
 pub(in crate::run) type Unread = (Rejection, Option<StoreError>);
 
 impl Run {
@@ -45,7 +45,8 @@ impl Run {
         if takeover.is_stacked {
             self.context.tighten(|_| {});
         }
-        // Before the work, because a read that fails after it would have to discard what it has done.
+        // Read the steps before the work. If the read failed afterwards, the work's response would have to be
+        // discarded.
         if self.context.policy().mode.tracks_half_done()
             && let Err((rejection, cause)) = self.context.read_earlier_steps().await
         {
@@ -62,7 +63,7 @@ impl Run {
         let abandoned = Abandoned { id: run.id.clone(), attempt: run.attempt };
         let verdict = self.work(ask.verdict(abandoned)).await;
         Some(Start::Reply(match verdict {
-            // The callback may have taken longer than the lease could be renewed.
+            // The lease may have been lost while the callback ran, so confirm it.
             Ok(Verdict::Rerun) => match run.engine.confirm(&run.id, run.token()).await {
                 Ok(Some(_)) => return None,
                 Ok(None) => {

@@ -1,4 +1,4 @@
-//! A run that owns its record, and the other results that a claim can have.
+//! A run that owns its record, and the other possible results of a claim.
 
 use std::sync::Arc;
 
@@ -61,14 +61,14 @@ impl Run {
         self.run_guard.is_none()
     }
 
-    /// Gives the turn of this run to another one, because this run only waits from now on.
+    /// Releases this run's `max_runs` permit, because the run only waits from now on.
     pub(crate) fn release_permit(&mut self) {
         if let Some(run_guard) = &mut self.run_guard {
             run_guard.permit = None;
         }
     }
 
-    /// Returns what this key has begun. In a later attempt, this may have to read the record.
+    /// Returns what this key has started. In a later attempt, this may have to read the record.
     pub(crate) async fn progress(&self) -> Progress {
         self.context.progress().await
     }

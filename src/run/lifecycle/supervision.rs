@@ -1,4 +1,4 @@
-//! Polls the work of a run, and detects a timeout, a panic, a deadlock, or a write in another run's transaction.
+//! Polls a run's work, and detects timeouts, panics, deadlocks and misused transactions.
 
 use std::{
     any::Any,
@@ -37,7 +37,8 @@ pub(crate) enum Stopped {
     Panicked(Box<dyn Any + Send>),
 }
 
-/// Polls the work once, and keeps its output. The supervisor sees only this, so it is not compiled for each type of work.
+/// Polls the work once, and keeps its output. The supervisor sees only this closure, so it is not compiled again for
+/// each type of work.
 type PollWork<'a> = dyn FnMut(&mut Context<'_>) -> Poll<()> + 'a;
 
 impl Run {
@@ -155,7 +156,8 @@ impl<'a> Supervisor<'a> {
     }
 }
 
-/// Polls the work with a waker of its own. If nothing keeps or uses that waker, only the `begin` that has asked is left.
+/// Detects a deadlock by polling the work with a fresh waker. If nothing keeps or wakes that waker, the work can only
+/// be waiting in the `begin` call that requested this test.
 fn test_for_stall<T>(
     monitor: &TransactionMonitor,
     cx: &Context<'_>,

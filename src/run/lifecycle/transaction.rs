@@ -1,4 +1,4 @@
-//! Transactional mode: the writes of the work and its response commit together, or neither does.
+//! Transactional mode: the work's writes and its response commit atomically.
 //!
 //! The claim commits on its own, before that transaction. Otherwise a crash would erase the claim, and the next attempt
 //! would not know that it is a rerun. Duplicates would also wait with a connection each, and steps could not be saved.
@@ -62,8 +62,8 @@ impl Run {
         self.context.engine.with_timeout("lookup", has_written()).await.unwrap_or(true)
     }
 
-    /// Commits the writes of the work together with the completion. The transaction is dropped afterwards, because it may
-    /// have locked the record.
+    /// Commits the work's writes together with the response. The transaction is dropped afterwards, because it may have
+    /// locked the record.
     pub(in crate::run) async fn commit(&mut self, response: &mut StoredResponse) -> Result<Committed, StoreError> {
         let Some(mut transaction) = self.transaction.take() else { return Ok(Committed::Untouched) };
         let (engine, retention) = (&self.context.engine, self.context.engine.retention(&self.context.claim()));

@@ -1,7 +1,8 @@
-//! The fenced writes of a run, and their retries if the store fails or has lost the record.
+//! A run's fenced writes, and their retries after an outage or a lost record.
 //!
-//! An expired lease alone does not fence a run. A process that was paused beyond its lease still holds the only
-//! response there is, so it may store that response while no other run is active or has completed the record.
+//! An expired lease alone does not make the store reject a run's writes. A process that was paused beyond its lease
+//! still holds the only response, so it may store that response unless another run is active or has completed the
+//! record.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +31,7 @@ use crate::{
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// How many more times to look for a failed claim, each time after the time limit for a store call.
+/// How many more times to look for a failed claim, at intervals of the store timeout.
 const LATE_CLAIMS: u32 = 3;
 
 /// Whether a run can get its record back.
@@ -39,19 +40,21 @@ pub(super) enum Reclaimed {
     Ours,
     /// Another run is running.
     Taken,
-    /// The key has a response, or was freed and used for another request.
+    /// The key has a response, or was released and used for another request.
     Over,
 }
 
 impl RunContext {
-    /// Frees in the background what a failed claim may have written. Otherwise the key would be blocked for the rest of
-    /// its lease, or longer if an abandoned key has to be settled. A takeover is abandoned again.
+    /// Releases, in the background, the record that a failed claim may have written. Otherwise the key would be blocked
+    /// for the rest of its lease, or longer if abandoned keys have to be settled. After a failed takeover, the record
+    /// is abandoned again instead.
     pub(super) fn undo_failed_claim(self: Arc<Self>, mut run_guard: RunGuard) {
-        // Above the limit nothing is freed, and the leases run out.
+        // Above the limit, nothing is released, and the leases expire.
         let Ok(permit) = Arc::clone(&self.engine.failed_claims).try_acquire_owned() else { return };
-        // Nothing runs for it, so another key can have its turn.
+        // No work runs under this claim, so another key can have its permit.
         run_guard.permit = None;
-        // Until then, other requests in this process see the key as in flight, and not as one with an unknown outcome.
+        // Until the release, other requests in this process see the key as in flight, and not as having an unknown
+        // outcome.
         let _ = run_guard.register(&self);
         tokio::spawn(async move {
             let (_permit, mut run_guard, policy) = (permit, Some(run_guard), &self.engine.policy);
@@ -65,15 +68,15 @@ impl RunContext {
                     None if look == 0 => return,
                     Some(Fenced::Lost) | None => {}
                 }
-                // The claim does not exist, or not yet, because the store may execute it after the time limit.
+                // The claim does not exist yet, but the store may still execute it after the timeout.
                 drop(run_guard.take());
                 sleep(policy.store_timeout).await;
             }
         });
     }
 
-    /// Writes the steps and renews the lease, if that is still needed when it is this write's turn. Takes back a lost
-    /// record if it can. Repeats this for at most the time limit of one call.
+    /// Writes the steps and renews the lease, if that is still needed once earlier writes have ended. Reclaims a lost
+    /// record if possible. Retries for at most the store timeout.
     pub(in crate::run) async fn save_steps(&self, is_needed: impl FnOnce(&Journal) -> bool) -> Result<(), Failure> {
         let _saving = self.saving.lock().await;
         if !is_needed(&self.journal()) {
@@ -99,10 +102,11 @@ impl RunContext {
         Err(Failure::Lost)
     }
 
-    /// Takes back the record of a run that continues, so that no other run begins beside it. `replaces` is a claim under
+    /// Reclaims the record of a run that is still running, so that no second run starts. `replaces` is a claim under
     /// which nothing ran.
     pub(super) async fn recover(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
-        // A retry that found nothing done may have refused the request, and freed the key.
+        // Untouched work is not reclaimed: a retry that found nothing done may have returned a business error, and
+        // released the key.
         let is_untouched = self.is_untouched(self.state().journal.as_deref());
         if !self.is_running() || self.could_erase_steps() || is_untouched {
             return Ok(Reclaimed::Over);
@@ -121,7 +125,7 @@ impl RunContext {
         self.engine.warnings.emit(&Event::LeaseLost(&self.id));
     }
 
-    /// Returns the reply for a key that another run has taken over, if there is such a run.
+    /// Returns the reply for a key that another run has taken over, or `None` if there is no such run.
     pub(super) async fn superseding(&self) -> Option<Reply> {
         let rejection = match self.engine.look_up(&self.id).await {
             Ok(record) => return self.reply_of(record?),
@@ -166,8 +170,8 @@ impl RunContext {
         self.save_shared_steps().await;
     }
 
-    /// Ends a run that has lost its record, if it can get the record back. If the record is gone, the next run still has
-    /// to learn of this one.
+    /// Ends a run that has lost its record, if it can get the record back. Even if the record is gone, the next run has
+    /// to learn that this run happened.
     pub(super) async fn write_again(&self, final_write: &FinalWrite) -> Result<Fenced, StoreError> {
         let has_response = matches!(final_write, FinalWrite::Complete(_));
         if !has_response && self.could_erase_steps() {
@@ -210,7 +214,8 @@ impl RunContext {
                 _ if record.token == claim.token => return Ok(Reclaimed::Ours),
                 _ if record.fingerprint != claim.fingerprint => return Ok(Reclaimed::Over),
                 State::InFlight { .. } => return Ok(Reclaimed::Taken),
-                // A recovery and a handler may take different paths, so neither continues where the other has been.
+                // A recovery and a handler may take different paths, so neither reclaims a record that the other has
+                // held.
                 State::Abandoned { .. }
                     if engine.policy.role != Role::Handler
                         || engine.policy.is_left_to_recovery(record.steps.as_ref()) =>
@@ -223,11 +228,11 @@ impl RunContext {
                 State::Abandoned { .. } | State::Completed(_) => return Ok(Reclaimed::Over),
             }
         }
-        // Other runs take over the record just as fast.
+        // Other runs keep winning the race for the record.
         Ok(Reclaimed::Taken)
     }
 
-    /// Returns whether the response of this run would hide a step that another run has begun on this record.
+    /// Returns whether this run's response would ignore a step that another run has started on this record.
     async fn would_bury(&self, record: &Record) -> Result<bool, StoreError> {
         if !self.policy().mode.tracks_half_done() || !self.state().has_response {
             return Ok(false);
@@ -237,14 +242,14 @@ impl RunContext {
         Ok(lists.any(|list| !list.is_ok_and(|list| !self.journal().is_behind(&list))))
     }
 
-    /// Records that this run is about to replace the claim of another. Returns `false` if it is being released, if the
-    /// other run may have committed what this one reports as failed or have decided otherwise, or if a late write could
-    /// replace that run's steps.
+    /// Records that this run is about to replace another run's claim. Returns `false` if that is unsafe: this run is
+    /// being released, the other run may have committed what this run reports as failed, the other run may have decided
+    /// differently, or a late write could overwrite the other run's steps.
     fn share(&self) -> bool {
         let mut state = self.state();
         let is_unsafe =
             |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write() || journal.has_decided();
-        // A retry of resumable work comes to the same response, so nothing is lost.
+        // A retry of resumable work produces the same response, so such work never needs its record back.
         let may_share = state.stage != RunStage::Freeing
             && self.policy().mode != Mode::Resumable
             && !state.journal.as_deref().is_some_and(is_unsafe);

@@ -1,7 +1,8 @@
-//! Copies of the results of nested runs, which outlive their retention for as long as the outer work needs them.
+//! Copies of nested runs' results, kept for as long as the outer work needs them.
 //!
-//! No store can change the expiry of a completed record, and the outer record has no room for a long list. So each result
-//! is stored once more, as a completed record beside the original. The outer run removes its copies when it is done.
+//! No store can change the expiry of a completed record, and the outer record has no room for a long list. So each
+//! result is stored a second time, as a completed record next to the original. The outer run removes its copies when it
+//! is done.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -27,10 +28,11 @@ use crate::{
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, StoreError, Token},
 };
 
-/// No work runs under the claim of a copy, so all share a token. Any attempt can then finish a write that was interrupted.
+/// No work runs under a copy's claim, so all copies share one fencing token. Any attempt can then finish an interrupted
+/// write.
 const TOKEN: Uuid = Uuid::from_u128(0x636f_7079_0000_4000_8000_0000_0000_0000);
 
-/// It leaves time for the completion, and lets an interrupted write expire before anything reports it.
+/// This lease leaves time to complete the copy, and lets an interrupted write expire before anything reports it.
 const LEASE: Lease = Lease { term: Duration::from_secs(60), unsettled: Duration::from_secs(1) };
 
 /// How many copies are removed at the same time.
@@ -80,7 +82,7 @@ impl Keeper {
         }
         match self.copy.engine.look_up(&self.copy.id).await?.map(|record| record.state) {
             Some(State::Completed(result)) if result.is_sealed() => {
-                Err(StoreError::damaged("the result is sealed, and the wrapper that opens it is missing"))
+                Err(StoreError::damaged("the result is encrypted, but the store is not wrapped in `EncryptedStore`"))
             }
             Some(State::Completed(result)) => Ok(Some(result)),
             _ => Ok(None),
@@ -101,8 +103,8 @@ impl Keeper {
         is_kept
     }
 
-    /// Precedes the end of the nested run, so that no crash separates its result from the copy. Returns a result that has
-    /// to be [kept](Self::keep) afterwards instead, because it may not become final.
+    /// Copies the result before the nested run ends, so that a crash cannot leave a result without its copy. If the
+    /// result may not be stored after all, returns it instead, to be [kept](Self::keep) afterwards.
     pub(crate) async fn keep_early(&self, run: &Run, report: &WorkReport) -> Option<StoredResponse> {
         let (FinalWrite::Complete(result), run) = (&report.final_write, &run.context) else { return None };
         let is_open = |journal: &Journal| journal.effects() > Effects::Finished || journal.restriction(false).is_some();
@@ -139,8 +141,8 @@ impl Run {
 }
 
 impl RunContext {
-    /// Follows a last write that the store has confirmed, and removes the copies that no later attempt can need. `is_over`
-    /// says whether the key has a response or is free.
+    /// Removes the copies that no later attempt can need, after the store has confirmed the final write. `is_over` says
+    /// whether the key is completed or released.
     pub(in crate::run) fn remove_copies(&self, is_over: bool, run_guard: Option<&RunGuard>) {
         let mut state = self.state();
         let Some(copies) = &mut state.copies else { return };

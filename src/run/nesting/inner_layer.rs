@@ -1,6 +1,6 @@
-//! A resumable layer within another layer that owns the record. The inner layer tightens the rules of the outer run.
+//! A resumable layer inside another layer, which tightens the rules of the outer run.
 //!
-//! The run keeps its record and its fingerprint, so its steps give gateways the keys that the outer layer alone would.
+//! The outer run keeps its record and its fingerprint, so its steps get the same keys as with the outer layer alone.
 //!
 //! The steps follow `RunContext::policy`, to which the inner layer adds its rules. They carry a flag in the record,
 //! because middleware between the layers may respond to a retry before the inner layer sees it.
@@ -45,7 +45,8 @@ impl OuterRun {
             return Ok(None);
         }
         run.read_earlier_steps().await?;
-        // The outer layer has admitted this retry, so only the repeat of a step is left to consent to.
+        // The outer layer has already admitted this retry, so the inner layer only decides whether a step may be
+        // repeated.
         let has_consent = !matches!(run.engine.policy.abandoned, OnAbandoned::Rerun);
         if has_consent || !run.journal().stored_steps().any(StoredStep::is_in_doubt) {
             return Ok(None);

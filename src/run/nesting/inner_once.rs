@@ -1,4 +1,6 @@
-//! A `Once` within other work. It is a side effect, so a resumable outer run records its intent before it begins.
+//! A `Once` inside other work, which counts as a side effect of that work.
+//!
+//! A resumable outer run therefore records its intent before the nested work starts.
 
 use std::{
     sync::{
@@ -26,15 +28,17 @@ use crate::{
 
 /// The work in which a run of `Once` is created or polled.
 pub(crate) struct Origin {
-    /// The innermost run that keeps its unfinished work, and the step of it that encloses the nested run.
+    /// The innermost run that tracks partially completed work. `within` is that run's step around the nested run.
     tracked: Arc<RunContext>,
     within: Option<String>,
-    /// The innermost resumable run. A step or a transaction accounts for its own side effects, so within it there is none.
+    /// The innermost resumable run. This is `None` inside a step or a transaction, which accounts for its own side
+    /// effects.
     resumable: Option<Arc<RunContext>>,
     is_rerun: bool,
 }
 
-/// A nested run, as the resumable run around it sees it. Unless it succeeds, no error of that run is final.
+/// A nested run, as seen by the resumable run around it. Unless the nested run succeeds, the outer run's errors are not
+/// stored.
 pub(crate) struct Nested {
     outer: Arc<RunContext>,
     /// Whether it is running in another task, so the outer run may end first.
@@ -73,7 +77,7 @@ impl Nested {
         let mut journal = outer.journal();
         let idle = Duration::from_secs(journal.state().takeover.idle_secs.into());
         let age = outer.engine.policy.record_age.unwrap_or_default().max(idle);
-        // A release that keeps no copies relies on the retention alone.
+        // Versions of this crate that keep no copies rely on the retention alone.
         journal.date_nested(ago(if age < retention { age } else { age.max(NESTED_RETENTION) }));
         journal.enter_nested(is_spawned);
         drop(journal);
@@ -92,14 +96,14 @@ impl Nested {
         true
     }
 
-    /// Makes the outer work half done, and saves its decisions. Returns whether the nested work may begin.
+    /// Marks the outer work as partially completed, and saves its decisions. Returns whether the nested work may start.
     pub(crate) async fn announce(&self) -> bool {
         if self.is_left_alone() {
             return true;
         }
         let outer = Arc::clone(&self.outer);
         outer.journal().begin_nested(now());
-        // In its own task, so that it ends before the run does, even if this future is dropped.
+        // The write runs in its own task, so that it ends before the run does, even if this future is dropped.
         let saved = tokio::spawn(async move { outer.save_steps(Journal::is_nested_unannounced).await }).await;
         if self.is_left_alone() {
             return true;
@@ -119,14 +123,14 @@ impl Nested {
         self.is_spawned.load(Relaxed) && (state.stage != RunStage::Running || state.has_response)
     }
 
-    /// Notes that the nested work has failed, and has done nothing. That is an answer too.
+    /// Notes that the nested work has failed without a side effect. That result is conclusive too.
     pub(crate) fn retract(&self) {
         self.outer.journal().retract_nested();
         self.answer();
     }
 
-    /// Notes that the nested work has returned an error. The outer work may take that for a business error, unless a step
-    /// of the nested run is unresolved, or its recovery may yet finish it.
+    /// Notes that the nested work has returned an error. The outer work may treat it as a business error, unless the
+    /// nested run has an unresolved step, or a recovery may still finish the nested run.
     pub(crate) async fn fail(&self, nested: &Attempt) {
         let Some(run) = &nested.run else { return };
         if run.load_steps().await.is_err() || run.journal().has_unresolved_step() {

@@ -1,4 +1,4 @@
-//! The recovery scan: a background task that finds partially completed records, reports them and starts their recovery.
+//! The recovery scan: a background task that finds, reports and recovers partially completed records.
 //!
 //! Each [`Walk`] reads a list of the store at its own pace, and adds the abandoned records to the [`Findings`]. The
 //! [`Examiner`] looks at each of those at once, and then once in every round. It adds the recoveries that are due to
@@ -28,10 +28,10 @@ use findings::Findings;
 use queue::Queue;
 use walk::{List, PAGE, Walk, rest_after};
 
-/// After so many records in a row for which the store was unavailable, the others wait for a pause.
+/// After the store has been unavailable for this many records in a row, the scan sleeps before it examines the rest.
 const FAILURES: u32 = 3;
 
-/// One search for a layer and all that were made from it. It ends when this is dropped.
+/// One recovery scan for a layer and all layers derived from it. The scan ends when this is dropped.
 #[derive(Debug, Default)]
 pub(in crate::run) struct Scan {
     engines: Arc<Engines>,
@@ -100,7 +100,7 @@ impl Scanner {
                     Some(walk) => self.read(&engine, walk).await,
                     None => self.examine(&engine).await,
                 }
-                // A store in memory may never have made it wait.
+                // An in-memory store may never have made this task yield.
                 yield_now().await;
             }
         }

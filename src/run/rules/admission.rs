@@ -1,4 +1,6 @@
-//! Interprets the result of a claim: run, replay, reject, wait or take over. Uses no clock and no store.
+//! Interprets a claim's result: run, replay, reject, wait or take over.
+//!
+//! This module uses no clock and no store.
 
 use std::time::Duration;
 
@@ -47,7 +49,7 @@ impl From<Rejection> for Reply {
     }
 }
 
-/// The fingerprint is compared before the state, so a mismatch is a mismatch in every state.
+/// Interprets a claim's result. The fingerprint is compared first, so a different request is rejected in every state.
 pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> Admission {
     let record = match claimed {
         Claimed::Acquired { attempt } => return Admission::Run { attempt },
@@ -63,7 +65,7 @@ pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> A
         // The claim succeeded, but its reply was lost.
         State::InFlight { .. } if is_own => Admission::Run { attempt },
         State::InFlight { .. } => Admission::Conflict(Conflict::Owner(token)),
-        // The handler could book what the recovery has begun to refund.
+        // The handler could book an order that the recovery has started to refund.
         State::Abandoned { since } if policy.is_left_to_recovery(steps.as_ref()) => {
             Admission::AwaitRecovery(Rejection::InFlight, until_recovery(since))
         }

@@ -1,7 +1,7 @@
-//! The wall clock, by which instances agree on the age of a step. Leases and expiry use the store's clock.
+//! The wall clock, by which instances agree on the age of a step.
 //!
-//! Not every store knows the age of a record. The store's clock only sets a lower bound, because a step is at least as
-//! old as the time for which its record has been abandoned.
+//! Leases and expiry use the store's clock instead, but not every store knows a record's age. For steps, the store's
+//! clock only sets a lower bound: a step is at least as old as the time for which its record has been abandoned.
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -1,7 +1,7 @@
-//! Chooses the final write of a run, and the response that its client gets. Uses no clock and no store.
+//! Chooses a run's final write, and the response that its client gets.
 //!
-//! A front end describes the response of a handler or a recovery in a [`WorkReport`]. [`judge`] combines that report with
-//! the [facts](RunFacts) that the engine has collected.
+//! A front end describes the response of a handler or a recovery in a [`WorkReport`]. [`judge`] combines that report
+//! with the [facts](RunFacts) that the engine has collected. This module uses no clock and no store.
 
 mod lenient;
 
@@ -14,9 +14,10 @@ pub(crate) struct WorkReport {
     /// The write that the work asks for. [`judge`] may choose another.
     pub(crate) final_write: FinalWrite,
     pub(crate) response_kind: ResponseKind,
-    /// Whether its writes in the transaction of the run count.
+    /// Whether the work's writes in the run's transaction should commit.
     pub(crate) commits: bool,
-    /// Whether its response is still being produced. A commit stores the response now, and otherwise another report follows.
+    /// Whether the response is still being produced. A commit stores the response now. Otherwise another report
+    /// follows.
     pub(crate) is_partial: bool,
 }
 
@@ -25,9 +26,9 @@ pub(crate) struct WorkReport {
 pub(crate) enum FinalWrite {
     /// The response is stored.
     Complete(StoredResponse),
-    /// Nothing was executed, so the key is free.
+    /// Nothing was executed, so the key is released.
     Release,
-    /// The key may have taken effect, under this claim or an earlier one.
+    /// The work may have had a side effect, under this claim or an earlier one.
     Abandon,
 }
 
@@ -38,23 +39,23 @@ pub(crate) enum ResponseKind {
     Success,
     /// An error whose outcome the handler has stated itself.
     StatedError,
-    /// An error that a client takes for final.
+    /// A non-retryable error.
     FinalError,
-    /// An error after which a client sends the request again.
+    /// A retryable error.
     RetryableError,
     /// There is no response, because the work has panicked, taken too long or broken off.
     Missing,
 }
 
-/// What the engine knows about a run, from harmless to worst.
+/// What the engine knows about a run's side effects, from harmless to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::run) enum Effects {
     None,
     /// A step has finished, or another run had the record.
     Finished,
-    /// A step was dropped half way or is still running, or a nested run has failed.
+    /// A step was cancelled or is still running, or a nested run has failed.
     StepInDoubt,
-    /// A step or the transaction has failed through no fault of the work, so an error of the work is not its answer.
+    /// The engine or the store made a step or the transaction fail, so an error from the work is not a business error.
     Failed,
     /// What the work believes about a transaction with a receipt may be false.
     CommitInDoubt,
@@ -62,17 +63,17 @@ pub(in crate::run) enum Effects {
     Misused,
 }
 
-/// What an unresolved step keeps an attempt from doing, from least to most.
+/// The restriction that an unresolved step puts on an attempt, from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::run) enum Restriction {
     None,
-    /// Nothing, but the step may have taken effect, so a final response is logged.
+    /// No restriction, but the step may have had a side effect, so storing a response logs a warning.
     Doubtful,
-    /// An error without an outcome is not final.
+    /// An error without an explicit `Outcome` is not stored.
     Errors,
-    /// Nor do its writes commit.
+    /// In addition, the attempt's writes do not commit.
     Commits,
-    /// No response is final.
+    /// No response is stored.
     Everything,
 }
 
@@ -85,11 +86,13 @@ pub(in crate::run) struct RunFacts {
     pub(in crate::run) restriction: Restriction,
     /// Whether the transaction of the run may have writes that wait for a commit.
     pub(in crate::run) has_writes: bool,
-    /// Whether a step or a commit of any attempt may have taken effect.
+    /// Whether a step or a commit of any attempt may have had a side effect.
     pub(in crate::run) is_half_done: bool,
-    /// Whether the record may say so until the last write, so a recovery would continue the work without that write.
+    /// Whether the record looks partially completed until the final write, so a recovery would resume the work if that
+    /// write were lost.
     pub(in crate::run) looks_half_done: bool,
-    /// Whether the record lacks a decision or a refusal of this attempt, so the next one may take another path.
+    /// Whether the record lacks a decision or a business error of this attempt, so the next attempt may take another
+    /// path.
     pub(in crate::run) has_unsaved: bool,
     /// Whether another run may have begun steps, and the store cannot tell.
     pub(in crate::run) is_behind: bool,
@@ -101,9 +104,9 @@ pub(in crate::run) struct RunFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::run) enum ClientGets {
     Own,
-    /// Its own response if the store confirms the last write, and else a request to retry.
+    /// The work's own response if the store confirms the final write, and otherwise 503 `not-committed`.
     OwnIfSaved,
-    /// A request to retry, because the response looks final and is not stored.
+    /// 503 `not-committed`, because the work's response is non-retryable but is not stored.
     NotCommitted,
 }
 
@@ -150,7 +153,7 @@ impl ResponseKind {
 }
 
 impl FinalWrite {
-    /// Replaces the response by the fact that there was one.
+    /// Drops the response's content, and keeps only its status as a record that is not replayable.
     pub(in crate::run) fn reduce(&mut self) {
         if let Self::Complete(response) = self {
             *response = StoredResponse::not_replayable(response.status());
@@ -158,7 +161,8 @@ impl FinalWrite {
     }
 }
 
-/// A final response is stored, and one that leaves the work half done asks for a retry.
+/// Chooses the final write and the client's response. A conclusive response is stored. If the work stays partially
+/// completed, the client gets a retryable response.
 pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWrite, ClientGets) {
     if facts.is_behind {
         facts.restriction = facts.restriction.max(Restriction::Commits);
@@ -169,9 +173,9 @@ pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWr
         Mode::Resumable => untouched(report, facts),
         Mode::Plain | Mode::Tracked => lenient::judge(report, facts),
     };
-    // If the last write is lost, a recovery continues the work, and may do what this response refuses.
+    // If the final write is lost, a recovery resumes the work, and may do what this response has declined to do.
     let may_be_contradicted = match facts.mode {
-        // It comes to the same response if the record has all that this one rests on.
+        // The recovery produces the same response if the record has everything that this response depends on.
         Mode::Resumable => facts.has_unsaved || !facts.is_half_done,
         Mode::Plain | Mode::Tracked => response_kind != ResponseKind::Success,
     };
@@ -180,12 +184,12 @@ pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWr
     (final_write, if needs_write { ClientGets::OwnIfSaved } else { gets })
 }
 
-/// Ends resumable work that may have taken effect. Its key is never freed.
+/// Ends resumable work that may have had a side effect. Its key is never released.
 fn half_done(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
     let (is_final, response_kind) = (is_final(&report, facts), report.response_kind);
     match report.final_write {
         FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),
-        // The handler itself has said that this success is not the end.
+        // The handler itself has declared that the work is unfinished despite this success.
         FinalWrite::Abandon if response_kind == ResponseKind::Success => (FinalWrite::Abandon, ClientGets::Own),
         FinalWrite::Release if response_kind == ResponseKind::Success && facts.effects < Effects::CommitInDoubt => {
             (FinalWrite::Abandon, ClientGets::Own)
@@ -194,7 +198,7 @@ fn half_done(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
     }
 }
 
-/// Ends resumable work that has had no effect, so there is nothing to bury.
+/// Ends resumable work that has had no side effect, so no response can ignore one.
 fn untouched(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
     let (is_final, response_kind) = (is_final(&report, facts), report.response_kind);
     // Only a decision, a commit or a call that sent nothing has failed.
@@ -206,14 +210,14 @@ fn untouched(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
     };
     match report.final_write {
         FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),
-        // An error may look like a success.
+        // A call has failed, so the success may really be an error. Release the key instead of storing it.
         FinalWrite::Complete(_) if is_own_failure && response_kind == ResponseKind::Success => {
             (FinalWrite::Release, ClientGets::Own)
         }
         FinalWrite::Complete(response) if is_own_failure => (FinalWrite::Complete(response), ClientGets::Own),
         FinalWrite::Complete(_) => (FinalWrite::Release, response_kind.unstored()),
         FinalWrite::Release => (FinalWrite::Release, own),
-        // The interruption is not the word of the handler, so it is no reason to block the key.
+        // The handler did not request `Outcome::Interrupted`, so there is no reason to block the key.
         FinalWrite::Abandon
             if facts.effects == Effects::Failed || response_kind == ResponseKind::Missing && facts.guards_reruns =>
         {

@@ -1,13 +1,16 @@
-//! What the engine may assume about a run. A run gets its mode and its role when it starts, and keeps both.
+//! A run's mode and role, which determine what the engine may assume about it.
+//!
+//! A run gets both when it starts, and keeps them.
 
-/// How much the record says about the effects of the work.
+/// How much the record says about the work's side effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
     /// A step is saved when it finishes, so only finished ones count.
     Plain,
-    /// A step is in the record before it begins, and is unresolved from then on. Other code may have side effects too.
+    /// A step's intent is recorded before it starts, and the step is unresolved from then on. Other code may have side
+    /// effects too.
     Tracked,
-    /// Every effect is in a step or a commit, so the engine knows what has happened.
+    /// Every side effect is in a step or a commit, so the engine knows what has happened.
     Resumable,
 }
 
@@ -23,7 +26,7 @@ pub(crate) enum Role {
 }
 
 impl Mode {
-    /// Returns whether a record shows that its work has begun a step, also after a crash within that step.
+    /// Returns whether the record shows each started step, even after a crash during that step.
     pub(crate) fn tracks_half_done(self) -> bool {
         self != Self::Plain
     }

@@ -1,4 +1,4 @@
-//! The resolved options that the engine follows, and the public types that select among them.
+//! The engine's resolved options, and the public types that configure outages and reruns.
 
 use std::{
     fmt,
@@ -23,10 +23,10 @@ use crate::{
     },
 };
 
-/// The longest pause between two searches for half-done work.
+/// The longest interval between two recovery scans.
 pub(in crate::run) const LONGEST_SCAN_PAUSE: Duration = Duration::from_secs(60);
 
-/// Up to here, the pause before the next try doubles with each recovery.
+/// The cap of the exponential backoff between the recoveries of one record.
 const LONGEST_RECOVERY_PAUSE: Duration = Duration::from_secs(60 * 60);
 
 /// How much jitter each further record of a backlog adds.
@@ -35,7 +35,7 @@ const JITTER_PER_RECORD: Duration = Duration::from_secs(10);
 /// The minimum time for which an abandoned record is kept.
 const SHORTEST_UNSETTLED: Duration = Duration::from_secs(60);
 
-/// The room for all results of a run, unless the limit for responses is higher.
+/// The size limit for all step results of a run together, unless the response limit is higher.
 const RESULTS_LIMIT: usize = 1024 * 1024;
 
 /// The rules for runs. The setters of the layer with the same names explain most of them.
@@ -54,37 +54,38 @@ pub(crate) struct Policy {
     pub(crate) run_timeout: Option<Duration>,
     pub(crate) mode: Mode,
     pub(crate) role: Role,
-    /// Whether calls that break the shape of resumable work are refused. This differs from the mode only for a completer,
-    /// which has to accept what its handler does.
+    /// Whether calls that break the rules of resumable work are rejected. This differs from the mode only for a
+    /// completer, which has to accept whatever its handler does.
     pub(crate) enforces_shape: bool,
-    /// Whether a store in memory is worth a warning.
+    /// Whether to warn about an in-memory store.
     pub(crate) expects_durable_store: bool,
     /// Whether a background task removes expired records.
     pub(crate) purges: bool,
-    /// Whether a background task searches for half-done work.
+    /// Whether the recovery scan runs.
     pub(crate) searches: bool,
-    /// Whether that search begins even if the engine is never used.
+    /// Whether the recovery scan starts even if the engine is never used.
     pub(crate) searches_unused: bool,
     /// The kinds of work that have a recovery function.
     pub(crate) recovered: Vec<Kind>,
     pub(crate) recover_after: Duration,
     pub(crate) repeat_steps_for: Duration,
-    /// Whether an unfinished step that is older than that is refused. Otherwise it is repeated with a warning.
+    /// Whether an unfinished step that is older than `repeat_steps_for` fails. Otherwise it is repeated with a warning.
     pub(crate) refuses_old_steps: bool,
     /// The age of the record, if this is the policy of one recovery.
     pub(crate) record_age: Option<Duration>,
-    /// Whether an unfinished step of an earlier attempt may be called again. Only a completer runs without that consent.
+    /// Whether an earlier attempt's unfinished step may be called again. This is false for a completer or an inner
+    /// layer whose `on_abandoned` has not allowed a rerun.
     pub(crate) repeats_steps: bool,
     /// Whether the keys are random, so no retry can find a record.
     pub(crate) is_keyless: bool,
-    /// How long a half-done record is kept, if that does not follow from the other options.
+    /// How long a partially completed record is kept, if that does not follow from the other options.
     pub(crate) unsettled: Option<Duration>,
 }
 
 /// The records that one recovery function gets.
 #[derive(Debug, Clone)]
 pub(crate) struct Kind {
-    /// A hash that their steps carry as the name of their owner.
+    /// A hash that the records' steps carry to name their recovery function.
     pub(in crate::run) name: Arc<str>,
     /// The decision from which the function continues. Without one, it gets all records that have no other function.
     pub(crate) decision: Option<Arc<str>>,
@@ -126,7 +127,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Returns the kind of work that is recovered from this decision, or else the kind that needs none.
+    /// Returns the kind of work that is recovered from this decision. For `None`, returns the kind that `recover`
+    /// handles.
     pub(in crate::run) fn kind(&self, decision: Option<&str>) -> Option<&Kind> {
         self.recovered.iter().find(|kind| kind.decision.as_deref() == decision)
     }
@@ -136,8 +138,8 @@ impl Policy {
         self.response_limit.max(RESULTS_LIMIT)
     }
 
-    /// Returns how long a record stays abandoned before its recovery is due. The record alone decides, so all instances
-    /// agree.
+    /// Returns how long a record stays abandoned before its recovery is due. The delay depends only on the record, so
+    /// all instances agree.
     pub(in crate::run) fn recovery_pause(&self, record: &Record) -> Duration {
         if record.is_resumed() {
             return Duration::ZERO;
@@ -146,8 +148,9 @@ impl Policy {
         doubled.min(LONGEST_RECOVERY_PAUSE).max(self.recover_after)
     }
 
-    /// Shortens that pause by up to a quarter, so that the recoveries of a backlog of this size do not return together.
-    /// It never gets longer, because `Retry-After` names its end. Key and attempt decide, so all instances agree.
+    /// Shortens the recovery delay by up to a quarter, so that the recoveries in a backlog of this size are spread out.
+    /// The delay never grows, because `Retry-After` announces its end. The jitter depends only on the key and the
+    /// attempt, so all instances agree.
     pub(in crate::run) fn jittered_pause(&self, id: &RecordId, record: &Record, backlog: usize) -> Duration {
         let (pause, others) = (self.recovery_pause(record), backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX));
         let most = (pause / 4).min(pause.saturating_sub(self.recover_after)).min(JITTER_PER_RECORD * others);
@@ -159,16 +162,16 @@ impl Policy {
         matches!(self.abandoned, OnAbandoned::Rerun)
     }
 
-    /// Returns whether a recovery has begun a step on this record that the handler may not have, such as a refund.
+    /// Returns whether a recovery has started a step on this record that the handler may not have, such as a refund.
     pub(in crate::run) fn is_left_to_recovery(&self, steps: Option<&StoredResponse>) -> bool {
         let Some((owner, steps)) = steps.and_then(|steps| Some((Owner::of(steps)?, steps))) else { return false };
         let is_completer = self.recovered.iter().any(|kind| kind.decision.is_some() && kind.name == owner.name);
-        // Version 0.1.4 marks each record in which the function of `recover_from` has begun a step.
+        // Version 0.1.4 marks each record in which the function of `recover_from` has started a step.
         let has_skipped = |step: &StoredStep| step.is_in_doubt() && step.flags.has(Flag::Tolerated);
         owner.is_recovering && (!is_completer || decode(steps).is_ok_and(|steps| steps.iter().any(has_skipped)))
     }
 
-    /// Returns whether a recovery can go on from these steps although no retry may.
+    /// Returns whether a recovery can resume from these steps although retries are blocked.
     pub(super) fn is_recovered_anyway(&self, steps: Option<&StoredResponse>) -> bool {
         let Some((owner, Ok(steps))) = steps.and_then(|steps| Some((Owner::of(steps)?, decode(steps)))) else {
             return false;
@@ -200,7 +203,8 @@ impl Policy {
         self.recovered.splice(..0, inner.recovered.iter().cloned());
     }
 
-    /// Returns the lease of a claim. It allows for a crash after a receipt, which changes no lease.
+    /// Returns the lease for a claim. Its expiry already allows for a crash after a commit, because inserting a receipt
+    /// does not update the lease.
     pub(crate) fn lease(&self) -> Lease {
         let shortest = if self.mode.tracks_half_done() { UNTIL_FINISHED } else { Duration::ZERO };
         let unsettled = self.unsettled.unwrap_or_else(|| self.lease_without_steps().unsettled.max(shortest));
@@ -219,49 +223,55 @@ impl Policy {
     }
 }
 
-/// What happens to a request with a key if the store is unavailable.
+/// Whether a request with a key fails closed or fails open while the store is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OnOutage {
-    /// The request is refused with 503 before anything runs.
+    /// Fail closed: the request is rejected with 503 before the handler runs.
+    #[doc(alias = "fail_closed")]
     #[default]
     Refuse,
-    /// The handler runs without protection: there is no record and no replay, and a key may run twice. There is one
-    /// exception. If the store has reported another run to this request and then fails, the request is refused.
+    /// Fail open: the handler runs without protection.
     ///
-    /// A commit needs a record. So in [resumable](crate::IdempotencyLayer::resumable) work on a SQL store, steps fail too,
-    /// because a charge could not be booked.
+    /// The run has no record and its response is not stored, so the same key may run twice. A request is still rejected
+    /// if the store has already told it that another run has the key.
+    ///
+    /// A commit needs a record, so commits fail. In [resumable](crate::IdempotencyLayer::resumable) work on a SQL
+    /// store, steps fail too, because the handler could otherwise charge a card and then be unable to book the charge.
+    #[doc(alias = "fail_open")]
     Proceed,
 }
 
-/// What happens to a retry whose key is abandoned, because its last run was interrupted.
+/// What happens to a retry of an abandoned key, which is a key whose last run was interrupted.
 ///
 /// A run is interrupted if its process dies, if the handler panics or the service returns an error, or if the response
 /// has [`Outcome::Interrupted`](crate::Outcome::Interrupted).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub enum OnAbandoned {
-    /// The next retry runs the handler again. The handler can see this with
+    /// The next retry runs the handler again. The handler can detect this with
     /// [`Attempt::is_rerun`](crate::Attempt::is_rerun).
+    #[doc(alias = "at_least_once")]
     #[default]
     Rerun,
-    /// Retries are refused with 409 (`outcome-unknown`) until you [let the work go
-    /// on](crate::IdempotencyLayer::settle_step), or [`settle`](crate::IdempotencyLayer::settle) or
-    /// [`release`](crate::IdempotencyLayer::release) the key.
+    /// Retries are blocked with 409 (`outcome-unknown`) until you reconcile the key.
+    ///
+    /// You can [record a step's result](crate::IdempotencyLayer::settle_step) so that the work resumes, or
+    /// [`settle`](crate::IdempotencyLayer::settle) or [`release`](crate::IdempotencyLayer::release) the key.
+    #[doc(alias("at_most_once", "Block"))]
     Refuse,
-    /// A callback decides. Create it with [`OnAbandoned::ask`].
+    /// A callback decides. Create this variant with [`OnAbandoned::ask`].
     Ask(Ask),
 }
 
 impl OnAbandoned {
-    /// Lets a callback decide, for example by asking the payment gateway about the key.
+    /// Lets a callback decide what happens to the retry, for example by looking the key up at the payment gateway.
     ///
-    /// While the callback runs, its request owns the record and the lease is renewed. So there is never more than one
-    /// callback for a key at the same time. Each call counts as an attempt. If the callback panics, the key is
-    /// abandoned again.
+    /// While the callback runs, the retry owns the record and its lease is renewed, so only one callback runs for a key
+    /// at a time. Each call of the callback counts as an attempt. If the callback panics, the key is abandoned again.
     ///
-    /// This example is for a handler in plain mode that cannot be changed to use [steps](crate::Attempt::step). Its
-    /// lookup has to be final, because a charge that is still on its way would be repeated.
+    /// This example is for a handler in plain mode that cannot be changed to use [steps](crate::Attempt::step). The
+    /// lookup must be conclusive: if it misses a charge that is still being processed, the handler charges again.
     ///
     /// ```
     /// use http::{Response, StatusCode};
@@ -300,7 +310,7 @@ impl Ask {
     }
 }
 
-/// An abandoned key, as the callback of [`OnAbandoned::ask`] sees it.
+/// The abandoned key that is passed to an [`OnAbandoned::ask`] callback.
 #[derive(Debug, Clone)]
 pub struct Abandoned {
     pub(crate) id: RecordId,
@@ -320,23 +330,25 @@ impl Abandoned {
         self.id.scope()
     }
 
-    /// Returns the attempt number of the next run, which is the number of claims so far, including this one.
+    /// Returns the attempt number of the next run. This is the number of claims of the key so far, including the
+    /// current retry's claim.
     #[must_use]
     pub fn next_attempt(&self) -> u32 {
         self.attempt
     }
 }
 
-/// The decision of a callback of [`OnAbandoned::ask`].
+/// What an [`OnAbandoned::ask`] callback decides to do with a retry.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// Run the handler. Choose this if nothing happened, or if running again does no harm.
+    /// Run the handler. Choose this if the interrupted run had no side effect, or if running again is harmless.
     Rerun,
-    /// Refuse this retry with 409 (`outcome-unknown`), and ask again at the next one. Choose this if the outcome is not
-    /// known yet.
+    /// Block this retry with 409 (`outcome-unknown`), and call the callback again for the next retry. Choose this if
+    /// the outcome of the interrupted run is not known yet.
     Refuse,
-    /// Store this response for the key, and send it. Choose this if the request took effect.
+    /// Store this response for the key, and send it without running the handler. Choose this if the interrupted run did
+    /// its work.
     Respond(Response<Bytes>),
     #[doc(hidden)]
     #[deprecated(note = "use `Verdict::Respond`")]

@@ -9,13 +9,13 @@ use std::{
 use serde_core::{Serialize, Serializer, de::DeserializeOwned, ser};
 use serde_json::Error;
 
-/// What became of a result on its way to JSON and back.
+/// The outcome of a result's round trip through JSON.
 #[derive(Debug)]
 pub(crate) enum Encoded {
     Intact(String),
     /// Its own type does not accept this JSON. A corrected type may.
     Unreadable(String, Error),
-    /// This JSON comes back as another value, such as `None` for `Some(())`.
+    /// This JSON deserializes to a different value, such as `None` for `Some(())`.
     Changed(String),
     Unwritable,
 }

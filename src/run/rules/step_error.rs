@@ -1,15 +1,18 @@
-//! Why a step has no result.
+//! The error type of steps, commits and decisions.
 
 use std::{convert::Infallible, error::Error, fmt};
 
 use crate::store::{Fenced, StoreError};
 
-/// The reason why [`Attempt::step`](crate::Attempt::step) has no result.
+/// The error returned by [`Attempt::step`](crate::Attempt::step), and by commits and decisions.
 ///
-/// In axum and actix-web, a handler can return it with `?`. A retry then continues where this attempt stopped. The
-/// run remembers the error, so this holds whichever status your own error type chooses. The exception is
-/// [`Failed`](Self::Failed) in a layer that is not [resumable](crate::IdempotencyLayer::resumable), where the response of
-/// your own error decides what a retry gets.
+/// In axum and actix-web, a handler can return this error with `?`. A retry then resumes where this attempt stopped.
+/// The run keeps track of the error, so that also works if you convert it to your own error type with a different
+/// status.
+///
+/// The exception is [`Failed`](Self::Failed) in a layer that is not [resumable](crate::IdempotencyLayer::resumable).
+/// There, the response that you send for your own error decides [what a retry
+/// gets](crate::guide::behaviour#which-responses-are-stored).
 ///
 /// ```
 /// use http::StatusCode;
@@ -19,9 +22,9 @@ use crate::store::{Fenced, StoreError};
 /// async fn pay(attempt: Attempt) -> StatusCode {
 ///     match attempt.step("charge", charge_card).await {
 ///         Ok(Some(_charge)) => StatusCode::CREATED,
-///         // A declined card is an answer, so `charge_card` returns it as a value.
+///         // A decline is a business error, so `charge_card` returns it as `Ok`.
 ///         Ok(None) => StatusCode::PAYMENT_REQUIRED,
-///         // This is the error of your own function.
+///         // `charge_card` itself returned this error.
 ///         Err(StepError::Failed(_unreachable)) => StatusCode::BAD_GATEWAY,
 ///         // The store failed, for example. The client should retry.
 ///         Err(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -31,28 +34,35 @@ use crate::store::{Fenced, StoreError};
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StepError<E> {
-    /// The step returned this error. The next attempt runs it again.
+    /// The step's closure returned this error. The next attempt runs the step again.
     Failed(E),
-    /// The step did not run, because it does not fit the steps of an earlier attempt, or its name is invalid or used
-    /// twice. For example, a step was renamed, or its result has another type now. Or it is [too old to be
-    /// repeated](crate::IdempotencyLayer::repeat_steps_for). The text says why, and it is also logged.
+    /// The call conflicts with the key's other steps, or breaks a rule for steps. The message gives the reason, and is
+    /// also logged.
     ///
-    /// If you have changed the handler, [let it finish older work as before](crate::guide::handlers#change-a-handler). If
-    /// the step is too old, look it up and [settle it](crate::IdempotencyLayer::settle_step).
+    /// In these common cases, the step's closure did not run:
+    ///
+    /// * A deployment has renamed a step, or changed the type of its result. [Change the
+    ///   handler](crate::guide::handlers#change-a-handler) so that it finishes older work as before.
+    /// * The step's name is invalid, or is used twice.
+    /// * In resumable work, an earlier call has failed, and the handler has ignored that error.
+    /// * The step is unfinished and [too old to be repeated](crate::IdempotencyLayer::repeat_steps_for). Look the call
+    ///   up at the other service, and [settle the step](crate::IdempotencyLayer::settle_step).
     Changed(String),
-    /// The run has ended, or another run has taken over its key because this one was paused for too long.
+    /// The run has already ended, or it stalled for so long that another run has taken over its key.
     Lost,
-    /// The store could not read or write the result. If the step ran, the next attempt may run it again.
+    /// The store could not read or write the step's result. If the step ran, the next attempt may run it again.
     Store(StoreError),
-    /// The step has finished and never runs again, but its result is too large or cannot be read back from JSON
-    /// unchanged. The text says which. Correct the type of the result, and [skip](crate::Attempt::skip_step) the step
-    /// or settle the key.
+    /// The step has finished and will not run again, but its result is too large or does not survive a round trip
+    /// through JSON. The message says which.
+    ///
+    /// Fix the result's type. Then [skip](crate::Attempt::skip_step) the step, or settle the key.
     BadResult(String),
-    /// The step did not run, because the run has reached this [limit](crate::IdempotencyLayer::max_steps) of steps.
+    /// The step did not run, because the key has reached this [`max_steps`](crate::IdempotencyLayer::max_steps) limit.
     TooMany(usize),
-    /// [`commit_once`](crate::Attempt::commit_once) has no receipt because of a mistake in the set-up or the work. The
-    /// text says which. The next attempt runs the work again, so writes that were committed without the statement are
-    /// repeated.
+    /// A commit has no receipt, because of a bug in the configuration or in the work. The message gives the reason.
+    ///
+    /// The next attempt runs the transaction again. If a [`commit_once`](crate::Attempt::commit_once) closure has
+    /// committed writes without the receipt's statement, those writes are repeated.
     NoReceipt(String),
 }
 
@@ -60,7 +70,10 @@ pub enum StepError<E> {
 pub(in crate::run) type Failure = StepError<Infallible>;
 
 impl<E> StepError<E> {
-    /// Returns your own error as it is, with its [`source`](Error::source), and converts the others to its type.
+    /// Converts this error to the closure's error type.
+    ///
+    /// The closure's own error is returned unchanged, with its [`source`](Error::source). The other variants are
+    /// converted with `From`.
     ///
     /// Use `.map_err(StepError::flatten)?` with `anyhow::Error`, a boxed error, or an enum with a variant for
     /// `StepError<Infallible>`.
@@ -71,7 +84,7 @@ impl<E> StepError<E> {
         self.split().map_or_else(|own| own, E::from)
     }
 
-    /// Boxes the error. Your own error keeps its type and its [`source`](Error::source).
+    /// Boxes the error. The closure's own error keeps its type and its [`source`](Error::source).
     pub fn into_boxed(self) -> Box<dyn Error + Send + Sync>
     where
         E: Into<Box<dyn Error + Send + Sync>>,
@@ -79,7 +92,7 @@ impl<E> StepError<E> {
         self.split::<Infallible>().map_or_else(E::into, Box::from)
     }
 
-    /// Returns the error of the work as `Err`, and any other for another type of work.
+    /// Returns the work's own error as `Err`, and any other variant as `Ok` with a different error type.
     fn split<Other>(self) -> Result<StepError<Other>, E> {
         Ok(match self {
             Self::Failed(error) => return Err(error),
@@ -116,13 +129,13 @@ impl<E: fmt::Display> fmt::Display for StepError<E> {
                 f,
                 "this run has reached its limit of {limit} steps; run each item with `Once`, or raise `max_steps`"
             ),
-            Self::Lost => f.write_str("the run has ended, or another one has taken over its key"),
+            Self::Lost => f.write_str("the run has ended, or another run has taken over its key"),
             Self::Store(error) => write!(f, "the store could not read or write the steps of this run: {error}"),
         }
     }
 }
 
-/// `E` need not be an error, so [`Failed`](StepError::Failed) has no source. See [`flatten`](StepError::flatten).
+/// `E` need not implement `Error`, so [`Failed`](StepError::Failed) has no source. See [`flatten`](StepError::flatten).
 impl<E: fmt::Debug + fmt::Display> Error for StepError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         if let Self::Store(error) = self { Some(error) } else { None }

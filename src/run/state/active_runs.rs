@@ -1,4 +1,4 @@
-//! The active runs of this process: a table that finds them by their record, and the count that a drain waits for.
+//! This process's active runs: a table by record, and a count for draining.
 
 use std::{
     sync::{
@@ -42,7 +42,7 @@ pub(in crate::run) struct RunGuard {
     active_runs: Arc<ActiveRuns>,
     /// The run, once it is in the table.
     run: Option<Arc<RunContext>>,
-    /// The turn of this run, if the number of runs is limited.
+    /// This run's permit, if the number of runs is limited.
     pub(in crate::run) permit: Option<OwnedSemaphorePermit>,
     active: observe::Level,
 }
@@ -89,8 +89,8 @@ impl ActiveRuns {
         self.lock().runs.find(id.table_hash, |run| run.token() == token).cloned()
     }
 
-    /// Returns the claim of this process that keeps others from the record, although the lease of `token` has ended. It
-    /// belongs to a run that continues, or to one that is being freed.
+    /// Returns the token of a local claim that still holds the record, although the lease of `token` has ended. That
+    /// claim belongs to a run that is still running, or is being released.
     pub(in crate::run) fn local_owner(&self, id: &RecordId, token: Token) -> Option<Token> {
         let is_owner = |run: &Arc<RunContext>| {
             let state = run.state();
@@ -126,7 +126,7 @@ impl ActiveRuns {
         is_idle
     }
 
-    // It is locked before the state of a run. A panic cannot leave it in an inconsistent state.
+    // Take this lock before a run's state lock. A panic cannot leave the table in an inconsistent state.
     fn lock(&self) -> MutexGuard<'_, Held> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -145,7 +145,8 @@ impl RunGuard {
         self.active_runs.enter()
     }
 
-    /// Gives up the turn while the caller waits for another run. A drain still waits for it, because it may yet run.
+    /// Gives up the permit while the caller waits for another run. A drain still waits for the caller, because it may
+    /// yet run.
     pub(in crate::run) fn pause(&mut self) {
         self.permit = None;
         self.active.leave();

@@ -1,4 +1,4 @@
-//! `Attempt`, through which the work sees its run.
+//! `Attempt`, the handle through which a handler or a job accesses its run.
 
 use std::{
     any::Any,
@@ -15,17 +15,20 @@ use crate::{
     store::{RecordId, Token, TransactionMonitor},
 };
 
-/// The current run of a request or job. A handler reads, calls and writes through it, so that a retry can continue it.
+/// A handle to the current run of a request or a job.
+///
+/// A handler that reads, calls other services and writes through its `Attempt` can be resumed by a retry.
 ///
 /// # Two modes
 ///
-/// In **plain mode**, a retry after a crash runs the whole handler again. Such a handler needs no `Attempt`, but can take
-/// one to learn its [`key`](Self::key) and whether it [is a rerun](Self::is_rerun).
+/// In **plain mode**, a retry after a crash runs the whole handler again. Such a handler does not need an `Attempt`,
+/// but can take one to get its [`key`](Self::key) and to check whether it [is a rerun](Self::is_rerun).
 ///
-/// A handler that charges, books or moves money is [**resumable**](crate::IdempotencyLayer::resumable). It reads in
-/// [`decide`](Self::decide), calls other services in [`step`](Self::step), and writes in `commit`, or in
-/// [`commit_once`](Self::commit_once) if its driver is not sqlx 0.9. In a later attempt, each of these calls that has
-/// finished returns its first result. The [guide](crate::guide::handlers) adds declines, refunds and errors.
+/// A handler that charges, books or moves money should be [**resumable**](crate::IdempotencyLayer::resumable). It reads
+/// in [`decide`](Self::decide), calls other services in [`step`](Self::step), and writes to the database in `commit`.
+/// With a driver other than sqlx 0.9, it writes in [`commit_once`](Self::commit_once). In a later attempt, each of
+/// these calls that has already finished returns its saved result instead of running again. [Resumable
+/// handlers](crate::guide::handlers) covers declines, refunds and errors.
 ///
 /// ```
 /// # #[cfg(feature = "postgres")] mod example {
@@ -46,8 +49,9 @@ use crate::{
 /// # }
 /// ```
 ///
-/// The layer adds the `Attempt` to the extensions of each guarded request. In axum and actix-web it is also an extractor;
-/// take `Option<Attempt>` where the key is optional. [`Once`](crate::Once) passes it to its work.
+/// The layer adds the `Attempt` to the extensions of each guarded request. In axum and actix-web, `Attempt` is also an
+/// extractor. Take `Option<Attempt>` on routes where the key is optional. [`Once`](crate::Once) passes the `Attempt` to
+/// its work as an argument.
 #[derive(Clone)]
 pub struct Attempt {
     pub(crate) id: RecordId,
@@ -58,13 +62,13 @@ pub struct Attempt {
     pub(crate) fingerprint: Fingerprint,
     /// `None` if this run has no record.
     pub(crate) run: Option<Arc<RunContext>>,
-    /// Whether its steps fail, because it has no record and so could not commit what they do.
+    /// Whether steps fail, because the run has no record and so could not commit their results.
     pub(crate) refuses_steps: bool,
-    /// The front end that owns the record, with whose options a layer within it compares its own.
+    /// The front end that owns the record. An inner layer compares its own options with that front end's.
     pub(crate) layer: Option<Weak<dyn Any + Send + Sync>>,
 }
 
-/// What the work can learn about its run.
+/// Information about the current run.
 impl Attempt {
     /// Describes a run without a record.
     pub(in crate::run) fn unprotected(engine: &Engine, id: &RecordId, fingerprint: Fingerprint) -> Self {
@@ -78,8 +82,8 @@ impl Attempt {
         self.run.as_ref().is_some_and(|run| !run.engine.policy.is_keyless)
     }
 
-    /// Returns the key that the client sent, or the random one of
-    /// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless).
+    /// Returns the key that the client sent, or the random key that
+    /// [`guard_keyless`](crate::IdempotencyLayer::guard_keyless) generated.
     #[must_use]
     pub fn key(&self) -> &IdempotencyKey {
         self.id.key()
@@ -99,24 +103,27 @@ impl Attempt {
 
     /// Returns whether this run has a record in the store, which is nearly always the case.
     ///
-    /// It has none if the store was down and the layer is set to [`Proceed`](crate::OnOutage::Proceed). Then the same
-    /// key may run more than once, and the attempt number means nothing.
+    /// A run has no record if the store was down and the layer [fails open](crate::OnOutage::Proceed). The same key may
+    /// then run more than once, and the attempt number is meaningless.
     #[must_use]
     pub fn is_protected(&self) -> bool {
         self.run.is_some()
     }
 
-    /// Returns whether an earlier run of this key was interrupted. That run may have taken effect.
+    /// Returns whether an earlier run of this key was interrupted. That run may have had side effects.
     ///
-    /// This relies on what the store remembers. `MemoryStore` forgets all keys when the process restarts, so a retry
-    /// after a restart runs as attempt 1.
+    /// This depends on the store still having the record. `MemoryStore` loses all records when the process restarts, so
+    /// a retry after a restart runs as attempt 1.
+    #[doc(alias = "is_retry")]
     #[must_use]
     pub fn is_rerun(&self) -> bool {
         self.number > 1
     }
 
-    /// Returns the transaction of this run, such as a `PostgresTransaction`. Each type of store has its own type. With
-    /// the feature `axum` it is also an extractor.
+    /// Returns this run's transaction in transactional mode.
+    ///
+    /// Each store has its own transaction type, such as `PostgresTransaction`. With the `axum` feature, that type is
+    /// also an extractor.
     ///
     /// ```
     /// # #[cfg(feature = "sqlite")] {
@@ -132,8 +139,8 @@ impl Attempt {
     ///
     /// # Errors
     ///
-    /// Fails if the layer is not [`transactional`](crate::IdempotencyLayer::transactional), if its store has another
-    /// type of transaction, or if this run has [no record](Self::is_protected).
+    /// Fails if the layer is not [`transactional`](crate::IdempotencyLayer::transactional), if `T` is not the
+    /// transaction type of the layer's store, or if this run has [no record](Self::is_protected).
     pub fn transaction<T: Clone + Send + Sync + 'static>(&self) -> Result<T, NoTransaction> {
         self.transaction.get().inspect(|monitor| TransactionMonitor::record_access(monitor));
         self.transaction.get().cloned().ok_or(NoTransaction)
@@ -144,7 +151,7 @@ impl Attempt {
 impl std::panic::UnwindSafe for Attempt {}
 impl std::panic::RefUnwindSafe for Attempt {}
 
-/// Omits the token.
+/// Omits the fencing token.
 impl fmt::Debug for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Attempt")
@@ -155,16 +162,17 @@ impl fmt::Debug for Attempt {
     }
 }
 
-/// The error for a run that has no transaction. [`Attempt::transaction`] returns it, and so does a transaction that is
-/// used as an extractor.
+/// The error for a run that has no transaction.
+///
+/// [`Attempt::transaction`] returns this error, and the transaction extractors reject a request with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoTransaction;
 
 impl fmt::Display for NoTransaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "this run has no transaction; create the layer with `IdempotencyLayer::transactional`, and ask for the type of \
-             transaction of its store",
+            "this run has no transaction; create the layer with `IdempotencyLayer::transactional`, and ask for its \
+             store's transaction type",
         )
     }
 }

@@ -1,4 +1,4 @@
-//! The state of one run, which its work, its lease renewals and its final write share.
+//! The state of one run, shared by its work, lease renewals and final write.
 
 use std::{
     iter::successors,
@@ -27,7 +27,7 @@ use crate::{
     task::RuntimeId,
 };
 
-/// A run is unusually long after so many leases, but not before this time.
+/// A run is logged as slow after this many leases, but not before `SHORTEST_SLOW`.
 const SLOW_LEASES: u32 = 4;
 const SHORTEST_SLOW: Duration = Duration::from_secs(60);
 
@@ -45,7 +45,7 @@ pub(crate) struct RunContext {
     pub(in crate::run) deadline: Option<Instant>,
     /// What the store reports about the transaction, in transactional mode.
     pub(in crate::run) monitor: Option<TransactionMonitor>,
-    /// Held during a renewal, and during a read or write of the steps. If both are needed, they are locked in this order.
+    /// Held during a renewal. `saving` is held during a read or write of the steps, and is locked after this one.
     pub(in crate::run) renewing: AsyncMutex<()>,
     pub(in crate::run) saving: AsyncMutex<()>,
     tightened: OnceLock<Box<Tightened>>,
@@ -61,7 +61,7 @@ pub(in crate::run) struct RunState {
     pub(in crate::run) stage: RunStage,
     pub(in crate::run) tenure: Tenure,
     pub(in crate::run) renew_at: Option<Instant>,
-    /// Whether another run had the record in the meantime. That run may have taken effect.
+    /// Whether another run has held the record in the meantime. That run may have had side effects.
     pub(in crate::run) is_shared: bool,
     /// Whether the work has ended with a response that is being stored.
     pub(in crate::run) has_response: bool,
@@ -82,7 +82,7 @@ pub(in crate::run) struct RunState {
 #[derive(Default)]
 pub(in crate::run) struct NestedCopies {
     pub(in crate::run) kept: Vec<NestedCopy>,
-    /// Whether the key has a response or is free, so it needs no further ones.
+    /// Whether the key is completed or released, so it needs no further copies.
     pub(in crate::run) is_over: bool,
 }
 
@@ -99,18 +99,18 @@ pub(in crate::run) struct NestedCopy {
 pub(in crate::run) struct Takeover {
     /// The whole seconds for which the record had been abandoned.
     pub(in crate::run) idle_secs: u32,
-    /// Whether an operator had let its work go on, so no callback is asked.
+    /// Whether an operator had resumed the work, so the `ask` callback is not called.
     pub(in crate::run) is_cleared: bool,
     /// Whether an inner resumable layer has begun one of its steps.
     pub(in crate::run) is_stacked: bool,
 }
 
-/// What a resumable layer within the owner of the record has made of the handler's response.
+/// How an inner resumable layer has classified the handler's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::run) enum InnerResponse {
     /// The request has not reached such a layer.
     None,
-    /// It has no response, or one that it would not store.
+    /// The inner layer has no response, or a response that it would not store.
     Open,
     Final(ResponseKind),
 }
@@ -120,7 +120,7 @@ pub(in crate::run) enum InnerResponse {
 pub(in crate::run) enum RunStage {
     /// The handler is running, or its response is being stored.
     Running,
-    /// Nothing was executed under this claim, and the key is being freed.
+    /// Nothing was executed under this claim, and the key is being released.
     Freeing,
     /// The claim is being abandoned, or the last write is done.
     Ended,
@@ -137,16 +137,16 @@ pub(in crate::run) enum Tenure {
     Taken,
 }
 
-/// What a key has begun: steps, receipts or its transaction.
+/// What a key has started: steps, commits or its transaction.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Progress {
     pub(crate) in_this_run: bool,
     /// Also `true` if the record cannot be read.
     pub(crate) in_any_run: bool,
     pub(crate) has_finished_steps: bool,
-    /// Whether the work is resumable, and no attempt can have taken effect.
+    /// Whether the work is resumable, and no attempt can have had a side effect.
     pub(crate) is_untouched: bool,
-    /// Whether that is true too if the error of a nested run was a business error.
+    /// Whether the work would be untouched if a nested run's error were a business error.
     pub(crate) has_only_nested_error: bool,
 }
 
@@ -154,7 +154,8 @@ pub(crate) struct Progress {
 pub(in crate::run) struct JournalGuard<'a>(MutexGuard<'a, RunState>);
 
 impl RunContext {
-    /// `since` is when the lease began. Without it, the claim has failed but may exist in the store, and is being freed.
+    /// `since` is when the lease started. If it is `None`, the claim has failed but may exist in the store, and is
+    /// being released.
     pub(in crate::run) fn new(
         engine: &Arc<Engine>,
         id: RecordId,
@@ -218,7 +219,7 @@ impl RunContext {
 
     /// Gives the steps of this run the rules of resumable work from now on, with this change.
     pub(in crate::run) fn tighten(&self, change: impl FnOnce(&mut Policy)) {
-        // The lock of the journal also keeps two changes apart.
+        // The journal's lock also serializes concurrent changes.
         let mut journal = self.journal();
         let (before, mut policy) = (self.policy(), Policy { mode: Mode::Resumable, ..self.policy().clone() });
         change(&mut policy);
@@ -273,7 +274,7 @@ impl RunContext {
             .is_some_and(|(restriction, _)| restriction == Restriction::Commits)
     }
 
-    /// Returns whether another run may have begun steps that this one has to know before it ends in this way.
+    /// Returns whether another run may have started steps that this run has to read before it can end with this report.
     pub(in crate::run) fn may_be_behind(&self, report: &WorkReport) -> bool {
         let is_final = report.response_kind.looks_final() || matches!(report.final_write, FinalWrite::Complete(_));
         let is_late =
@@ -296,7 +297,7 @@ impl RunContext {
         }
     }
 
-    /// Returns whether the work is resumable, and no attempt can have taken effect.
+    /// Returns whether the work is resumable, and no attempt can have had a side effect.
     pub(in crate::run) fn is_untouched(&self, journal: Option<&Journal>) -> bool {
         self.engine.policy.mode == Mode::Resumable && !self.is_half_done(journal)
     }
@@ -324,8 +325,8 @@ impl RunContext {
         self.monitor.as_ref().is_some_and(TransactionMonitor::has_begun)
     }
 
-    /// Waits for the renewal and the write of steps that are under way, and keeps further ones back. Waits for each at most
-    /// for the time limit of one call, because it may be on a runtime that is blocked.
+    /// Waits for any renewal and any write of steps in progress, and blocks further ones. Each wait lasts at most the
+    /// store timeout, because the write may be on a runtime that is blocked.
     pub(in crate::run) async fn hold_writes(&self) -> [Option<AsyncGuard<'_, ()>>; 2] {
         let longest = self.engine.policy.store_timeout;
         [timeout(longest, self.renewing.lock()).await.ok(), timeout(longest, self.saving.lock()).await.ok()]
@@ -347,7 +348,7 @@ impl RunState {
         matches!(self.tenure, Tenure::Since(since) if since.elapsed() < self.claim.lease.term)
     }
 
-    /// Records what the store has said. If another run has the record, this wakes up everything that waits for this one.
+    /// Records the store's reply. If another run has the record, this wakes everything that waits for this run.
     pub(in crate::run) fn set_tenure(&mut self, tenure: Tenure) {
         self.tenure = match (self.tenure, tenure) {
             (Tenure::Since(known), Tenure::Since(sent)) => Tenure::Since(known.max(sent)),

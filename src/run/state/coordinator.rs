@@ -33,7 +33,8 @@ impl Coordinator {
         Arc::new(coordinator)
     }
 
-    /// Returns one for work that is no retry, so no rule for retries applies. Half-done records are kept as long.
+    /// Returns a coordinator for work that is not a retry, so `on_abandoned` does not apply. Partially completed
+    /// records keep their expiry.
     pub(crate) fn without_retries(&self, change: impl FnOnce(&mut Policy)) -> Arc<Self> {
         self.with_engine(|Engine { policy, .. }| {
             (policy.unsettled, policy.abandoned) = (Some(policy.lease().unsettled), OnAbandoned::Rerun);
@@ -42,7 +43,7 @@ impl Coordinator {
     }
 
     /// Waits until the record may no longer be in flight under `owner`, or until `deadline`. An owner in this process
-    /// wakes this run up. For other processes, this asks the store with growing pauses.
+    /// wakes the waiter. For an owner in another process, this polls the store with exponential backoff.
     pub(in crate::run) async fn wait_for(&self, id: &RecordId, owner: Token, deadline: Instant) {
         const FIRST_PAUSE: Duration = Duration::from_millis(10);
         const LONGEST_PAUSE: Duration = Duration::from_millis(500);
@@ -72,7 +73,8 @@ impl Coordinator {
         }
     }
 
-    /// Reads a record. It counts as in flight while its run continues in this process, because then only a renewal failed.
+    /// Reads a record. An abandoned record counts as in flight while its run is active in this process, because then
+    /// only a renewal has failed.
     pub(in crate::run) async fn current_record(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let mut record = self.look_up(id).await?;
         if let Some(Record { token, state: state @ State::Abandoned { .. }, .. }) = &mut record

@@ -1,4 +1,4 @@
-//! The store and the policy of one layer. Each store call goes through the engine, which gives it a timeout.
+//! One layer's store and policy, and the timeout for every store call.
 
 use std::{
     sync::{Arc, atomic::AtomicU32},
@@ -19,11 +19,11 @@ use crate::{
     timeout::with_timeout,
 };
 
-/// How many complete responses may wait for a failed store after their work was done, and how many keys are freed in
-/// the background at the same time.
+/// How many full responses may wait for an unavailable store, and how many keys are released concurrently in the
+/// background.
 pub(in crate::run) const BACKLOG: usize = 1024;
 
-/// How many failed claims may wait to be freed. Each takes a task, but does not keep its request.
+/// How many failed claims may wait to be released. Each takes a task, but does not keep its request.
 const FAILED_CLAIMS: usize = 64 * BACKLOG;
 
 /// A lease is renewed after this fraction of it: one third.
@@ -47,7 +47,7 @@ pub(crate) struct Engine {
     pub(in crate::run) failed_claims: Arc<Semaphore>,
     pub(in crate::run) freeing: Arc<Semaphore>,
     pub(crate) warnings: Throttle,
-    /// By how many the recent runs that needed a [mark](super::scan_marks) outnumber the others.
+    /// How many more of the recent runs needed a [mark](super::scan_marks) than did not.
     pub(super) lead_of_marks: Arc<AtomicU32>,
 }
 
@@ -88,8 +88,8 @@ impl Engine {
         self.with_write_timeout(written, operation, call)
     }
 
-    /// Returns how long the response of a claim is kept. The work around a nested key has no copy of a result that a
-    /// recovery or an operator stores.
+    /// Returns how long a claim's response is kept. A nested key's result is kept longer if the outer work has no copy
+    /// of it, as when a recovery or an operator stores it.
     pub(in crate::run) fn retention(&self, claim: &Claim) -> Duration {
         let is_relied_on = claim.token.is_nested() && !claim.has_copy;
         self.policy.retention.max(if is_relied_on { NESTED_RETENTION } else { Duration::ZERO })
@@ -99,9 +99,9 @@ impl Engine {
         self.with_timeout("lookup", self.store.lookup(id)).await
     }
 
-    /// Renews a lease that may have ended, before any work is done under it. Returns the latest possible start of the
-    /// new lease, or `None` if the record is lost. If the store takes too long for such a lease, it is asked again, for
-    /// at most the time limit of one call.
+    /// Renews a lease that may have ended, before any work is done under it. Returns the time at which the renewal was
+    /// sent, or `None` if the record is lost. A renewal that is too slow for the lease is repeated, for at most the
+    /// store timeout.
     pub(in crate::run) async fn confirm(&self, id: &RecordId, token: Token) -> Result<Option<Instant>, StoreError> {
         let lease = self.policy.lease();
         let begun = Instant::now();
@@ -114,7 +114,7 @@ impl Engine {
                 return Ok(Some(sent));
             }
             if begun.elapsed() >= self.policy.store_timeout {
-                return Err(StoreError::unavailable("its responses take longer than the lease allows"));
+                return Err(StoreError::unavailable("the store responds too slowly for the lease"));
             }
         }
     }
@@ -137,7 +137,8 @@ impl Engine {
         self.store.receipt_statement(id, token, &"0".repeat(32), &nothing).ok()
     }
 
-    /// This is not observed as a store call, because a store nearly always knows it.
+    /// Returns whether the store keeps receipts. This is not observed as a store call, because the store has nearly
+    /// always cached the result.
     pub(in crate::run) async fn keeps_receipts(&self) -> Result<bool, StoreError> {
         timeout(self.policy.store_timeout, self.store.keeps_receipts()).await.map_err(StoreError::unavailable)?
     }
@@ -154,8 +155,8 @@ impl Engine {
         with_timeout(&self.warnings, || self.policy.store_timeout, operation, call)
     }
 
-    /// The same for a call that writes a response. It has a second more for each MiB, as statements have in PostgreSQL
-    /// and MySQL. Otherwise a slow store would never get a large response.
+    /// Awaits a store call that writes a response. The timeout grows by one second per MiB, as the statement timeouts
+    /// in PostgreSQL and MySQL do. Otherwise a slow store could never save a large response.
     pub(crate) fn with_write_timeout<'a, C, T>(
         &'a self,
         response: Option<&'a StoredResponse>,

@@ -1,4 +1,4 @@
-//! Collects the facts about a run that is ending, passes them to [`judge`], and logs an unresolved step.
+//! Collects the facts about an ending run for [`judge`], and logs unresolved steps.
 
 use super::context::{InnerResponse, RunContext, RunStage, RunState};
 use crate::{
@@ -48,11 +48,12 @@ impl RunContext {
         let journal = state.journal.as_deref();
         let is_error =
             matches!(&report.final_write, FinalWrite::Complete(response) if response.status().as_u16() >= 400);
-        // Middleware between two layers may have had side effects, so only the outer one can call such a run untouched.
+        // Middleware between two layers may have had side effects, so only the outer layer's mode can classify a run as
+        // untouched.
         let mode = if self.is_half_done(journal) { self.policy().mode } else { self.engine.policy.mode };
         let owed = journal.filter(|_| mode == self.policy().mode).and_then(|journal| journal.restriction(is_error));
         let is_resumable = mode == Mode::Resumable;
-        // The rest of a stream may still come back to the step.
+        // The rest of a stream may still replay the step.
         let most = if is_resumable && report.is_partial { Restriction::Commits } else { Restriction::Everything };
         let restriction = owed.map_or(Restriction::None, |(restriction, _)| restriction.min(most));
         let facts = self.facts(&state, mode, of_transaction, restriction, noticed);
@@ -61,11 +62,11 @@ impl RunContext {
         let is_stored = matches!(final_write, FinalWrite::Complete(_));
         let is_logged =
             if is_stored { !is_partial } else { is_barred && (is_error || gets == ClientGets::NotCommitted) };
-        // Without an effect, a failed decision or commit is an ordinary refusal.
+        // Without a side effect, a failed decision or commit is an ordinary error, and is not logged.
         let is_logged = is_logged && (!is_resumable || facts.is_half_done || facts.has_writes);
         let has_failed = owed.is_some_and(|(_, step)| journal.is_some_and(|journal| journal.has_failed(step.name())));
         let logged = owed.filter(|_| is_logged).map(|(_, step)| (step.name().to_owned(), step.is_finished()));
-        // A harmless step that was left out must not hide a charge that may have arrived.
+        // The warning about a harmless omitted step must not hide a charge that may have arrived.
         let hidden = journal
             .filter(|_| is_stored && matches!(logged, Some((_, true))))
             .and_then(Journal::first_unfinished_unresolved);

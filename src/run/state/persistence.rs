@@ -51,7 +51,7 @@ impl RunContext {
         self.state().last_calls.iter_mut().for_each(|calls| calls.read(record.steps.as_ref()));
         let mut journal = self.journal();
         journal.merge_record(list, receipts);
-        // The name has to survive an attempt that does not come to its decision.
+        // Keep the recovery function's name even if this attempt does not reach its decision.
         let is_kept = |name: &&Arc<str>| {
             // A tightened run may end before it has learned of the functions of the inner layer.
             self.is_tightened()
@@ -77,11 +77,13 @@ impl RunContext {
         Ok(Fenced::Applied)
     }
 
-    /// Finds out whether the commits in doubt have happened. Those that have, or about which it learns nothing, stay in doubt.
+    /// Finds out whether the commits in doubt have happened. A commit stays in doubt if it has happened, or if the
+    /// store cannot tell.
     pub(in crate::run) async fn resolve_commits(&self) {
         let _held = self.hold_writes().await;
         let commits = self.journal().commits_in_doubt();
-        // Where only one connection can write, the transaction of the run keeps all others out until it completes the record.
+        // If only one connection can write, the run's transaction already blocks all other commits until it completes
+        // the record.
         if self.hold() != Hold::WriteLock && !self.replace_token().await {
             return;
         }
@@ -91,7 +93,7 @@ impl RunContext {
         }
     }
 
-    /// Gives the record a new token, which waits for a commit that is under way and prevents later ones.
+    /// Gives the record a new fencing token. That write waits for a commit in progress, and prevents later commits.
     async fn replace_token(&self) -> bool {
         let (engine, old) = (&self.engine, self.claim());
         let token = Token::after(old.token.recoveries()).succeeding(old.token);
@@ -149,8 +151,8 @@ impl RunContext {
         written
     }
 
-    /// Returns the steps that the last write of an interrupted run carries. If another run has had the record, they
-    /// could erase its steps, and [`save_shared_steps`](Self::save_shared_steps) writes them instead.
+    /// Returns the steps for an interrupted run's final write. If another run has held the record, this list could
+    /// erase that run's steps, so [`save_shared_steps`](Self::save_shared_steps) writes them instead.
     pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
         let (has_transaction, mut journal) = (self.has_begun_transaction(), self.journal());
         if has_transaction {
@@ -158,7 +160,7 @@ impl RunContext {
         }
         journal.list_receipts();
         journal.flag_unsent();
-        // The next attempt, or the search, has to know whether this one has begun anything.
+        // The next attempt, or the recovery scan, has to know whether this attempt has started anything.
         let keeps_all = self.policy().mode.tracks_half_done() && (journal.has_calls() || has_transaction);
         let steps = journal.encode(keeps_all).filter(|_| !journal.state().is_shared)?;
         let state = journal.state();
@@ -166,7 +168,7 @@ impl RunContext {
         Some(journal.last_calls(earlier, self.attempt).write(steps, state.claim.token, self.attempt))
     }
 
-    /// Follows the end of a takeover that has not begun its work, so that an operator's lookup stays valid.
+    /// Records that a takeover has ended without starting its work, so that an operator's lookup stays valid.
     pub(in crate::run) async fn note_no_calls(&self) {
         let (claim, Some(mut calls)) = (self.claim(), self.state().last_calls.take()) else { return };
         let Ok(Some(record)) = self.engine.look_up(&self.id).await else { return };

@@ -1,4 +1,4 @@
-//! Tracks which part of the work uses a transaction: the run itself, a step or a receipt.
+//! Tracks which part of the work uses a transaction: the run, a step or a commit.
 
 use std::cell::Cell;
 
@@ -28,9 +28,9 @@ impl<'a> Watch<'a> {
     /// `own` is the transaction of the run that the part belongs to.
     pub(in crate::run) fn new(part: Part, own: Option<&'a TransactionMonitor>) -> Self {
         let nearby = own.filter(|_| part != Part::Run).cloned().or_else(enclosing_transaction);
-        // Nothing shows whether a connection that was borrowed earlier is still in use, so a write through it looks
-        // like a gateway call beside an open transaction. Such a step is only logged, because a rerun would repeat that
-        // call.
+        // There is no way to tell whether a connection that was borrowed earlier is still in use. A write through that
+        // connection looks the same as a gateway call during an open transaction. Such a step is only logged, because
+        // running it again would repeat the gateway call.
         let is_lent = nearby.as_ref().is_some_and(|monitor| monitor.activity().is_lent);
         let nearby = nearby.map(|monitor| (monitor.clone(), monitor.activity().stray_uses));
         Self { part, used: if is_lent { Use::Unknown } else { Use::None }, own, nearby }
@@ -53,7 +53,7 @@ impl<'a> Watch<'a> {
             POLLED.with(|polled| polled.used.get())
         });
         self.used = self.used.max(used);
-        // So has the part around this one, even if this one is dropped later.
+        // The enclosing part has used the transaction too, even if this part is dropped later.
         match (used, self.own) {
             (Use::Foreign, _) => drop(POLLED.try_with(|around| around.note(used))),
             (Use::Own, Some(own)) if self.part == Part::Step => own.record_access(),

@@ -1,4 +1,6 @@
-//! Retries that wait for a key. They queue up in each process, and only the first in a queue polls the store.
+//! Per-process queues of retries that wait for a key.
+//!
+//! Only the first retry in a queue polls the store.
 
 use std::{
     collections::HashMap,
@@ -50,7 +52,7 @@ impl Waiters {
         if let Some(queue) = queues.get(&request).and_then(Weak::upgrade) {
             return queue;
         }
-        // Empty queues make room before the map grows.
+        // Remove empty queues before the map has to grow.
         if queues.len() == queues.capacity() {
             queues.retain(|_, queue| queue.strong_count() > 0);
         }
@@ -77,8 +79,8 @@ impl Place {
         }
     }
 
-    /// Returns `Continue` if this retry is the first in its queue. Otherwise it waits for its turn, and returns the response
-    /// that the one before it has found, if any. The key may have another owner by then.
+    /// Returns `Continue` if this retry is first in its queue. Otherwise waits until it is first, and returns any
+    /// response that its predecessor has found. The key may have another owner by then.
     pub(in crate::run) async fn queue_up(
         &mut self,
         waiters: &Waiters,

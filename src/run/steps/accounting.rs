@@ -1,4 +1,4 @@
-//! The methods of `Attempt` that account for a step without running it.
+//! The methods of `Attempt` that skip, retract or read a step without running it.
 
 use std::convert::Infallible;
 
@@ -22,21 +22,30 @@ use crate::{
 
 /// Skipping, retracting and reading steps.
 impl Attempt {
-    /// Declares that this attempt can do without a [`step`](Self::step). Without this call, the next new step would fail,
-    /// because it could be the same step under another name, and no error would be final. If the step has finished, it
-    /// stays finished. In resumable work, this also covers a call that fails, whether you make it before or afterwards.
+    /// Declares that this attempt does not need a [`step`](Self::step), so the work may continue without it.
+    ///
+    /// An attempt normally has to replay every step that an earlier attempt started. Until it has, a new step fails,
+    /// because it could be the old step under a new name, and no error response is stored. Skipping the step lifts both
+    /// restrictions. A step that has finished stays finished.
+    ///
+    /// In resumable work, this method also makes a call optional: if the call fails, the work may continue. You can
+    /// call `skip_step` before or after that call.
+    ///
+    /// Never skip the old name of a step that you have renamed, because the step would then run under both names.
     pub fn skip_step(&self, name: &str) {
         if let Some(run) = &self.run {
             run.journal().skip(name);
         }
     }
 
-    /// Declares that the latest call of a [`step`](Self::step) or an item has sent nothing, as after a refused connection
-    /// or with an open circuit breaker. Call it within the step's work before that returns its error, or afterwards.
+    /// Declares that the latest call of a [`step`](Self::step) or an item did not send its request.
     ///
-    /// If nothing else has taken effect, the key is not half done. So no recovery makes the call later, when the customer
-    /// may have paid in another way, and resumable work frees its key. A timeout is no reason for this, because the
-    /// request may have arrived.
+    /// Use this method if the connection could not be established, or if a circuit breaker is open. Call it inside the
+    /// step's closure before returning the error, or after the step has returned. **Never call it after a timeout**,
+    /// because the request may have arrived.
+    ///
+    /// If nothing else has had a side effect, the key does not count as partially completed. No recovery then makes the
+    /// call later, when the customer may already have paid in another way. Resumable work also releases its key.
     ///
     /// ```
     /// use std::io;
@@ -55,51 +64,54 @@ impl Attempt {
     /// }
     /// ```
     ///
-    /// This never cancels an earlier call of the step, in this attempt or another, that may have arrived. Nor does it
-    /// change a call that returns `Ok` or is dropped. If another step has taken effect, or if an operator has told
-    /// the work to go on, it stays half done, and a retry or a recovery makes this call again.
+    /// A retraction never covers an earlier call of the step that may have arrived, whether in this attempt or in
+    /// another. It also has no effect on a call that returns `Ok` or is cancelled. If another step has had a side
+    /// effect, or if an operator has retracted this step so that it runs again, the key stays partially completed. A
+    /// retry or a recovery then makes this call again.
     pub fn retract_step(&self, name: &str) {
         if let Some(run) = &self.run {
             run.journal().retract(name);
         }
     }
 
-    /// Returns the steps and receipts of all attempts so far, in the order in which they began. It runs none of them. A
-    /// [recovery](crate::IdempotencyLayer::recover) learns from this what is left to do.
+    /// Returns the steps and commits of all attempts so far, in the order in which they started, without running them.
     ///
-    /// Without `recommended` or `recover`, a step is saved only when it finishes. So after a crash, the step that follows
-    /// the listed ones may have taken effect too.
+    /// A [recovery function](crate::IdempotencyLayer::recover) can use this list to find out what is left to do.
+    ///
+    /// Without `recommended` or `recover`, a step is saved only when it finishes. After a crash, the step that follows
+    /// the listed steps may therefore have had a side effect too.
     ///
     /// # Errors
     ///
-    /// Fails if the store does, or if another run has taken over the key.
+    /// Fails if the store fails, or if another run has taken over the key.
     pub async fn steps(&self) -> Result<Vec<StoredStep>, StepError<Infallible>> {
         self.read_steps(None).await
     }
 
-    /// Returns the result of a step or receipt, or `None` if it has not finished. It does not run the step.
+    /// Returns the saved result of a step or a commit without running it, or `None` if it has not finished.
     ///
-    /// `None` does not mean that the step had no effect. To find out, call the [`step`](Self::step) again, so the
-    /// gateway gets the same key.
+    /// `None` does not mean that the step had no side effect. To find out, call the [`step`](Self::step) again, so that
+    /// the gateway receives the same key.
     ///
     /// # Errors
     ///
-    /// Fails as [`steps`](Self::steps) does, and with [`StepError::Changed`] if the step has finished without a result
-    /// of this type.
+    /// Fails for the same reasons as [`steps`](Self::steps). Fails with [`StepError::Changed`] if the step has
+    /// finished, but its result is missing or is not a `T`.
     pub async fn step_result<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StepError<Infallible>> {
         let Some(step) = self.finished_step(name, ResultType::of::<T>()).await? else { return Ok(None) };
         step.result().and_then(|json| serde_json::from_str(json).ok()).map(Some).ok_or_else(|| unreadable(name))
     }
 
-    /// Returns a key for a gateway that depends only on the scope, the idempotency key and `name`. It has 32
-    /// hexadecimal digits.
+    /// Returns an idempotency key for a gateway that depends only on the scope, this run's key and `name`. The returned
+    /// key has 32 hexadecimal digits.
     ///
-    /// The key that a [`step`](Self::step) passes to its work also depends on the fingerprint of the request. So if the
-    /// record has expired or was lost, and a retry has another fingerprint, for example because a cookie has changed,
-    /// the gateway sees a new key and charges again. The stable key avoids that. Its drawback is that it also stays the
-    /// same for a corrected request, and for different callers if the layer has no scope.
+    /// The key that a [`step`](Self::step) passes to its closure also depends on the request's fingerprint. Suppose
+    /// that the record has expired or was lost, and that a retry has a different fingerprint, for example because a
+    /// cookie has changed. The gateway then sees a new key and charges again. The stable key avoids that second charge.
+    /// Its drawback is that it also stays the same for a corrected request, and for different callers if the layer has
+    /// no scope.
     ///
-    /// The two keys differ, so let interrupted runs finish before you change from one to the other.
+    /// The stable key differs from the step's key, so let interrupted runs finish before you switch between them.
     #[must_use]
     pub fn stable_key(&self, name: &str) -> String {
         stable_key(&self.id, name)
@@ -124,7 +136,7 @@ impl Attempt {
     }
 }
 
-/// Leaves out the error of serde, because that quotes the result.
+/// Omits serde's error, because that error quotes the result.
 fn unreadable(name: &str) -> Failure {
     Failure::Changed(format!("the step {name:?} has finished without a result of this type; {NEW_FIELD}"))
 }

@@ -1,4 +1,4 @@
-//! The start of a call: it waits for its turn among the steps, and records its intent.
+//! Starts a call: waits for unresolved steps, and records the call's intent.
 
 use std::time::Duration;
 
@@ -15,15 +15,16 @@ use crate::{
     store::{StoreError, monitor::Hold},
 };
 
-/// How long a new step waits for steps of an earlier attempt that this one has not come back to yet. Other tasks
-/// of the run may be about to begin them.
+/// How long a new step waits for an earlier attempt's steps that this attempt has not replayed yet. Other tasks of the
+/// run may be about to call them.
 const MISSING_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same for a call that the work can do without. It gives way first, because others may wait for the steps after it.
+/// The same timeout for an optional call. It is shorter, because other calls may be waiting for the steps that follow
+/// the optional call.
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Call<'_> {
-    /// Begins the step. Returns `None` if it has finished before.
+    /// Starts the step. Returns `None` if the step has already finished.
     pub(super) async fn begin(&self) -> Result<Option<WorkGuard<'_>>, Failure> {
         let (run, name, policy) = (self.run, self.name, &self.run.engine.policy);
         let (effect, is_first) = (self.called.effect, !run.journal().has_calls());
@@ -54,7 +55,7 @@ impl Call<'_> {
                 if state.stage != RunStage::Running {
                     return Err(Failure::Lost);
                 }
-                // Otherwise another run may have finished this step.
+                // Without a valid lease and an up-to-date journal, another run may already have finished this step.
                 let is_owner = state.has_lease() && (is_synced || !state.is_shared);
                 match journal.next(&self.called, around) {
                     Ok(Next::Work | Next::Announce) if journal.has_unconfirmed_write() => return Err(unconfirmed()),
@@ -72,7 +73,7 @@ impl Call<'_> {
                 Ok(Next::Deliver) => return Ok(None),
                 Ok(Next::Announce) if is_owner => self.save(Journal::is_unannounced).await?,
                 Ok(Next::Work | Next::Announce) if is_synced && begun.elapsed() >= policy.store_timeout => {
-                    return Err(Failure::Store(StoreError::unavailable("it is slower than the lease allows")));
+                    return Err(Failure::Store(StoreError::unavailable("the store responds too slowly for the lease")));
                 }
                 Ok(Next::Work | Next::Announce) => {
                     self.save(|_, _| true).await?;
@@ -87,11 +88,12 @@ impl Call<'_> {
                 Ok(Next::WaitFor(earlier)) => {
                     let how = if run.journal().is_finished(&earlier) { "finished" } else { "begun" };
                     return Err(Failure::Changed(format!(
-                        "an earlier attempt has {how} the step {earlier:?}, and this one begins {name:?} without it; if it \
-                         was renamed, restore its name, because it would run twice; if a deployment has added {name:?}, \
-                         guard it with a field of the decision that has `#[serde(default)]`; after a rollback, deploy the \
-                         version that has {earlier:?} again; otherwise make the choice \
-                         between them in `decide`, use `Attempt::item` in a loop, or `Attempt::skip_step` to leave a step out"
+                        "an earlier attempt has {how} the step {earlier:?}, and this attempt starts {name:?} without \
+                         replaying it; if the step was renamed, restore its name, because it would run twice; if a \
+                         deployment has added {name:?}, guard it with a field of the decision that has \
+                         `#[serde(default)]`; after a rollback, redeploy the version that has {earlier:?}; otherwise \
+                         choose between the steps in `decide`, use `Attempt::item` in a loop, or omit a step with \
+                         `Attempt::skip_step`"
                     )));
                 }
                 Ok(Next::WaitForRepeat(failed)) => {
@@ -99,13 +101,14 @@ impl Call<'_> {
                         run.journal().give_up(&failed);
                     }
                     return Err(Failure::Changed(format!(
-                        "{failed:?} has failed, and {name:?} would begin without it, but the next attempt may see it succeed \
-                         and take another path; pass its error on with `?`, or return a refusal as a value, such as \
-                         `Ok(Err(SoldOut))`; only if the work can do without {failed:?}, pass that name to `Attempt::skip_step`"
+                        "{failed:?} has failed, so {name:?} cannot start: the next attempt may see the failed call \
+                         succeed and take another path; propagate the error with `?`, or return a business error as a \
+                         value, such as `Ok(Err(SoldOut))`; only if {failed:?} is optional, pass that name to \
+                         `Attempt::skip_step`"
                     )));
                 }
                 Err(failure) => {
-                    // A clash of names has to survive a crash. If this fails, the last write of the run repeats it.
+                    // A name clash has to survive a crash. If this write fails, the run's final write repeats it.
                     let _ = self.save(Journal::is_unsaved).await;
                     return Err(failure);
                 }

@@ -1,4 +1,4 @@
-//! What all kinds of steps share: how a call saves or replays its result, and reports its end.
+//! What steps, commits and decisions share: saving or replaying a result, and reporting failures.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,15 +31,15 @@ use crate::{
     store::steps::{Flag, OUTERMOST, name_hash},
 };
 
-/// How long a finished step waits for those that won a race against it. This attempt may never call them.
+/// How long a replayed step waits for the steps that won a race against it. This attempt may never call them.
 const RIVAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The cures for a result that cannot be stored.
-const TOO_LARGE: &str = "return an ID in place of the data";
+/// Advice for a result that cannot be stored.
+const TOO_LARGE: &str = "return an ID instead of the data";
 const NO_JSON: &str =
-    "return a type that JSON can hold, so no `Option<()>`, nested `Option`, NaN, or map with compound keys";
+    "return a type that JSON can represent, and avoid `Option<()>`, nested `Option`, NaN, and maps with compound keys";
 
-/// The cure for a result whose type has changed.
+/// Advice for a result whose type has changed.
 pub(super) const NEW_FIELD: &str = "if a deployment has added a field, give that field `#[serde(default)]`";
 
 pub(super) struct Call<'a> {
@@ -47,13 +47,13 @@ pub(super) struct Call<'a> {
     pub(super) run: &'a Arc<RunContext>,
     pub(super) name: &'a str,
     pub(super) called: Called<'a>,
-    /// Whether the call is made within a transaction that allows none.
+    /// Whether the call is made inside a transaction that allows no steps.
     pub(super) is_misplaced: bool,
-    /// Whether it is made within a step whose work may take effect at any time.
+    /// Whether the call is made inside a step whose side effect can happen at any time.
     pub(super) is_in_call: bool,
 }
 
-/// How a call has begun.
+/// What starting a call has found.
 pub(super) enum Begun<W> {
     /// Its work has to run.
     Work(W),
@@ -64,7 +64,7 @@ pub(super) enum Begun<W> {
 /// A non-generic part of a call, which precedes or follows the user's work.
 pub(super) type Phase<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 
-/// The JSON of a result if it is worth storing, and what is wrong with the result.
+/// A result's JSON if it can be stored, and a description of what is wrong with the result.
 pub(super) type Checked = (Option<String>, Option<String>);
 
 /// Exists while the work of a step is under way, and tells the journal how that work has ended.
@@ -96,7 +96,7 @@ impl Drop for WorkGuard<'_> {
         let Call { run, name, .. } = self.call;
         let has_transaction = run.has_begun_transaction();
         let mut journal = run.journal();
-        // Otherwise it would look as if the work had begun its transaction after this step had failed.
+        // Otherwise it would look as if the work had opened its transaction in reaction to this step's failure.
         if has_transaction && !journal.is_finished(name) {
             journal.flag(name, Flag::Concurrent);
         }
@@ -136,7 +136,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Ends the call with the result that this JSON stands for.
+    /// Ends the call with the result that this JSON deserializes to.
     pub(super) fn replay<T: DeserializeOwned, E>(&self, json: String) -> Result<T, StepError<E>> {
         self.report(self.decode(&json).map(Ok))
     }
@@ -152,7 +152,7 @@ impl<'a> Call<'a> {
         failure.widen()
     }
 
-    /// Lets the run remember a failure of the engine, because the work may turn it into an error of its own.
+    /// Records an engine failure in the run, because the work may convert the failure to its own error.
     fn note_end(&self, failure: Option<&Failure>) {
         self.run.journal().set_failed(self.name, failure.is_some());
         if let Some(
@@ -229,7 +229,7 @@ impl<'a> Call<'a> {
             Encoded::Unreadable(json, _) => {
                 (Some(json), Some(format!("cannot be read back from its own JSON; {NO_JSON}")))
             }
-            Encoded::Changed(_) => (None, Some(format!("comes back from JSON as another value; {NO_JSON}"))),
+            Encoded::Changed(_) => (None, Some(format!("is read back from JSON as another value; {NO_JSON}"))),
             Encoded::Unwritable => (None, Some(format!("cannot be written as JSON; {NO_JSON}"))),
         }
     }
@@ -240,7 +240,8 @@ impl<'a> Call<'a> {
 
     fn type_changed(&self, error: &serde_json::Error) -> Failure {
         Failure::Changed(format!(
-            "the result of the finished {} {:?} has another type now, or one that cannot read its own JSON{}; {NEW_FIELD}",
+            "the saved result of the {} {:?} cannot be deserialized{}, because its type has changed or cannot read \
+             its own JSON; {NEW_FIELD}",
             if self.called.effect == Effect::Never { "decision" } else { "step" },
             self.name,
             missing_field(error)
@@ -248,7 +249,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Names the field that a result lacks. The other texts of serde quote the result, and this is logged.
+/// Names the field that a result lacks. This text is logged, and serde's other messages quote the result.
 pub(super) fn missing_field(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let field = text.strip_prefix("missing field `").and_then(|rest| rest.split('`').next());

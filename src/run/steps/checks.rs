@@ -1,4 +1,4 @@
-//! The reasons for which a call is refused before its work begins.
+//! The checks that can reject a call before its work starts.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ use crate::{
 /// The maximum length of a name. Names are stored with the results.
 const MAX_NAME_LENGTH: usize = 255;
 
-const LOOK_UP: &str = "look up what it has done, and say so with `idempotency settle-step` or `retract-step`";
+const LOOK_UP: &str = "look up what the step did, and record that with `idempotency settle-step` or `retract-step`";
 
 impl Call<'_> {
-    /// Refuses a call with an invalid name, or in a place where its result could outlive its work.
+    /// Rejects a call with an invalid name, or a call whose saved result could outlive a rollback of its work.
     pub(super) fn check_call(&self) -> Result<(), Failure> {
         let (run, name) = (self.run, self.name);
         if name.is_empty() || name.len() > MAX_NAME_LENGTH {
-            let why = format!("the name of a step has 1 to {MAX_NAME_LENGTH} bytes, and this one has {}", name.len());
+            let why = format!("a step's name must have 1 to {MAX_NAME_LENGTH} bytes, but this name has {}", name.len());
             return Err(Failure::Changed(why));
         }
         let has_effect = self.called.effect != Effect::Never;
@@ -37,7 +37,7 @@ impl Call<'_> {
             run.journal().spoil(&self.called.within);
             return Err(Failure::Changed(format!(
                 "{name:?} was called within a transaction, so a retry would skip it even after a rollback; call other \
-                 services before the transaction or after it, and write in it without a step"
+                 services before or after the transaction, and do not wrap the transaction's writes in steps"
             )));
         }
         if has_effect && run.hold() == Hold::WriteLock {
@@ -48,17 +48,20 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Refuses to repeat an unfinished step without consent, or if the gateway may have forgotten its key.
+    /// Rejects the repeat of an unfinished step if `on_abandoned` forbids it, or if the gateway may have forgotten the
+    /// step's key.
     pub(super) fn check_repeat(&self) -> Result<(), Failure> {
         let (policy, name) = (self.run.policy(), self.name);
         if !policy.repeats_steps && self.run.journal().would_repeat(name) {
             self.run.engine.warnings.emit(&Event::RepeatRefused(&self.attempt.id, name));
             self.note_rejection();
             return Err(Failure::Changed(format!(
-                "the step {name:?} has begun and not finished, and `on_abandoned` does not allow a rerun; {LOOK_UP}"
+                "the step {name:?} was started and has not finished, and `on_abandoned` does not allow a rerun; \
+                 {LOOK_UP}"
             )));
         }
-        // The limit is set a little below the time for which the gateway keeps a key.
+        // `repeat_steps_for` is set a little below the gateway's key TTL, so add a tenth before assuming that the key
+        // is forgotten.
         let forgotten = ago(policy.repeat_steps_for.saturating_add(policy.repeat_steps_for / 10));
         if self.run.journal().admit_retracted(name, forgotten) {
             return Ok(());
@@ -79,22 +82,22 @@ impl Call<'_> {
         }
         self.note_rejection();
         Err(Failure::Changed(format!(
-            "the step {name:?} began more than {:?} ago and has not finished, so its gateway may have forgotten its key; \
-             {LOOK_UP}",
+            "the step {name:?} started more than {:?} ago and has not finished, so the gateway may have forgotten its \
+             key; {LOOK_UP}",
             policy.repeat_steps_for
         )))
     }
 
-    /// Makes a result that an operator has given this step final, before the work acts on it. If it has another type,
-    /// the call fails, and the operator can still correct it.
+    /// Makes a result that an operator has recorded for this step permanent, before the work acts on it. If the result
+    /// has the wrong type, the call fails, and the operator can still correct it.
     pub(super) async fn accept_settled(&self, result: ResultType) -> Result<(), Failure> {
         let Some(json) = self.run.journal().settled_result(self.name) else { return Ok(()) };
         if let Some(lack) = (result.check)(&json).err().map(|error| missing_field(&error)) {
             self.run.engine.warnings.emit(&Event::SettledWrongly(&self.attempt.id, self.name, result.name));
             self.note_rejection();
             return Err(Failure::Changed(format!(
-                "the result that an operator has given the step {:?} is not the JSON of a `{}`{lack}; repeat \
-                 `idempotency settle-step` with one that is",
+                "the result that an operator recorded for the step {:?} is not valid JSON for `{}`{lack}; run \
+                 `idempotency settle-step` again with a result of that type",
                 self.name, result.name
             )));
         }

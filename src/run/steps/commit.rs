@@ -1,4 +1,4 @@
-//! Receipts for sqlx, whose transaction the crate begins, guards and ends.
+//! `Attempt::commit`: a sqlx transaction that commits together with its receipt.
 
 use futures_util::future::BoxFuture;
 use serde_core::{Serialize, de::DeserializeOwned};
@@ -28,16 +28,18 @@ enum Intent {
     Refuse(Checked),
 }
 
-/// Transactions of sqlx that commit exactly once.
+/// sqlx transactions that commit exactly once.
 impl Attempt {
-    /// Runs `work` in a transaction that commits once for each key, and returns its result. A later attempt gets that
-    /// result without running `work`.
+    /// Runs `work` in a database transaction that commits at most once per key, and returns its result.
+    ///
+    /// The result is saved in the same transaction, as a row called a *receipt*. A later attempt gets the saved result
+    /// without running `work`.
     ///
     /// | `work` returns | the transaction | a later attempt |
     /// | --- | --- | --- |
-    /// | `Ok(value)` | commits, whatever you respond afterwards | gets the value |
-    /// | `Ok(Err(refusal))`, such as "sold out" | rolls back | gets the refusal, so you can refund now |
-    /// | `Err(error)` | rolls back | tries again |
+    /// | `Ok(value)` | commits, whichever response you send afterwards | gets the value |
+    /// | `Ok(Err(reason))`, a business error | rolls back | gets the same business error, so it is safe to refund now |
+    /// | `Err(error)` | rolls back | runs `work` again |
     ///
     /// ```
     /// # #[cfg(feature = "postgres")] mod example {
@@ -58,27 +60,28 @@ impl Attempt {
     /// # }
     /// ```
     ///
-    /// Write the closure as `async |tx| …`, because no other kind can borrow the connection. If it has `?` and no
-    /// function names its error type, end it with `Ok::<_, sqlx::Error>(value)`.
+    /// Write the closure as `async |tx| …`, because only an async closure can borrow the connection. If the closure
+    /// uses `?` and the compiler cannot infer its error type, end it with `Ok::<_, sqlx::Error>(value)`.
     ///
-    /// The pool must lead to the database of the store, whose `migrate_receipts` creates the table for the results. The
-    /// transaction has the `isolation` of the store, or else the default of the pool. For other drivers, use
-    /// [`commit_once`](Self::commit_once). Names and results follow the rules for [steps](Self::step).
+    /// The pool must connect to the store's database, in which the store's `migrate_receipts` creates the receipts
+    /// table. The transaction uses the store's `isolation` level if you have set one, and otherwise the pool's default.
+    /// For other drivers, use [`commit_once`](Self::commit_once). Names and results follow the rules for
+    /// [steps](Self::step).
     ///
-    /// Nothing commits if the server or the driver ends the transaction early, as after a deadlock, even if `work`
-    /// ignores that error. Savepoints work as usual, but do not send a `commit` statement of your own. The
-    /// [guide](crate::guide::receipts) lists what differs from an ordinary transaction.
+    /// If the server or the driver ends the transaction early, as after a deadlock, nothing commits, even if `work`
+    /// ignores that error. Savepoints work as usual, but do not send your own `commit` statement. The
+    /// [guide](crate::guide::receipts) lists the differences from an ordinary transaction.
     ///
     /// # Errors
     ///
-    /// If the transaction cannot begin or commit, [`StepError::Failed`] has the error of sqlx. Fails with
-    /// [`StepError::NoReceipt`] if the store keeps no receipts, or if `work` calls a step. See [`StepError`] for the other
-    /// errors.
+    /// If the transaction cannot begin or commit, [`StepError::Failed`] contains the sqlx error. Fails with
+    /// [`StepError::NoReceipt`] if the store is not a SQL store with a receipts table, or if `work` calls a step. See
+    /// [`StepError`] for the other errors.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped before `work` has returned, the transaction is rolled back. After that it may commit, and
-    /// no response is stored before the layer knows whether it has.
+    /// If the future is dropped before `work` has returned, the transaction is rolled back. If it is dropped later, the
+    /// transaction may still commit, and the layer stores no response until it knows the outcome.
     #[expect(private_bounds, reason = "the three databases need no public trait")]
     pub fn commit<'a, DB, T, E, W>(
         &'a self,
@@ -120,7 +123,7 @@ impl Attempt {
 }
 
 impl WorkGuard<'_> {
-    /// Decides how the transaction ends. Also returns the statement of the receipt, if there is one.
+    /// Decides how the transaction ends. Also returns the statement that inserts the receipt, if there is one.
     // No value or error of the work is held across an await, so a commit is `Send` even with `Box<dyn Error>`.
     fn end_work<T: Value, E>(
         &mut self,
@@ -139,7 +142,8 @@ impl WorkGuard<'_> {
         if value.is_refusal() {
             let refusal = self.call.encode(value);
             self.has_returned = false;
-            // The rollback fails if the transaction had ended early, because the refusal may rest on an ignored error.
+            // The rollback fails if the transaction has ended early, because the business error may then result from an
+            // ignored database error.
             return Ok((None, Intent::Refuse(refusal)));
         }
         let (statement, receipt) = self.call.statement(value)?;
@@ -158,13 +162,15 @@ impl WorkGuard<'_> {
 }
 
 impl Call<'_> {
-    /// `database` is the name that sqlx has for the database of the pool.
+    /// `database` is sqlx's name for the pool's kind of database.
     fn begin_commit(&self, database: &'static str) -> Phase<'_, Begun<(WorkGuard<'_>, SqlSettings)>> {
         Box::pin(async move {
             let Some(guard) = self.begin_transaction().await? else { return self.deliver().await.map(Begun::Saved) };
             let settings = self.sql_settings().unwrap_or_default();
             if settings.database.is_some_and(|own| own != database) {
-                return Err(self.no_receipt(format_args!("its pool is one of {database}, and the store is not")));
+                return Err(self.no_receipt(format_args!(
+                    "its pool connects to {database}, but the store uses a different database"
+                )));
             }
             Ok(Begun::Work((guard, settings)))
         })
@@ -181,7 +187,8 @@ impl Call<'_> {
             let ended = ending.await.map(|()| intent);
             let read = match &ended {
                 Ok(Intent::Commit(receipt)) => self.run.merge_receipts(Some(vec![receipt.clone()])),
-                // Only the reply may be lost. And the work may have refused because of what another run has committed.
+                // The commit may have succeeded with only its reply lost. A business error may also be caused by what
+                // another run has committed.
                 _ => self.run.read_receipt(&self.attempt.stable_key(self.name)).await,
             };
             guard.has_returned = true;

@@ -1,4 +1,4 @@
-//! Steps whose result is written by a transaction of the application, with any driver.
+//! `Attempt::commit_once`: the application's own transaction, with any driver, saves the receipt.
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
@@ -21,7 +21,7 @@ use crate::{
     store::monitor::Use,
 };
 
-const NOT_EXECUTED: &str = "its statement was not executed, or not committed in the database of the store";
+const NOT_EXECUTED: &str = "its statement was not executed, or not committed in the store's database";
 const NO_STATEMENT: &str = "it returned `Ok` without calling `Receipt::statement`";
 
 /// What the work has returned, without its types.
@@ -34,20 +34,20 @@ enum Returned {
 
 /// What has become of the transaction.
 enum Transacted {
-    /// It has committed or was refused, with this JSON.
+    /// The transaction has committed this JSON, or has rolled back with it as a business error.
     Finished(String),
-    /// It has no receipt. The text says why that is a mistake, unless the work has returned an error.
+    /// The transaction has no receipt. The text describes the bug, and is used unless the work returned an error.
     Unfinished(&'static str),
 }
 
-/// Receipts, with which a transaction of your own commits exactly once.
+/// Transactions with any driver that commit exactly once.
 impl Attempt {
-    /// Runs a transaction of your own, unless an earlier attempt has committed it, and returns its result.
+    /// Runs your own database transaction, unless an earlier attempt has committed it, and returns its result.
     ///
-    /// You can use any driver, but the transaction must be in the same database as the store. Just before the commit,
-    /// execute the [statement](Receipt::statement) for your result. Then your writes and the result commit together,
-    /// once for each key. Call `migrate_receipts` on the store at start-up, to create the table for receipts. The
-    /// [guide](crate::guide::receipts#other-drivers) has recipes for other drivers.
+    /// You can use any driver, but the transaction must be in the store's database. Just before you commit, execute the
+    /// [statement](Receipt::statement) that saves your result as a *receipt*. Your writes and the result then commit
+    /// together, at most once per key. Call `migrate_receipts` on the store at startup to create the receipts table.
+    /// The [guide](crate::guide::receipts#other-drivers) has recipes for other drivers.
     ///
     /// ```
     /// # #[cfg(feature = "postgres")] {
@@ -70,33 +70,37 @@ impl Attempt {
     /// # }
     /// ```
     ///
-    /// With sqlx 0.9, `commit` does all this for you. This is a [`step`](Self::step), with the same rules for names and
-    /// results. In a loop, use [`commit_item`](Self::commit_item).
+    /// With sqlx 0.9, `commit` does all of this for you. Names and results follow the rules for [steps](Self::step). In
+    /// a loop, use [`commit_item`](Self::commit_item).
     ///
-    /// To refuse, as when the show is sold out, roll back and return `Ok(Err(reason))` without a statement. The refusal
-    /// is remembered like a [decision](Self::decide), so no later attempt books what this one goes on to refund.
+    /// To report a business error, such as a sold-out show, roll back and return `Ok(Err(reason))` without executing
+    /// the statement. The business error is recorded like a [decision](Self::decide). If this attempt then refunds the
+    /// charge, no later attempt can book the order.
     ///
-    /// After `work` has ended, the result is read from the committed receipt, whatever `work` has returned. So if the
-    /// commit succeeded but its reply was lost, you get `Ok` although your driver reported an error. A warning is
-    /// logged in that case, because it looks the same as a statement that was executed outside of your transaction by
-    /// mistake.
+    /// # If the outcome of the commit is unknown
+    ///
+    /// After `work` has ended, the result is read from the committed receipt, whatever `work` returned. So if the
+    /// commit succeeded but its reply was lost, you get `Ok` although your driver reported an error. That case logs a
+    /// warning, because it looks the same as a statement that was accidentally executed outside your transaction.
     ///
     /// If `work` has created a statement but no receipt is found, the commit may still be on its way to the database.
-    /// So before the layer stores your response, it blocks that commit and looks again. If the commit has happened
-    /// after all, or if the layer cannot find out, the client gets [`NotCommitted`](crate::Rejection::NotCommitted) in
-    /// place of your response, and its retry continues the work. If your response is a 5xx or 408 without an
-    /// [`Outcome`](crate::Outcome), the run counts as interrupted without this check.
+    /// Before the layer stores your response, it therefore blocks that commit and checks for the receipt again. If the
+    /// commit has succeeded after all, or if the layer cannot find out, the client gets
+    /// [`NotCommitted`](crate::Rejection::NotCommitted) instead of your response, and its retry resumes the work. If
+    /// your response is a 5xx or a 408 without an [`Outcome`](crate::Outcome), the layer skips this check, and the run
+    /// counts as interrupted.
     ///
     /// # Errors
     ///
-    /// Fails with [`StepError::NoReceipt`] if the store keeps no receipts, if `work` returns `Ok` without having
-    /// committed one, or if it uses the [transaction of the run](Self::transaction). Fails with [`StepError::Store`] if
-    /// the run is not [protected](Self::is_protected). See [`StepError`] for the other errors.
+    /// Fails with [`StepError::NoReceipt`] if the store is not a SQL store with a receipts table, if `work` returns
+    /// `Ok` without having committed a receipt, or if `work` uses [the run's transaction](Self::transaction). Fails
+    /// with [`StepError::Store`] if the run has [no record](Self::is_protected). See [`StepError`] for the other
+    /// errors.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, any statement that the receipt creates afterwards fails. A statement that it has
-    /// created before may still commit, and the layer checks for that as described above.
+    /// If the future is dropped, any statement that the [`Receipt`] creates afterwards fails. A statement that was
+    /// created earlier may still commit, and the layer checks for that as described above.
     pub fn commit_once<'a, T, E, W, F>(
         &'a self,
         name: &str,
@@ -110,10 +114,12 @@ impl Attempt {
         self.run_receipt(name.to_owned(), false, work)
     }
 
-    /// Runs [`commit_once`](Self::commit_once) for one item of a loop. As with [`item`](Self::item), a later attempt
-    /// may take the items in any order, and may leave some out. So name the item by what identifies it.
+    /// Runs [`commit_once`](Self::commit_once) for one item of a loop.
     ///
-    /// Each item costs the same, however many there are, whether you run them in sequence or at the same time.
+    /// As with [`item`](Self::item), a later attempt may process the items in any order, and may omit some. Name each
+    /// item after its ID, not its position.
+    ///
+    /// The cost per item does not grow with the number of items, whether you run them sequentially or concurrently.
     ///
     /// ```
     /// use tower_idempotency::{Attempt, Receipt, StepError};
@@ -133,7 +139,7 @@ impl Attempt {
     ///
     /// # Errors
     ///
-    /// Fails as `commit_once` does.
+    /// Fails for the same reasons as [`commit_once`](Self::commit_once).
     pub fn commit_item<'a, T, E, W, F>(
         &'a self,
         name: &str,
@@ -213,7 +219,8 @@ impl<'a> Call<'a> {
             self.run.journal().void(self.name);
         }
         Box::pin(async move {
-            // Also without a statement, because the work may have failed on what another run has committed.
+            // Read even if no statement was issued, because the work may have failed on rows that another run has
+            // committed.
             let read = self.run.read_receipt(&self.attempt.stable_key(self.name)).await;
             guard.has_returned = true;
             Failure::unless_applied(read)?;

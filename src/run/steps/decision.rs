@@ -1,4 +1,4 @@
-//! Decisions: reads and choices whose result later attempts get, and which cost no write of their own.
+//! `Attempt::decide`: reads and choices that later attempts replay, saved without an extra write.
 
 use serde_core::{Serialize, de::DeserializeOwned};
 
@@ -21,12 +21,15 @@ use crate::{
     store::{StoredStep, monitor::Use},
 };
 
-/// Decisions, which keep the world from changing under a charge.
+/// Decisions, which give every attempt the same inputs.
 impl Attempt {
     /// Reads, checks or chooses something, such as a price, and gives later attempts the same `Ok` value.
     ///
-    /// Put everything here that your handler's path depends on and that can change before a retry. The retry then
-    /// finishes the order on its first terms. To refuse the request, return an error, and pass it on with `?`.
+    /// Such a call is a *decision*.
+    ///
+    /// Use a decision for everything that determines your handler's path and could change before a retry. The retry
+    /// then finishes the order on its original terms, for example at the price that was charged. To decline the
+    /// request, return an error from `work`, and propagate it with `?`.
     ///
     /// ```
     /// use std::io;
@@ -40,17 +43,18 @@ impl Attempt {
     /// }
     /// ```
     ///
-    /// The value is saved together with the next [step](Self::step) or commit, before that can take effect. Until then
-    /// nothing depends on it, so a retry decides anew, and the key is not half done. For the same reason, `work` must
-    /// be harmless to repeat or to lose. Using up a one-time code, for example, belongs in a step or a commit. Within a
-    /// step of resumable work, the value is saved at once.
+    /// The value is saved together with the next [step](Self::step) or commit, before that call can have a side effect.
+    /// Until then, nothing depends on the value: the key is not partially completed, and a retry runs `work` again.
+    /// `work` must therefore be harmless to repeat, and its result harmless to lose. Consuming a one-time code, for
+    /// example, belongs in a step or a commit. Inside a step of resumable work, a decision is saved immediately.
     ///
-    /// A decision goes stale, so check the stock again when you book. Names and values follow the rules for steps, but a
-    /// later attempt may leave a decision out.
+    /// A saved value can become stale, so check the stock again when you book. Names and values follow the rules for
+    /// steps, except that a later attempt may omit a decision.
     ///
     /// # Errors
     ///
     /// See [`StepError`].
+    #[doc(alias("memoize", "snapshot"))]
     pub fn decide<'a, T, E, W, F>(
         &'a self,
         name: &str,
@@ -87,7 +91,7 @@ impl Attempt {
 }
 
 impl<'a> WorkGuard<'a> {
-    /// Returns the value of the work, and the future that keeps it.
+    /// Returns the work's value, and the future that records it.
     // No error of the work is held across an await, so a decision is `Send` even with `Box<dyn Error>`.
     fn end_decision<T: Value, E>(mut self, returned: (Result<T, E>, Use)) -> Result<(T, Phase<'a, ()>), StepError<E>> {
         self.has_returned = true;
@@ -107,7 +111,7 @@ impl<'a> WorkGuard<'a> {
             remembered?;
             call.name_recovery();
             if call.is_in_call {
-                // The rest of the step around it may act on it.
+                // The rest of the enclosing step may act on this decision.
                 call.run.journal().rely_on_decisions();
                 if call.run.policy().enforces_shape && !call.run.has_open_transaction() {
                     call.save(Journal::is_unsaved).await?;
@@ -132,12 +136,13 @@ impl Call<'_> {
         self.report(self.decode(&json).inspect(|_| self.name_recovery()).map(Ok))
     }
 
-    /// Gives the record to the function that continues from this decision, if there is one. A recovery keeps its own.
+    /// Assigns the record to the `recover_from` function for this decision, if there is one. A recovery never reassigns
+    /// its record.
     fn name_recovery(&self) {
         let (policy, mut journal) = (self.run.policy(), self.run.journal());
         if let Some(kind) = policy.kind(Some(self.name)).filter(|_| policy.role == Role::Handler) {
             journal.give_to(&kind.name);
-            // That function is all that can finish the work without a client.
+            // Without a client, only that function can finish the work, and it needs the decision.
             if journal.is_half_done() {
                 journal.rely_on_decisions();
             }
@@ -157,11 +162,11 @@ impl Call<'_> {
         }
     }
 
-    /// Finishes a call that has had no effect, without writing to the store. Returns the JSON of its result.
+    /// Finishes a call that had no side effect, without writing to the store. Returns its result as JSON.
     pub(super) fn remember(&self, guard: WorkGuard<'_>, encoded: Checked) -> Result<String, Failure> {
         let (Some(json), None) = encoded else {
             let flaw = encoded.1.unwrap_or_default();
-            return Err(Failure::Changed(format!("{:?} has changed nothing, but its result {flaw}", self.name)));
+            return Err(Failure::Changed(format!("{:?} had no side effect, but its result {flaw}", self.name)));
         };
         self.run.journal().finish_decision(self.name, json.clone());
         drop(guard);

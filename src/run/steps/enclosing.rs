@@ -1,4 +1,4 @@
-//! The steps and runs around the code that is being polled.
+//! Task-locals that identify the steps and runs enclosing the code being polled.
 
 use std::{iter::successors, sync::Arc};
 
@@ -11,7 +11,7 @@ tokio::task_local! {
     /// The innermost resumable run that is being polled.
     pub(in crate::run) static RESUMABLE: Arc<RunContext>;
 
-    /// The innermost run that is being polled and keeps its unfinished work. It may be resumable or not.
+    /// The innermost run that is being polled and tracks partially completed work, whether or not it is resumable.
     pub(in crate::run) static TRACKED: Option<Arc<RunContext>>;
 }
 
@@ -19,11 +19,11 @@ tokio::task_local! {
 pub(super) struct Enclosing {
     pub(super) run: Arc<RunContext>,
     pub(super) name_hash: String,
-    /// The steps within an item are left out together with it.
+    /// Whether this is an item. The steps inside an item are omitted together with it.
     pub(super) is_item: bool,
     /// Whether it or a step around it is a receipt, whose transaction the steps within it may use.
     pub(super) is_in_receipt: bool,
-    /// Whether it is a step whose work may take effect at any time, or a decision within one.
+    /// Whether this is a step whose side effect can happen at any time, or a decision inside such a step.
     pub(super) is_in_call: bool,
     /// Whether it is a transaction in which no step may begin.
     pub(super) refuses_steps: bool,

@@ -1,14 +1,16 @@
-//! The keys that steps give other services. Those services store them, so they never change.
+//! The idempotency keys that steps send to other services.
 //!
-//! A retracted step keeps its key too. A new key would get past a 500 that the gateway has stored, but after a wrong
-//! lookup it would charge twice even while the gateway still knows the old key.
+//! Those services store the keys, so the derivation must never change.
+//!
+//! A retracted step keeps its key too. A new key would get past a 500 that the gateway has stored. But if the
+//! operator's lookup was wrong, a new key would charge twice even while the gateway still knows the old key.
 
 use crate::{
     fingerprint::{Digest, Fingerprint},
     store::RecordId,
 };
 
-/// Returns the key that a step passes to its work. A corrected request has another one.
+/// Returns the key that a step passes to its work. A corrected request gets a different key.
 pub(in crate::run) fn step_key(id: &RecordId, fingerprint: Fingerprint, name: &str) -> String {
     let request = Digest::of_two(record_hash(id).as_bytes(), fingerprint.as_bytes()).digits(64);
     Digest::of_two(request.as_bytes(), name.as_bytes()).digits(32)

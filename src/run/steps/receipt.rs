@@ -1,4 +1,4 @@
-//! The receipt that `commit_once` passes to its work, and the statements that it issues.
+//! The `Receipt` that `commit_once` passes to its work, and the statements it creates.
 
 use std::{
     fmt,
@@ -19,10 +19,11 @@ use crate::{
     store::ReceiptStatement,
 };
 
-/// Creates the SQL statement that saves the result of your own transaction.
+/// Creates the SQL statement that saves your transaction's result as a receipt.
 ///
-/// [`Attempt::commit_once`] passes it to your work. Execute its [`statement`](Self::statement) in your transaction,
-/// just before the commit.
+/// A *receipt* is a row that commits together with your writes, and so proves to later attempts that the transaction
+/// has committed. [`Attempt::commit_once`] passes a `Receipt` to your closure. Execute its
+/// [`statement`](Self::statement) in your transaction, just before you commit.
 ///
 /// ```
 /// # #[cfg(feature = "postgres")] mod example {
@@ -62,14 +63,14 @@ pub(super) struct Issuer {
     has_used_transaction: Function<dyn Fn() -> bool + Send + Sync>,
 }
 
-/// What has become of a [`Receipt`].
+/// The state of a [`Receipt`].
 pub(super) enum Issue {
     Unused,
     Issued,
     Refused(Failure),
-    /// The result is a refusal with this JSON, so the transaction has got a statement that fails.
+    /// The result is a business error with this JSON, so the transaction was given a statement that fails.
     Refusal(Checked),
-    /// Its call has ended, so nobody would notice a commit.
+    /// The call has ended, so nothing would notice a commit.
     Closed,
 }
 
@@ -77,19 +78,21 @@ pub(super) enum Issue {
 pub(super) struct Open(Arc<Mutex<Issue>>);
 
 impl<T: Serialize + DeserializeOwned> Receipt<T> {
-    /// Returns the statement that records this result. You can call it again if you retry the transaction.
+    /// Returns the statement that saves this result. You can call this method again if you retry the transaction.
     ///
-    /// The statement fails if the run has lost its key, if this name has committed before, or if the result cannot be
-    /// stored. **Never commit after it has failed.** Only PostgreSQL prevents that by itself.
+    /// Executing the statement fails if the run has lost its key, if a transaction with this name has already
+    /// committed, or if the result cannot be stored. **Never commit after the statement has failed.** Only PostgreSQL
+    /// prevents such a commit by itself.
     ///
-    /// In [resumable](crate::IdempotencyLayer::resumable) work, it also fails if the result is an `Err`. Your
-    /// transaction then rolls back, and [`commit_once`](Attempt::commit_once) returns and remembers that refusal.
+    /// In [resumable](crate::IdempotencyLayer::resumable) work, the statement also fails if the result is an `Err`.
+    /// Your transaction then rolls back, and [`commit_once`](Attempt::commit_once) records that `Err` as a business
+    /// error and returns it.
     pub fn statement(&self, result: &T) -> ReceiptStatement {
         self.issuer.statement(result)
     }
 }
 
-// Its function only reads flags.
+// The function inside only reads flags.
 impl<T> std::panic::UnwindSafe for Receipt<T> {}
 impl<T> std::panic::RefUnwindSafe for Receipt<T> {}
 

@@ -1,4 +1,4 @@
-//! Steps: calls of other services, whose results later attempts get.
+//! `Attempt::step` and `Attempt::item`: calls to other services, whose results later attempts replay.
 
 use std::future::ready;
 
@@ -25,9 +25,10 @@ use crate::{
 
 /// Steps, which never run again once they have finished.
 impl Attempt {
-    /// Runs a part of the work that must not be repeated, such as a call to a payment gateway, and stores its result.
+    /// Runs a side effect that must not be repeated, such as a call to a payment gateway, and saves its result.
     ///
-    /// If the run is interrupted later, the next attempt gets this result, and the step does not run again.
+    /// Such a call is a *step*. If the run is interrupted after the step has finished, the next attempt *replays* the
+    /// step: the call returns the saved result without running `work`.
     ///
     /// ```
     /// # #[cfg(feature = "memory")]
@@ -57,60 +58,85 @@ impl Attempt {
     /// # fn main() {}
     /// ```
     ///
-    /// # If the process dies within a step
+    /// # If the process dies during a step
     ///
-    /// In that case nobody knows whether the step took effect, and the next attempt runs it again. This is why `work`
-    /// gets a key. Send it to the gateway, which charges only once for each key. The key has 32 hexadecimal digits,
-    /// which the common gateways accept. It is the same for every attempt of a request, and different for each step.
-    /// See also [`stable_key`](Self::stable_key).
+    /// After such a crash, it is unknown whether the step had its side effect, so the next attempt runs the step again.
+    /// This is why `work` receives a key. Send that key to the gateway as its idempotency key, so that the gateway
+    /// charges only once. The key has 32 hexadecimal digits, which the common gateways accept. It is the same in every
+    /// attempt of a request, and different for each step. See also [`stable_key`](Self::stable_key).
     ///
     /// # Names
     ///
-    /// Give each step of a run its own name of 1 to 255 bytes, even if it is nested in another step or in an item. If
-    /// you use a name twice, the second step fails with [`StepError::Changed`] in every attempt. Names can appear in
-    /// logs, so leave personal data out.
+    /// A later attempt finds steps by their names. Give each step of a key a unique name of 1 to 255 bytes, even if the
+    /// step is nested in another step or in an item. If you use a name twice, the second step fails with
+    /// [`StepError::Changed`] in every attempt. Names can appear in logs, so do not put personal data in them.
     ///
-    /// The next attempt finds finished steps by their names. If it leaves out a finished step and begins a new one, the
-    /// new step may be the old one under another name. So the new step waits for the missing one, and fails with
-    /// [`StepError::Changed`] after 5 seconds. So [change a handler](crate::guide::handlers#change-a-handler) with care. Use
-    /// [`item`](Self::item) in loops, and [`skip_step`](Self::skip_step) to leave a step out.
+    /// Keep the names the same from one deployment to the next, because a renamed step would charge again. To prevent
+    /// that, a new step does not start while the attempt has omitted a finished step. The new step waits up to 5
+    /// seconds for the missing step to be replayed, and then fails with [`StepError::Changed`]. If you have renamed a
+    /// step, restore its name, and [change the handler safely](crate::guide::handlers#change-a-handler). Never pass the
+    /// old name to [`skip_step`](Self::skip_step), because the step would then run under both names.
     ///
-    /// To retry a failed step, call it again with the same name, so it gets the same key. If your handler takes another
-    /// path after a failure, such as a second gateway, return the failure as an `Ok` value. The next attempt then takes
-    /// the same path.
+    /// Use `skip_step` to omit a step on purpose, and [`item`](Self::item) for the steps of a loop.
     ///
-    /// With [`recommended`](crate::IdempotencyLayer::recommended) or [`recover`](crate::IdempotencyLayer::recover), a
-    /// step counts as soon as it has begun, and each later attempt has to [come back to it](crate::guide::plain#steps-in-plain-mode).
+    /// # Failed steps
     ///
-    /// # Transactions
+    /// To retry a failed step, call it again with the same name, so that it gets the same key. If your handler takes
+    /// another path after a failure, such as a second gateway, return that failure from `work` as an `Ok` value. The
+    /// failure is then saved, and the next attempt takes the same path.
     ///
-    /// A step that uses the [transaction](Self::transaction) of the run counts as finished only if the transaction
-    /// commits. Otherwise it runs again. So call a gateway in one step, and write in another or outside of steps.
+    /// In resumable work, and with [`recommended`](crate::IdempotencyLayer::recommended) or
+    /// [`recover`](crate::IdempotencyLayer::recover), a step's intent is recorded before `work` runs. From then on the
+    /// step is *unresolved*, and each later attempt has to [replay or skip
+    /// it](crate::guide::plain#steps-in-plain-mode).
     ///
-    /// A step uses the transaction if it calls `begin` or borrows the guard (`&mut *tx`), or if a spawned task does so
-    /// meanwhile. A write through a connection that you borrowed before the step is not noticed, so pass the guard into
-    /// the step. The layer logs a warning for each step that could have made such a write.
+    /// # Joins and races
     ///
-    /// A [receipt](Self::commit_once) or a nested `Once` must not use the transaction, because a retry would skip it
-    /// even if its writes had been rolled back. If one does, it fails, and the transaction does not commit.
+    /// Steps and commits can run concurrently, for example in `join!`. In resumable work, no new step or commit starts
+    /// after a call has failed, because the next attempt might see the failed call succeed and take a different path. A
+    /// new call in another branch therefore waits up to 5 seconds for the failed call to be repeated, and then fails
+    /// with [`StepError::Changed`]. This rule does not apply between different [items](Self::item), or if you have
+    /// [skipped](Self::skip_step) the failed call.
     ///
-    /// On SQLite, no step can begin while the transaction is open, because only one connection can write.
+    /// In a later attempt, steps that ran concurrently return in the order in which they originally finished, so a race
+    /// between steps has the same winner. That order is not preserved for items, commits or timers. If one of those
+    /// takes part in a race, save the winner with [`decide`](Self::decide) before you act on it.
+    ///
+    /// # Transactional mode
+    ///
+    /// A step that uses the run's [transaction](Self::transaction) counts as finished only if that transaction commits.
+    /// Otherwise the step runs again. So call a gateway in one step, and write to the database in another step or
+    /// outside of any step.
+    ///
+    /// A step counts as using the transaction if it calls `begin` or borrows the guard (`&mut *tx`), or if a spawned
+    /// task does so while the step runs. The layer cannot detect a write through a connection that you borrowed before
+    /// the step, so pass the guard into the step. The layer logs a warning for each step that could have made such a
+    /// write.
+    ///
+    /// A [commit](Self::commit_once) or a nested `Once` must not use the run's transaction, because a retry would skip
+    /// that call even if its writes had been rolled back. A call that breaks this rule fails, and the run's transaction
+    /// does not commit.
+    ///
+    /// On SQLite, no step can start while the transaction is open, because only one connection can write.
     ///
     /// # Results and limits
     ///
-    /// A result is stored as JSON, and has to be the same when it is read back, apart from fields that serde skips. All
-    /// results of a run together can take up 1 MiB, or the [`response_limit`](crate::IdempotencyLayer::response_limit)
+    /// A result is stored as JSON, and must deserialize to the same value, apart from fields that serde skips. All
+    /// results of a key together may take up 1 MiB, or the [`response_limit`](crate::IdempotencyLayer::response_limit)
     /// if that is higher. If a result breaks one of these rules, its step counts as finished but returns
-    /// [`StepError::BadResult`]. Nothing notices if two untagged variants have the same fields, so give an enum a tag.
+    /// [`StepError::BadResult`]. The check cannot tell apart two untagged enum variants with the same fields, so use
+    /// tagged enums.
     ///
-    /// Each step costs one write to the store, or two with `recommended` or `recover`. Each attempt after the first costs
-    /// one read. Each write contains all
-    /// results of the run, so keep them short, and see [`max_steps`](crate::IdempotencyLayer::max_steps). Results are
-    /// stored until the run has a response. After an interruption, they are kept until the work is finished, or without
-    /// `recommended` and `recover` for the [retention](crate::IdempotencyLayer::retention).
+    /// Each step costs one write to the store, or two if its intent is recorded first. Each attempt after the first
+    /// also costs one read. Every write contains all of the key's results, so keep them small, and see
+    /// [`max_steps`](crate::IdempotencyLayer::max_steps).
     ///
-    /// If the store is down and [`OnOutage::Proceed`](crate::OnOutage::Proceed) lets a request run anyway, its steps
-    /// run, but their results are not stored. In resumable work on a SQL store, they fail.
+    /// Results are stored until the key has a response. After an interrupted run, they are kept until the work is
+    /// finished. In plain mode without `recommended` or `recover`, they are kept only for the
+    /// [retention](crate::IdempotencyLayer::retention) (the TTL).
+    ///
+    /// If the store is down and the layer [fails open](crate::OnOutage::Proceed), steps run, but their results are not
+    /// stored. In resumable work on a SQL store, steps fail instead.
     ///
     /// # Errors
     ///
@@ -118,8 +144,9 @@ impl Attempt {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, it is not known whether the step took effect. Unless the step finishes in another
-    /// call, the key is not freed, and an error response counts as an interruption.
+    /// If the future is dropped, it is unknown whether the step had its side effect. Unless another call finishes the
+    /// step, the key is not released, and an error response counts as an interruption.
+    #[doc(alias("checkpoint", "activity"))]
     pub fn step<'a, T, E, W, F>(
         &'a self,
         name: &str,
@@ -133,12 +160,15 @@ impl Attempt {
         self.run_step(name.to_owned(), false, work)
     }
 
-    /// Runs a [`step`](Self::step) for one item of a loop. A later attempt may take the items in any order, and may
-    /// leave out those that have finished.
+    /// Runs a [`step`](Self::step) for one item of a loop.
     ///
-    /// Take the list from [`decide`](Self::decide), so each attempt comes back to an item whose reply was lost. Name the
-    /// item by what identifies it, never by its position. Nothing notices if you rename an item, so it would run again.
-    /// An item has the same key and result as a step of its name, and the steps within it are items too.
+    /// Unlike ordinary steps, items may be processed in any order by a later attempt, and finished items may be
+    /// omitted.
+    ///
+    /// Get the list from [`decide`](Self::decide), so that the next attempt still repeats an item whose reply was lost.
+    /// Name each item after its ID, never after its position. The layer cannot detect a renamed item, so that item
+    /// would run again. An item gets the same key and saved result as a step with the same name. Steps inside an item
+    /// count as items too.
     ///
     /// ```
     /// use std::io;
@@ -154,8 +184,9 @@ impl Attempt {
     /// }
     /// ```
     ///
-    /// Items are for calls that should all happen. To try one way after another, such as saved cards, use steps. In
-    /// resumable work, only other items may begin after a call has failed, and no new step of the same item.
+    /// Use items for calls that should all happen. To try alternatives one after another, such as saved cards, use
+    /// steps. In resumable work, other items may start after a call has failed, but a new step inside the same item may
+    /// not.
     ///
     /// # Errors
     ///
@@ -197,11 +228,11 @@ impl Attempt {
 }
 
 impl<'a> Call<'a> {
-    /// Returns `None` if the run has no record, so that the work runs unprotected.
+    /// Returns `None` if the run has no record, in which case the work runs unprotected.
     fn of_step(attempt: &'a Attempt, name: &'a str, is_item: bool) -> Result<Option<Self>, Failure> {
         if attempt.refuses_steps {
             return Err(Failure::Store(StoreError::unavailable(
-                "this run has no record, so no commit could book what the step does",
+                "this run has no record, so the step did not run: no commit could save its outcome afterwards",
             )));
         }
         if !attempt.is_protected() {

@@ -1,4 +1,4 @@
-//! What `commit` and `commit_once` share: how a transaction begins, gets its receipt, and ends without one.
+//! What `commit` and `commit_once` share: starting a transaction, and creating its receipt.
 
 use std::{error::Error, fmt, time::Duration};
 
@@ -20,17 +20,20 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 impl<'a> Call<'a> {
     pub(super) fn with_receipt(attempt: &'a Attempt, name: &'a str, is_item: bool) -> Result<Self, Failure> {
         if !attempt.is_protected() {
-            return Err(Failure::Store(StoreError::unavailable("this run has no record for a receipt")));
+            return Err(Failure::Store(StoreError::unavailable(
+                "this run has no record, so it cannot commit a receipt",
+            )));
         }
         Self::new(attempt, name, is_item, Effect::WithCommit).ok_or(Failure::Lost)
     }
 
-    /// Begins the step of a transaction. Returns `None` if it has finished before.
+    /// Starts the step for a transaction. Returns `None` if the step has already finished.
     pub(super) async fn begin_transaction(&self) -> Result<Option<WorkGuard<'_>>, Failure> {
         self.run.journal().note_call();
         if !self.run.engine.keeps_receipts().await.map_err(|error| self.store_failed(error))? {
             return Err(self.no_receipt(
-                "the store keeps none; use a SQL store, run its `migrate_receipts`, and let it read that table",
+                "the store keeps no receipts; use a SQL store, run its `migrate_receipts`, and grant it the privilege \
+                 to read the receipts table",
             ));
         }
         self.run.mark_for_scan().await;
@@ -38,7 +41,7 @@ impl<'a> Call<'a> {
         self.begin().await
     }
 
-    /// Remembers the refusal of a transaction that was rolled back, and returns its JSON.
+    /// Records the business error of a transaction that was rolled back, and returns its JSON.
     pub(super) async fn refuse(&self, mut guard: WorkGuard<'_>, refusal: Checked) -> Result<String, Failure> {
         guard.has_returned = true;
         if self.run.journal().is_in_doubt(self.name) {
@@ -52,7 +55,7 @@ impl<'a> Call<'a> {
         journal.deliver(self.name).map(|_| json)
     }
 
-    /// Makes sure that the transactions which the work takes for failed have not committed, and never will.
+    /// Ensures that the transactions which the work believes to have failed have not committed, and never will.
     pub(super) async fn rule_out(&self, is_in_doubt: fn(&Journal, &str) -> bool) -> Result<(), Failure> {
         if is_in_doubt(&self.run.journal(), self.name) {
             Box::pin(self.run.resolve_commits()).await;
@@ -65,20 +68,21 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Fails if the store could keep receipts and has no table for them, so that a commit does not fail after a charge.
+    /// Fails if the store supports receipts but has no table for them. Otherwise a commit would fail only after the
+    /// charge.
     pub(super) async fn check_receipts(&self) -> Result<(), Failure> {
         if !self.run.engine.keeps_receipts().await.map_err(Failure::Store)? && self.sql_settings().is_some() {
             return Err(Failure::NoReceipt(format!(
-                "the step {:?} did not begin, because the store has no table of receipts, which resumable work needs; \
-                 call `migrate_receipts` in place of `migrate`, and let the store read that table",
+                "the step {:?} did not start, because resumable work needs the store's receipts table; call \
+                 `migrate_receipts` instead of `migrate`, and grant the store the privilege to read that table",
                 self.name
             )));
         }
         Ok(())
     }
 
-    /// Returns the settings of a SQL store of this crate. They travel with a statement, because every wrapper of a store
-    /// forwards that.
+    /// Returns the settings of one of this crate's SQL stores. They are attached to a statement, because every store
+    /// wrapper forwards statements.
     pub(super) fn sql_settings(&self) -> Option<SqlSettings> {
         self.run.engine.sample_receipt(&self.attempt.id, self.run.token())?.settings
     }
@@ -94,7 +98,8 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// What looks like the reaction to an earlier failure may be a step in another branch, which is about to come to it.
+    /// Waits briefly if a step looks like a reaction to this transaction's earlier failure. That step may instead
+    /// belong to another branch, which is about to replay it.
     async fn wait_for_reaction(&self) {
         let begun = Instant::now();
         while self.run.journal().reaction_to(self.name).is_some() && begun.elapsed() < LONGEST_WAIT {
@@ -110,8 +115,8 @@ impl<'a> Call<'a> {
     pub(super) fn statement(&self, result: &dyn Value) -> Result<(ReceiptStatement, StoredResponse), Failure> {
         if let Some(reaction) = self.run.journal().reaction_to(self.name) {
             return Err(Failure::Changed(format!(
-                "an earlier attempt went on to the step {reaction:?} after the transaction {:?} had failed, so that \
-                 transaction can no longer commit; make the decision within a step, or use `Attempt::skip_step`",
+                "an earlier attempt continued with the step {reaction:?} after the transaction {:?} had failed, so \
+                 that transaction can no longer commit; make the decision within a step, or use `Attempt::skip_step`",
                 self.name
             )));
         }
@@ -128,7 +133,7 @@ impl<'a> Call<'a> {
         Ok((statement.map_err(|error| self.store_failed(error))?, receipt))
     }
 
-    /// Tells a mistake in the set-up from an outage.
+    /// Distinguishes a configuration error from an outage.
     fn store_failed(&self, error: StoreError) -> Failure {
         match error.source() {
             Some(why) if error.is_rejected() => self.no_receipt(why),

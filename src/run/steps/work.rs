@@ -1,4 +1,4 @@
-//! The user's work within a step: the scope in which it is polled and dropped.
+//! Polls and drops a step's work inside the step's task-local scope.
 
 use std::{
     pin::Pin,
@@ -9,17 +9,17 @@ use std::{
 use super::enclosing::{ENCLOSING, Enclosing};
 use crate::{run::state::transaction_watch::Watch, store::monitor::Use};
 
-/// What the work of a step is polled in.
+/// The context in which a step's work is polled.
 pub(super) struct Scope<'a> {
     /// Lets the steps within the work know that this one encloses them.
     pub(super) enclosing: Arc<Enclosing>,
-    /// A decision has none.
+    /// Tracks the work's use of a transaction. A decision has no watch.
     pub(super) watch: Option<Watch<'a>>,
 }
 
 /// Polls and drops the work within its scope. Its output also says which transaction the work has used.
 pub(super) struct Scoped<'a, F> {
-    /// Boxed, because each future around the work would contain it again. It is `Some` until the drop.
+    /// Boxed, because each enclosing future would otherwise contain a copy. It is `Some` until the drop.
     work: Option<Pin<Box<F>>>,
     scope: Scope<'a>,
 }
@@ -72,7 +72,7 @@ impl Scope<'_> {
     }
 
     fn drop_within(&self, work: Pin<Box<dyn Erased + '_>>) {
-        // Tokio drops a future within its scope. `sync_scope` would panic while the thread's locals are being destroyed.
+        // Tokio drops a future inside its scope. `sync_scope` would panic while thread-locals are being destroyed.
         drop(ENCLOSING.scope(Arc::clone(&self.enclosing), async move { drop(work) }));
     }
 }

@@ -1,4 +1,4 @@
-//! Waits for a key that belongs to a different request, which the caller can neither run nor take over.
+//! Waits while a different request holds the key, without claiming its record.
 
 use tokio::time::Instant;
 
@@ -8,9 +8,9 @@ use crate::{
     store::{State, StoreError},
 };
 
-/// What became of the work that has a key.
+/// The state of the other request's work.
 pub(crate) struct OtherWork {
-    /// `None` if the key is free.
+    /// `None` if the record is absent.
     pub(crate) state: Option<State>,
     pub(crate) was_in_flight: bool,
 }

@@ -13,7 +13,7 @@ use crate::run::{recovery::ScanTarget, rules::policy::LONGEST_SCAN_PAUSE, state:
 #[derive(Debug, Default)]
 pub(super) struct Engines {
     list: Mutex<Vec<Weak<ScanTarget>>>,
-    /// Ends the pause of the search, because a record that it has passed over may be due now.
+    /// Wakes the recovery scan, because a record that it has passed over may be due now.
     pub(super) has_news: Notify,
 }
 
@@ -33,15 +33,15 @@ impl Engines {
         self.all().pop().map(|engine| Arc::clone(&engine.coordinator))
     }
 
-    /// Returns the engine whose function gets the records with this name. Among several, the one that keeps responses
-    /// longest is safe for all. Otherwise a changed clone has the final options.
+    /// Returns the engine whose function recovers the records with this name. If there are several, the longest
+    /// retention is safe for all of them. Among equals, the latest revision has the complete configuration.
     pub(super) fn owning(&self, owner: &str) -> Option<Arc<ScanTarget>> {
         let owns =
             |engine: &Arc<ScanTarget>| engine.recovery.iter().flat_map(|own| own.names()).any(|own| own == owner);
         self.all().into_iter().filter(owns).max_by_key(|engine| (engine.coordinator.policy.retention, engine.revision))
     }
 
-    /// Returns the time from one search to the next.
+    /// Returns the interval between two scans.
     pub(super) fn pause(&self) -> Duration {
         self.all().iter().map(|engine| engine.coordinator.policy.recover_after).fold(LONGEST_SCAN_PAUSE, Duration::min)
     }

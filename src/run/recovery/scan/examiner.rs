@@ -1,4 +1,4 @@
-//! Reads an abandoned record, decides whether it is partially completed, overdue or stuck, and queues its recovery.
+//! Classifies an abandoned record as partially completed, overdue or stuck, and queues its recovery.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,8 +23,8 @@ use crate::{
     },
 };
 
-/// Retries that keep failing never leave the function a turn. So the warning waits at most this much longer for one.
-/// The backlog of another scan gets as long.
+/// The longest extra delay of the warning about an overdue record. The warning normally waits for a recovery to be
+/// tried, but retries that keep failing can prevent that forever. Another scan's backlog gets the same allowance.
 const LONGEST_DELAY: Duration = Duration::from_secs(60 * 60);
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -87,7 +87,7 @@ impl Examiner {
         let found = Found { id, record, since, work: Work::of(&journal) };
         let Found { id, record, work, .. } = &found;
         let has_waited = finding.age() >= engine.policy.recover_after;
-        // The record does not name its layer, but only `Refuse`, `ask` and operators keep one for ever.
+        // The record does not name its layer, but only `Refuse`, `ask` and operators keep a record forever.
         let is_kept = Kept::of(&finding.summary) == Kept::ForEver && finding.summary.stuck != Some(Stuck::NoRecovery);
         let is_blocked = is_kept && self.engines.any_blocks() && !record.is_cleared();
         if *work == Work::Nothing {
@@ -113,9 +113,9 @@ impl Examiner {
         Ok(Examined::HalfDone { is_overdue, is_stuck, has_only_receipts: *work == Work::Receipts })
     }
 
-    /// Removes a record without work whose claim could not know that the run would crash before its first step.
+    /// Removes a record that is kept until finished but has no work, because its run crashed before the first step.
     async fn remove_if_kept_in_vain(&self, engine: &Coordinator, finding: &Finding, found: &Found) {
-        // A later attempt has changed the expiry. And a user's store may keep "for ever" as a century.
+        // A later attempt would have changed the expiry. A custom store may also represent "forever" as a century.
         if found.record.attempt == finding.summary.attempt
             && Kept::of(&finding.summary) == Kept::UntilFinished
             && self.engines.rerun_retention().is_some_and(|retention| found.since >= retention.max(LATE_RETRIES))
@@ -124,8 +124,8 @@ impl Examiner {
         }
     }
 
-    /// Queues the recovery of a record if that is due. Returns whether its function has had its turn, and what keeps
-    /// that function from finishing the record.
+    /// Queues the record's recovery if it is due. Returns whether the recovery function has had its chance, and what
+    /// prevents that function from finishing the record.
     fn recover<'a>(
         &self,
         engine: &Coordinator,
@@ -142,7 +142,7 @@ impl Examiner {
             let is_futile = obstacle.as_ref().is_some_and(|obstacle| obstacle.is_confirmed);
             (is_futile || !self.enqueue(scan_target, &owner.name, finding, found), obstacle)
         } else {
-            // The function may belong to a layer with another scan, which needs time to come to the record.
+            // The function may belong to a layer with another scan, which needs time to reach the record.
             let is_orphan = *since >= policy.recovery_pause(record).saturating_add(LONGEST_DELAY);
             let reason = mark.or(is_orphan.then_some(Stuck::NoRecovery));
             (*since >= policy.recover_after.saturating_add(2 * self.engines.pause()), reason.map(Obstacle::from))
@@ -163,7 +163,8 @@ impl Examiner {
         }
         let wait =
             owner.coordinator.policy.jittered_pause(&found.id, &found.record, self.backlog).saturating_sub(since);
-        // After a failure, each recovery begins at its own moment. Otherwise each round would send a burst to the gateway.
+        // After a failure, each recovery is scheduled individually. Otherwise each round would send a burst to the
+        // gateway.
         if wait.is_zero() || token.recoveries() > 0 && wait < round {
             let (owner, age, found_at) = (Arc::downgrade(owner), finding.age().max(since), Instant::now());
             let (id, token, fingerprint) = (found.id.clone(), *token, *fingerprint);
@@ -171,17 +172,19 @@ impl Examiner {
             let due = Due { owner, name, has_unfinished_step, id, token, fingerprint, age, since, found_at };
             finding.recovery = Some(self.queue.add(due, found_at + wait));
         }
-        // An earlier one could not take the record over, for example because of `max_runs`.
+        // If there is an earlier ticket, its recovery could not take the record over, for example because of
+        // `max_runs`.
         earlier.is_none()
     }
 }
 
-/// Extends a half-done record before it expires, because version 0.1.3 keeps it only for seven days.
+/// Extends a partially completed record before it expires, because version 0.1.3 keeps such records for only seven
+/// days.
 async fn keep_until_finished(engine: &Coordinator, finding: &mut Finding, found: &Found) -> Result<(), StoreError> {
     let Found { id, record, since, .. } = found;
     let left = finding.summary.expires_in.saturating_sub(finding.listed_at.elapsed());
     if record.attempt == finding.summary.attempt && left < DAY && *since + left > LATE_RETRIES - DAY {
-        // A renewal resets the time since the lease ended, from which the age of an undated step follows.
+        // Prefer `keep`. A renewal resets the time since the lease ended, from which an undated step's age is derived.
         if stuck::keep(engine, id, record.token, UNTIL_FINISHED).await?.is_none() {
             let lease = Lease { term: Duration::ZERO, unsettled: UNTIL_FINISHED };
             let _: Fenced = engine.with_timeout("renew", engine.store.renew(id, record.token, lease, None)).await?;

@@ -19,7 +19,7 @@ use crate::{
     store::{Record, Summary, Token, search::Stuck},
 };
 
-/// How often the warning is repeated while no more records come.
+/// How often the warning is repeated while no new records are found.
 pub(super) const REMINDER: Duration = Duration::from_secs(60 * 60);
 
 /// A record as a list names it.
@@ -29,7 +29,7 @@ pub(super) struct Findings {
     records: HashMap<Name, Finding>,
     /// The records that are examined next.
     queue: VecDeque<Name>,
-    /// Whether a list has been read to its end, so that no finding means that there is nothing.
+    /// Whether a listing has been read to its end. Only then does the absence of findings mean that there are none.
     has_overview: bool,
     gauges: HalfDoneGauges,
     warned: Option<(Overdue, Instant)>,
@@ -55,10 +55,10 @@ pub(super) struct Finding {
     pub(super) has_had_turn: bool,
 }
 
-/// What a record was when the search last looked at it.
+/// A record's state when the recovery scan last examined it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Examined {
-    /// It has not been read yet, or a run is at work on it.
+    /// The record has not been read yet, or is in flight.
     Open,
     /// It is completed, gone or without steps.
     Settled,
@@ -78,7 +78,7 @@ pub(super) enum Examined {
 #[derive(Debug, Clone, Copy, Default)]
 struct Overdue {
     records: u64,
-    /// Whether one of them has a step that is no receipt.
+    /// Whether any of these records has a step that is not a commit.
     has_calls: bool,
 }
 
@@ -174,7 +174,7 @@ impl Findings {
             overdue.records > earlier.records || overdue.has_calls && !earlier.has_calls || at.elapsed() >= REMINDER
         };
         if overdue.records == 0 {
-            // A record whose run is about to fail again is no news.
+            // Do not reset the warning while a record is in flight, because its run may be about to fail again.
             self.warned.take_if(|_| self.records.values().all(|finding| finding.state != Examined::Open));
         } else if self.warned.is_none_or(is_news) {
             self.warned = Some((overdue, Instant::now()));

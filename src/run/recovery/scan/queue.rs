@@ -1,4 +1,4 @@
-//! Starts the recoveries that are due, with limited concurrency, and at a lower rate while they fail.
+//! Starts due recoveries with limited concurrency, and slows down while they fail.
 
 use std::{
     collections::BTreeMap,
@@ -71,7 +71,7 @@ impl Queue {
             let (entry, gap) = (self.next().await, Arc::clone(&self.gap_millis));
             tokio::spawn(async move {
                 let (due, ticket) = entry;
-                // In a task of its own, so that a panic is one more failure.
+                // The recovery runs in its own task, so that a panic counts as an ordinary failure.
                 match tokio::spawn(due.recover()).await {
                     Ok(Tried::Finished) => gap.store(gap.load(Relaxed) * 15 / 16, Relaxed),
                     Ok(Tried::Failed) | Err(_) => gap.store(LONGEST_GAP_MILLIS, Relaxed),

@@ -1,4 +1,4 @@
-//! Keys that no recovery can finish: the reason, and how the log and the record show it.
+//! Stuck keys, which no recovery can finish: detecting, logging and marking them.
 
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ const OUTER_PAUSE: Duration = Duration::from_secs(2 * 60 * 60);
 pub(super) struct Obstacle<'a> {
     reason: Stuck,
     step: Option<&'a str>,
-    /// Whether a recovery has failed at this step, so no further one starts. Only a call shows that, because a
-    /// function may skip the step.
+    /// Whether a recovery has failed at this step, so no further recovery starts. Only an actual call confirms the
+    /// obstacle, because a function may skip the step.
     pub(super) is_confirmed: bool,
 }
 
 impl<'a> Obstacle<'a> {
-    /// Returns the obstacle for the function that owns a record, which has been abandoned for `since` and has this mark.
+    /// Returns the obstacle for a record's recovery function. The record has been abandoned for `since`.
     pub(super) fn of(
         policy: &Policy,
         owner: &Owner,
@@ -57,7 +57,7 @@ impl<'a> Obstacle<'a> {
             };
             Some(Self { reason, step: Some(step.name()), is_confirmed })
         };
-        // Recoveries go on, because the callback may give another verdict next time.
+        // Recoveries continue, because the callback may give a different verdict next time.
         let by_callback =
             mark.filter(|mark| *mark == Stuck::Blocked && matches!(policy.abandoned, OnAbandoned::Ask(_)));
         let of_steps = journal.stored_steps().filter_map(of_step).min_by_key(|obstacle| !obstacle.is_confirmed);
@@ -98,7 +98,8 @@ pub(super) async fn report(
         finding.logged = Some((reason, Instant::now()));
         engine.warnings.emit(&Event::Stuck { id, reason: reason.name(), step });
     }
-    // A mark would keep a record that its layer wants to expire. Scans with different options settle on one reason.
+    // Do not mark a record that its layer wants to expire, because the mark would keep it. Marks only increase, so
+    // scans with different options converge on one reason.
     if Kept::of(&finding.summary) != Kept::Briefly
         && finding.mark(record) < Some(reason)
         && let Ok(Some(Fenced::Applied)) = keep(engine, id, record.token, reason.mark()).await

@@ -18,26 +18,28 @@ use crate::{
 pub(super) const PAGE: usize = 1000;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// After a page, the search rests so many times as long as the page took, up to a limit.
+/// After a page, the scan sleeps this many times as long as the page took, up to a limit.
 const REST: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(5);
 
-/// Where the marks find nearly everything, the other lists rest this long after a page.
+/// If the marked listing finds nearly everything, the other listings sleep this long after each page.
 const SLOW_REST: Duration = Duration::from_secs(60);
 
-/// Their rest is at most this time divided by the number of pages so far. So a million records take half a day, and ten
-/// million take a day.
+/// Their sleep is at most this time divided by the number of pages so far. A million records then take half a day, and
+/// ten million take a day.
 const SLOW_PASS: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// A page is given up when it has failed so often.
+/// A page is skipped after this many failures.
 const TRIES: u32 = 3;
 
 /// Which records a walk reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum List {
-    /// Those that a SQL store has marked. These are all half-done ones, unless another release or set-up has written them.
+    /// The records that a SQL store has marked. These include all partially completed records, except those written by
+    /// another version or configuration.
     Marked,
-    /// Those of a SQL store that are kept longer than responses are, as version 0.1.3 keeps half-done work.
+    /// The records of a SQL store that are kept longer than responses, which is how version 0.1.3 keeps partially
+    /// completed work.
     KeptLonger,
     All,
 }
@@ -53,7 +55,7 @@ pub(super) struct Walk {
     /// Whether the store has the lists of a SQL store.
     pub(super) has_marks: bool,
     next: Next,
-    /// Whether this pass has left out records.
+    /// Whether this pass has skipped records.
     has_skipped: bool,
     begun: Instant,
     pages: u32,
@@ -107,7 +109,8 @@ impl Walk {
         self.due = rest_after(start);
         let ends_pass = page.next.is_none() && !self.has_skipped;
         match page.next {
-            // Instances may end before a pass does. If each began at the beginning, none would ever come to the end.
+            // Jump to a random position. Instances may exit before a pass ends, so if each started at the beginning,
+            // none would ever reach the end.
             Some(_) if self.list == List::All && (self.pass, self.pages) == (1, 1) => self.skip(),
             Some(cursor) => {
                 self.next = Next::After(cursor);
@@ -151,7 +154,7 @@ impl Walk {
     }
 }
 
-/// Returns when the search goes on after work that began at `start`.
+/// Returns when the scan continues after work that started at `start`.
 pub(super) fn rest_after(start: Instant) -> Instant {
     Instant::now() + (start.elapsed() * REST).min(LONGEST_REST)
 }

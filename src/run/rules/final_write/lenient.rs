@@ -1,17 +1,20 @@
-//! The final write of a run that is not resumable. Any of its code may have had a side effect, so the response decides.
+//! Chooses the final write of a run that is not resumable.
+//!
+//! Any of the run's code may have had a side effect, so the response decides.
 
 use super::{ClientGets, Effects, FinalWrite, ResponseKind, RunFacts, WorkReport};
 
 pub(super) fn judge(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
     let RunFacts { attempt, effects, restriction, has_writes, is_half_done, is_behind, .. } = facts;
     let tolerated = match report.response_kind {
-        // A handler that overlooks a failure and reports a success has done its work. Discarding that would run it twice.
+        // A handler that overlooks a failure and reports a success has done its work. Discarding that response would
+        // run the work twice.
         ResponseKind::Success => Effects::Failed,
         ResponseKind::StatedError => Effects::StepInDoubt,
         ResponseKind::FinalError | ResponseKind::RetryableError | ResponseKind::Missing => Effects::Finished,
     };
     let is_final = effects <= tolerated && !report.is_barred_by(restriction, has_writes);
-    // A recovery or another retry may yet do what this response refuses.
+    // A recovery or another retry may still do what this response has declined to do.
     let is_open = (is_half_done || is_behind) && report.response_kind != ResponseKind::Success;
     let unstored = report.response_kind.unstored();
     match report.final_write {

@@ -1,4 +1,4 @@
-//! The rules for the end of a run, over every combination of what the engine can know.
+//! Tests the choice of the final write for every combination of facts.
 
 use http::StatusCode;
 
@@ -44,7 +44,7 @@ fn a_response_is_stored_or_asks_for_a_retry() {
                 assert!(facts.effects > Effects::Finished || facts.restriction >= Restriction::Errors);
                 assert_eq!(gets == ClientGets::Own, response_kind == ResponseKind::RetryableError);
             }
-            (FinalWrite::Release, _) => panic!("{response_kind:?} with {facts:?} frees the key"),
+            (FinalWrite::Release, _) => panic!("{response_kind:?} with {facts:?} releases the key"),
         }
     }
 }
