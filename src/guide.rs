@@ -1,16 +1,15 @@
-//! The manual. If you are new, start with the [tutorial], or [add the layer to an existing service](existing).
+//! The manual. If you only want the middleware, read [Production setup](production). To resume handlers after a crash,
+//! start with the [tutorial].
 //!
-//! * Start: [Tutorial](tutorial) · [Add it to an existing service](existing) · [How it works](concepts) ·
-//!   [Going live](production)
-//! * Write handlers: [Writing a handler](handlers) · [A whole payment](payments) · [Calling other services](gateways) ·
-//!   [Writing to your database](receipts) · [Refunds and recovery](recovery) · [Scopes](tenants) · [Clients](clients) ·
-//!   [Plain mode](plain) · [Transactional mode](transactions)
-//! * Integrate: [axum and layer order](layers) · [actix-web](actix) · [Webhooks](webhooks) · [gRPC](grpc) ·
-//!   [HTML forms](forms) · [Queues and jobs](work) · [Other frameworks and platforms](recipes)
-//! * Operate: [Choosing a store](stores) · [SQL stores](sql) · [Redis](redis) · [Monitoring](observability) ·
-//!   [Runbook](operating) · [Migrating keys](migrating) · [Upgrading](upgrading)
-//! * Look up: [Replays and refusals](behaviour) · [Keys and fingerprints](keys) · [Guarantees and tests](guarantees) ·
-//!   [Performance](costs) · [Design and alternatives](questions)
+//! * Getting started: [Production setup](production) · [Concepts](concepts) · [Tutorial](tutorial) ·
+//!   [Add it to an existing service](existing)
+//! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) · [Payment example](payments) ·
+//!   [Transactional mode](transactions)
+//! * Integrations: [actix-web](actix) · [Webhooks](webhooks) · [gRPC](grpc) · [HTML forms](forms) ·
+//!   [Queues and jobs](work) · [Other frameworks](recipes)
+//! * Operations: [Stores](stores) · [Monitoring](observability) · [Runbook](operating) ·
+//!   [Upgrading and migrating](upgrading)
+//! * Reference: [HTTP reference](behaviour) · [Guarantees](guarantees) · [Performance](costs)
 //!
 //! # Examples
 //!
@@ -27,9 +26,6 @@ pub mod actix {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/behaviour.md"))]
 pub mod behaviour {}
 
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/clients.md"))]
-pub mod clients {}
-
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/concepts.md"))]
 pub mod concepts {}
 
@@ -42,9 +38,6 @@ pub mod existing {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/forms.md"))]
 pub mod forms {}
 
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/gateways.md"))]
-pub mod gateways {}
-
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/grpc.md"))]
 pub mod grpc {}
 
@@ -53,15 +46,6 @@ pub mod guarantees {}
 
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/handlers.md"))]
 pub mod handlers {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/keys.md"))]
-pub mod keys {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/layers.md"))]
-pub mod layers {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/migrating.md"))]
-pub mod migrating {}
 
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/observability.md"))]
 pub mod observability {}
@@ -72,17 +56,8 @@ pub mod operating {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/payments.md"))]
 pub mod payments {}
 
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/plain.md"))]
-pub mod plain {}
-
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/production.md"))]
 pub mod production {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/questions.md"))]
-pub mod questions {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/receipts.md"))]
-pub mod receipts {}
 
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/recipes.md"))]
 pub mod recipes {}
@@ -90,17 +65,8 @@ pub mod recipes {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/recovery.md"))]
 pub mod recovery {}
 
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/redis.md"))]
-pub mod redis {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/sql.md"))]
-pub mod sql {}
-
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/stores.md"))]
 pub mod stores {}
-
-#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/tenants.md"))]
-pub mod tenants {}
 
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/transactions.md"))]
 pub mod transactions {}
@@ -117,14 +83,49 @@ pub mod webhooks {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/work.md"))]
 pub mod work {}
 
-/// See [Design and alternatives](questions#when-is-something-else-better).
+// These topics are sections of the pages above.
+
+/// See [Retry rules for clients](behaviour#retry-rules-for-clients).
+pub mod clients {}
+
+/// See [Alternatives](concepts#alternatives).
 pub mod comparison {}
 
-/// See [Other frameworks and platforms](recipes).
+/// See [Other frameworks](recipes).
 pub mod frameworks {}
 
-/// See [Webhooks](webhooks), [gRPC](grpc), and [Keys and fingerprints](keys).
+/// See [Call other services in a step](handlers#call-other-services-in-a-step).
+pub mod gateways {}
+
+/// See [Keys](behaviour#keys) and [Fingerprints](behaviour#fingerprints).
+pub mod keys {}
+
+/// See [Layer order](production#layer-order).
+pub mod layers {}
+
+/// See [Upgrading and migrating](upgrading).
+pub mod migrating {}
+
+/// See [Production setup](production) and [Which responses are stored](behaviour#which-responses-are-stored).
+pub mod plain {}
+
+/// See [Design questions](concepts#design-questions).
+pub mod questions {}
+
+/// See [Write to your database in a commit](handlers#write-to-your-database-in-a-commit).
+pub mod receipts {}
+
+/// See [Set up Redis](stores#set-up-redis).
+pub mod redis {}
+
+/// See [Webhooks](webhooks), [gRPC](grpc) and [Keys in the body](behaviour#keys-in-the-body).
 pub mod senders {}
 
-/// See [Guarantees and tests](guarantees#what-is-tested).
+/// See [Set up a SQL store](stores#set-up-a-sql-store).
+pub mod sql {}
+
+/// See [Set a scope](production#set-a-scope).
+pub mod tenants {}
+
+/// See [What is tested](guarantees#what-is-tested).
 pub mod tested {}

@@ -90,7 +90,7 @@
 //!
 //! `commit` requires the store to be in the same SQL database as your data. It takes a sqlx 0.9 pool. With another
 //! driver, use [`commit_once`](Attempt::commit_once). [Resumable handlers](guide::handlers) explains declines, refunds
-//! and errors. If the client never retries, a [recovery](guide::recovery#finish-it) can finish the order.
+//! and errors. If the client never retries, a [recovery](guide::recovery#set-up-a-recovery) can finish the order.
 //!
 //! # Run a message or a job once
 //!

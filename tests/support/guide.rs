@@ -5,31 +5,19 @@
 mod readme {}
 
 #[cfg(feature = "integrations")]
-#[doc = include_str!("../../docs/clients.md")]
-mod clients {}
+#[doc = include_str!("../../docs/behaviour.md")]
+mod behaviour {}
 
-#[doc = include_str!("../../docs/gateways.md")]
-mod gateways {}
-
-#[cfg(feature = "sql")]
+#[cfg(feature = "postgres")]
 #[doc = include_str!("../../docs/handlers.md")]
 mod handlers {}
-
-#[doc = include_str!("../../docs/layers.md")]
-mod layers {}
-
-#[doc = include_str!("../../docs/migrating.md")]
-mod migrating {}
 
 #[doc = include_str!("../../docs/operating.md")]
 mod operating {}
 
-#[doc = include_str!("../../docs/plain.md")]
-mod plain {}
-
 #[cfg(feature = "postgres")]
-#[doc = include_str!("../../docs/receipts.md")]
-mod receipts {}
+#[doc = include_str!("../../docs/production.md")]
+mod production {}
 
 #[cfg(feature = "postgres")]
 #[doc = include_str!("../../docs/recovery.md")]

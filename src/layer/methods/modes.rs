@@ -48,7 +48,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// A side effect outside of a step or a commit is repeated on every rerun, so put handlers with such side effects
     /// behind a separate layer in plain mode. If an [outer idempotency
-    /// layer](crate::guide::layers#two-idempotency-layers) has the same store and scope, that layer has to be resumable
+    /// layer](crate::guide::behaviour#two-idempotency-layers) has the same store and scope, that layer has to be resumable
     /// too.
     ///
     /// ```
@@ -73,7 +73,7 @@ impl<S> IdempotencyLayer<S> {
         self.change(|options| options.run.set_up = SetUp::Resumable)
     }
 
-    /// Applies the recommended production defaults for [plain mode](crate::guide::plain).
+    /// Applies the recommended production defaults for [plain mode](crate::guide::production).
     ///
     /// In plain mode, the retry after a crash runs the whole handler again, so a handler that moves money needs
     /// [`resumable`](Self::resumable) instead. You also have to set a scope, with [`scope`](Self::scope),

@@ -39,7 +39,7 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Returns the status of a key, without running a handler.
     ///
     /// If the key has a stored response, the result contains it, without trailers. The [HTTP
-    /// reference](crate::guide::clients#ask-what-became-of-a-key) shows how to offer clients a status endpoint.
+    /// reference](crate::guide::behaviour#look-up-a-keys-status) shows how to offer clients a status endpoint.
     ///
     /// No fingerprint is compared, so **only the scope in `id` keeps one caller from reading another's response**. Take
     /// the scope from your authentication. If the layer has no scope, do not show the result to callers.

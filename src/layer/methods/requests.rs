@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Other ways to set the scope. If you call several scope setters, the last call wins. See [Production
-/// setup](crate::guide::tenants).
+/// setup](crate::guide::production#set-a-scope).
 impl<S> IdempotencyLayer<S> {
     /// Takes the [scope](Self::scope) from the cookie with this name, so that each browser has its own keys even if the
     /// visitor is not signed in. Default: no scope.

@@ -191,7 +191,7 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// Waiting helps because most clients and proxies do not retry a 409. If the wait is longer than the lease, the
     /// retry gets a response even if the first request's process crashes. See [when to wait, and what it
-    /// costs](crate::guide::production#choose-the-times).
+    /// costs](crate::guide::production#set-the-ttl-and-timeouts).
     ///
     /// # Panics
     ///

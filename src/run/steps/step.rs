@@ -88,7 +88,7 @@ impl Attempt {
     /// In resumable work, and with [`recommended`](crate::IdempotencyLayer::recommended) or
     /// [`recover`](crate::IdempotencyLayer::recover), a step's intent is recorded before `work` runs. From then on the
     /// step is *unresolved*, and each later attempt has to [replay or skip
-    /// it](crate::guide::plain#steps-in-plain-mode).
+    /// it](crate::guide::behaviour#steps-in-plain-mode).
     ///
     /// # Joins and races
     ///

@@ -114,14 +114,13 @@ fn no_page_names_a_file_that_the_package_lacks() {
 /// These examples are not doctests, because they need other libraries or a test that calls them.
 #[test]
 fn the_other_examples_are_parts_of_the_code_that_is_tested() {
-    let pages: [(&str, &[&str]); 6] = [
+    let pages: [(&str, &[&str]); 5] = [
         ("README.md", &["examples/tickets/main.rs", "tests/programs/examples/readme.rs"]),
         ("docs/existing.md", &["checks/drivers/existing/guide.rs"]),
         (
             "docs/payments.md",
             &["examples/postgres/main.rs", "examples/postgres/checkout.rs", "examples/postgres/gateway.rs"],
         ),
-        ("docs/production.md", &["examples/postgres/main.rs"]),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/webhooks.md", &["checks/senders/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
     ];

@@ -1,4 +1,4 @@
-//! The clients of the ticket shop. They follow the rules of `docs/clients.md`, or give up after one request.
+//! The clients of the ticket shop. They follow the rules of `docs/behaviour.md`, or give up after one request.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
