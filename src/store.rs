@@ -4,6 +4,39 @@
 //! [`Store`], and test it with the conformance kit in the `testing` module. Two more traits are optional: [`Inspect`]
 //! lists records, and [`TransactionalStore`] adds transactional mode. The [glossary](crate::guide::concepts)
 //! defines the terms.
+//!
+//! # For database administrators
+//!
+//! Besides the [tables and functions](crate::guide::stores#sql-privileges), a SQL store uses these objects and features
+//! of the server:
+//!
+//! | what | database | details |
+//! | --- | --- | --- |
+//! | indexes and constraints | all | `idempotency_keys` has an index on `purge_at`. A foreign key deletes receipts together with their key. With receipts, PostgreSQL also has a unique index that includes the fencing token. |
+//! | table and column comments | MySQL, MariaDB | The store reads them, so do not remove them. |
+//! | view `idempotency_keys_format`, trigger `idempotency_keys_removed` | SQLite | The view holds the format version. The trigger replaces the foreign key. |
+//! | statement comments | PostgreSQL, MySQL, MariaDB | Statements on records and receipts contain `/* tower-idempotency */`. The number of entries in `pg_stat_statements` does not grow with the number of requests. |
+//! | advisory locks | PostgreSQL | Migrations take them, so that only one migration runs at a time. |
+//! | savepoints | all | Their names start with `tower_idempotency` or `_sqlx_savepoint`. Above read committed, PostgreSQL may log that a `_sqlx_savepoint` does not exist after a `commit` closure has failed or was cancelled. |
+//! | cursor `tower_idempotency` | PostgreSQL | At read committed, `Attempt::commit` uses this cursor to stop your closure from committing early. The cursor is declared `with hold`, never fetched, and closed just before the real commit. Any earlier commit fails with "only `Attempt::commit` may commit this transaction". |
+//! | session settings | PostgreSQL, MySQL, MariaDB | During a handler's transaction, the session defaults to read-only, so that no write commits if the transaction ends early. The default is restored afterwards, and is left unchanged behind a PostgreSQL pooler. The store's own session variables start with `tower_idempotency`. |
+//! | XA transactions | MySQL, MariaDB | Each `commit` is an XA transaction whose ID starts with `tower-idempotency`. It commits in one phase and is never prepared, so `xa recover` never lists it. MySQL writes XA events to the binary log. |
+//! | `pg_terminate_backend` | PostgreSQL | The store terminates its own statements when they exceed `statement_time`. A session also terminates itself if its server has become read-only, or if sqlx has lost track of its transaction behind a pooler. The server logs "terminating connection due to administrator command". |
+//! | `kill connection_id()` | MySQL, MariaDB | A session terminates itself if its server has become read-only, or if its settings cannot be restored. |
+//!
+//! # Sharing a store between runtimes
+//!
+//! A database connection normally stalls if the Tokio runtime that opened it blocks or shuts down. That matters when
+//! several runtimes use one store, as actix-web's workers do. As soon as a second runtime uses a SQL or Redis store,
+//! the store therefore moves its I/O to a dedicated thread named `idempotency-store`.
+//!
+//! One runtime can still stall another in two ways: through a connection that you have opened yourself, including those
+//! in your SQL pool, and through SQLite's single writer.
+//!
+//! # Connection hooks
+//!
+//! The connections that a PostgreSQL or MySQL store opens for itself use your pool's options and hooks, and close with
+//! the pool. The hooks are skipped between writes that follow each other closely.
 
 use std::{fmt, sync::Arc, time::Duration};
 

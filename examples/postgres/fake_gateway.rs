@@ -10,6 +10,24 @@
 //! * A client secret can pay its intent, even after a failure, until cancellation.
 //! * It signs its events, and delivers each twice, in any order. It retries a delivery
 //!   until the webhook responds with a 2xx.
+//!
+//! The payment method determines what the gateway does:
+//!
+//! * `pm_card` charges immediately.
+//! * `pm_declined` and `pm_bank_closed` decline immediately.
+//! * `pm_3ds` asks for a 3-D Secure challenge. To pass it, run `curl URL/challenge -d
+//!   passed=true -d client_secret=SECRET`. The example prints the gateway's URL at
+//!   startup.
+//! * `pm_bank` and `pm_bank_empty` respond with "processing". Later, `pm_bank` succeeds
+//!   and `pm_bank_empty` fails.
+//! * `pm_slow` charges, but delays its first reply by a minute, so you have time to
+//!   kill the shop.
+//! * `pm_error` and `pm_error_unpaid` respond with 500 every time. Only `pm_error`
+//!   charges.
+//! * Any other method is rejected as invalid.
+//!
+//! Add a suffix, as in `pm_card-2`, to get another token for the same method. The table
+//! `gateway.intents` is the ledger.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,4 +1,16 @@
 //! A payment's decision, which holds the gateway key's suffix and the charge's fields.
+//!
+//! Adapt these parts of the call to your own shop:
+//!
+//! * The `Stripe-Version` header is sent because the account's default API version
+//!   would otherwise apply. Give your webhook endpoint the same version.
+//! * `mandate_data` is sent because a SEPA debit needs the IP address and the browser
+//!   with which the customer accepted the mandate. Show the mandate's text, and let
+//!   your proxy append to `X-Forwarded-For`.
+//! * `return_url` and `use_stripe_sdk` are sent because Stripe.js runs the challenge,
+//!   and some payment methods redirect to a bank. Set `RETURN_URL`.
+//! * `metadata` tells the webhook the shop, order, round and price of an event. If you
+//!   copy the database, give the copy a different ID in the `shop` table.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -41,6 +41,11 @@ use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
 /// `RequestBuilder::with_extension`. An invalid URL and a redirect error are not retried. An error from other
 /// middleware is retried only if a network failure caused it.
 ///
+/// Turn off redirects with `reqwest::redirect::Policy::none()` if you rely on the status of a payment. A redirect may
+/// lead to a GET, whose status says nothing about the charge.
+///
+/// PUT and DELETE requests are retried too. This crate's layer guards them only if they are in its `methods`.
+///
 /// # With other middleware
 ///
 /// Use this middleware instead of `reqwest-retry`. If you use both, in either order, all attempts still have the same
@@ -49,6 +54,9 @@ use super::{RetryPolicy, SentKey, buffer::LIMIT, needs_key, new_key};
 /// To keep the key stable when outer middleware retries, this middleware saves the key in the request's extensions. So
 /// if you call `execute_with_extensions`, pass new extensions for each new request, or the request may reuse an old
 /// key.
+///
+/// Used alone, `reqwest-retry` repeats a POST without adding a key, and ignores `Retry-After` and
+/// `Idempotent-Replayed`.
 ///
 /// # Cancel safety
 ///

@@ -111,10 +111,14 @@ pub(crate) enum Command {
     /// one unresolved step. A line needs only "scope", "key" and "attempt_id" from the list, and may be up to 4 MiB
     /// long.
     ///
-    /// Each line is reported as applied, skipped (nothing was left to do), rejected (for example because the step was
-    /// called after the listing), invalid, or failed (a store error). The exit code is that of the worst line: 1 if
-    /// failed, 2 if invalid, 3 if rejected. A bad line does not stop the others from being applied, and the command is
-    /// safe to repeat.
+    /// Each line is reported as applied, skipped (nothing was left to do), rejected, invalid, or failed (a store
+    /// error). The exit code is that of the worst line: 1 if failed, 2 if invalid, 3 if rejected. A bad line does not
+    /// stop the others from being applied, and the command is safe to repeat.
+    ///
+    /// A line is skipped if the record already has the finding, the retracted step has finished, or the key is
+    /// completed. It is rejected if the step was called after the listing, the key is in flight or absent, or the key
+    /// has no such step to change. It is invalid if it is not JSON, or has a field that is unknown, missing, repeated
+    /// or contradictory.
     Apply(Findings),
     /// Store a final response for an interrupted request, after you have found out what it did. Retries get this
     /// response, and the rest of the handler never runs.

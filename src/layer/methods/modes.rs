@@ -47,9 +47,8 @@ impl<S> IdempotencyLayer<S> {
     ///   `migrate_receipts` creates both the records table and the receipts table.
     ///
     /// A side effect outside of a step or a commit is repeated on every rerun, so put handlers with such side effects
-    /// behind a separate layer in plain mode. If an [outer idempotency
-    /// layer](crate::guide::behaviour#two-idempotency-layers) has the same store and scope, that layer has to be resumable
-    /// too.
+    /// behind a separate layer in plain mode. If an [outer idempotency layer](Self#two-idempotency-layers) has the same
+    /// store and scope, that layer's rules apply until the handler's first step or commit.
     ///
     /// ```
     /// # #[cfg(all(feature = "axum", feature = "memory"))] {

@@ -264,6 +264,14 @@ impl<S: Store> IdempotencyLayer<S> {
     /// A key that is in flight or abandoned is not changed. The result [`Settled::Completed`] means that the record was
     /// deleted, and that a new request has completed the key since.
     ///
+    /// A step's `stable_key` stays the same even if the request has changed.
+    ///
+    /// The new request can still get the old response in two cases:
+    ///
+    /// * A `CachedStore` in another process keeps replaying the old response until its `max_age` has passed.
+    /// * If the store failed just as the first run ended, that process may still be retrying the write of its response.
+    ///   That write recreates the record.
+    ///
     /// # Errors
     ///
     /// Fails if the store fails, or if the record cannot be read. The record may have been deleted despite the error,

@@ -67,6 +67,10 @@ impl<S> IdempotencyLayer<S> {
     /// * The [`retention`](Self::retention) (TTL) is raised to 35 days. The [`request_limit`](Self::request_limit)
     ///   keeps its default of 2 MiB.
     ///
+    /// If an ID is not a valid idempotency key, the stored key is `sha256-` followed by the ID's digest. If the ID is
+    /// built from several fields and one of them is missing, the layer uses the whole body in place of that field. Only
+    /// an identical redelivery then counts as a duplicate.
+    ///
     /// Options that you set after this call override the preset. The exception is a fingerprinter that sets only
     /// [`semantic`](crate::Fingerprinter::semantic). The layer ignores it, because it would reject redeliveries that
     /// the preset accepts.

@@ -21,10 +21,21 @@ impl<S> IdempotencyLayer<S> {
     /// only when the recovery scan next examines the record. A delay of less than a minute also shortens the scan's
     /// one-minute interval to match.
     ///
-    /// After a failed recovery, the delay doubles (exponential backoff), up to an hour. A backlog adds jitter. The
-    /// backoff never falls below the value that you set here, even if that value is more than an hour.
+    /// After a failed recovery, the delay doubles (exponential backoff), up to an hour. The backoff never falls below
+    /// the value that you set here, even if that value is more than an hour.
     ///
     /// If a recovery function matches the request, the layer tries that function before it logs the warning.
+    ///
+    /// These limits also apply to recoveries:
+    ///
+    /// * When there is a backlog, jitter shortens the backoff by up to a quarter.
+    /// * While recoveries are failing, each instance starts at most 20 per second, beginning with the keys that have
+    ///   failed least often. This lets a backlog drain through a rate-limited gateway, but a recovery can start later
+    ///   than it is due.
+    /// * Each instance recovers at most 16 keys at once. [`max_runs`](Self::max_runs) and [`drain`](Self::drain) apply
+    ///   to recoveries as they do to handlers.
+    /// * A recovery is interrupted after [`run_timeout`](Self::run_timeout), or after 30 minutes if you have not set
+    ///   that option.
     ///
     /// # Panics
     ///
@@ -43,6 +54,46 @@ impl<S> IdempotencyLayer<S> {
     /// [`recommended`](Self::recommended) and `recover` on the other instances, because those options retain and mark
     /// the records that the scan looks for. If no instance scans, only `idempotency list --half-done` shows partially
     /// completed work.
+    ///
+    /// # What the scan reads
+    ///
+    /// On a SQL store, the scan reads only the records that may be partially completed. It runs once a minute, or more
+    /// often if `recover_after` is shorter. The scan also reads all other records slowly, at about two million a day,
+    /// to find work that was left by an earlier release or a different configuration.
+    ///
+    /// On Redis, the scan has to read every record, and it sleeps 50 times as long as it reads. In a large store, it
+    /// can therefore take much longer than five minutes to reach a record.
+    ///
+    /// The scan cannot read a record's steps if this process cannot decrypt the record, or if the scope is longer than
+    /// 512 bytes in a SQL store. The scan reports such records as partially completed, but does not recover them.
+    ///
+    /// A custom store must implement `Inspect` and `Store::as_inspect` to be scanned. If it does not, the layer logs a
+    /// warning.
+    ///
+    /// # Records without steps
+    ///
+    /// A run that dies before its first step or commit leaves an abandoned record. That run had no side effects, so the
+    /// scan does not report the record. It deletes the record after seven days or after the `retention` (the TTL of
+    /// stored responses), whichever is longer.
+    ///
+    /// With `OnAbandoned::Refuse` or `OnAbandoned::ask`, such a key stays blocked instead, and is reported as
+    /// [stuck](crate::guide::recovery#stuck-keys). The record does not show that its handler was resumable, so the
+    /// layer cannot rule out a side effect.
+    ///
+    /// # Stuck keys
+    ///
+    /// A recovery tries a stuck step once, because your function might skip that step. Once the layer has rejected the
+    /// step, no further recovery starts until you [resume the work](crate::guide::operating#reconcile-a-stuck-payment)
+    /// or change the option that blocks it. With `ask`, recoveries keep running, because your callback may return a
+    /// different verdict next time.
+    ///
+    /// The scan marks the record of a stuck key, so that `idempotency list` shows `stuck`. The mark changes neither the
+    /// attempt number nor the age of a key. The next attempt or operator command removes the mark. Two kinds of records
+    /// are never marked: those that expire with a plain layer's `retention`, and those in a custom store. A plain layer
+    /// without a recovery scan only logs each retry that it blocks.
+    ///
+    /// A nested key gets the reason `no-recovery` only if the outer work has stopped retrying it, or cannot get past a
+    /// step of the nested key.
     #[doc(alias = "without_scan", alias = "recovery_scan")]
     #[must_use]
     pub fn without_search(self) -> Self {
@@ -92,14 +143,31 @@ impl<S> IdempotencyLayer<S> {
     /// # }
     /// ```
     ///
-    /// The function has to call, read or [skip](Attempt::skip_step) the steps in the record. Otherwise it could repeat
-    /// a side effect under a new step name.
+    /// The function has to call, read or [skip](Attempt::skip_step) each step in the record before it starts a new
+    /// step, commits or returns an error. Otherwise it could repeat a side effect under a new step name, so the layer
+    /// rejects the action and logs the missing step.
     ///
     /// Once the function has started a new step, retries get 409 until the recovery has stored a response. This keeps a
-    /// retry from fulfilling an order that the recovery is refunding.
+    /// retry from fulfilling an order that the recovery is refunding. If the function has failed, the `Retry-After` of
+    /// the 409 is the time until the function runs again.
     ///
     /// Only one instance at a time recovers a key. The function's future is dropped if its lease cannot be renewed, or
     /// if it exceeds the [`run_timeout`](Self::run_timeout), which for a recovery is 30 minutes by default.
+    ///
+    /// # Refunding an order
+    ///
+    /// 1. Call the `charge` step again. If the process died during the charge, the record does not show whether the
+    ///    card was charged, and repeating the call with the same step key is how you find out. Read earlier choices,
+    ///    such as wallet or card, from the record, and never make them again.
+    /// 2. Make sure that the order is not booked and can no longer be booked, as the table below describes.
+    /// 3. Refund the charge in a `refund` step.
+    /// 4. Return a non-retryable error, such as 410.
+    ///
+    /// | the handler books | what to do before the refund |
+    /// | --- | --- |
+    /// | in a commit | Use `attempt.step_result` to check whether the booking has committed. |
+    /// | in the layer's transaction, in [transactional mode](crate::guide::transactions) | Nothing, because the booking was rolled back. |
+    /// | in any other way, such as in a step | Call `skip_step` for the booking. In a separate step, insert a "cancelled" row under the booking's unique index, so that a paused process cannot book later. If the booking already exists, return a success instead of refunding. |
     ///
     /// # Panics
     ///

@@ -35,6 +35,25 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// If the store is down and the layer fails open ([`OnOutage::Proceed`](crate::OnOutage::Proceed)), the handler
     /// runs without a transaction.
+    ///
+    /// # If the transaction ends early
+    ///
+    /// A transaction can end before your handler does:
+    ///
+    /// * Every database ends it when the connection is lost.
+    /// * MySQL ends it after a deadlock.
+    /// * SQLite ends it when the disk is full, or after a conflict in an `or rollback` statement.
+    /// * sqlx ends it when a nested `begin` fails or is dropped.
+    ///
+    /// In all of these cases, nothing more commits and the run is interrupted, even if your handler ignores the error.
+    /// To enforce this on PostgreSQL and MySQL, the store makes the session read-only outside of the run's transaction,
+    /// and restores the setting afterwards. This protection has two gaps, both after a nested `begin` has failed:
+    ///
+    /// * **Behind a PostgreSQL connection pooler,** or if you turn off `extra_float_digits` in the connection options,
+    ///   the store cannot make the session read-only. A function that already holds `&mut PgConnection` can keep
+    ///   writing until it returns.
+    /// * **Within a savepoint on PostgreSQL or MySQL,** sqlx loses count of its savepoints. If you then commit the
+    ///   savepoint, sqlx commits the whole transaction.
     #[doc(alias = "atomic")]
     #[must_use]
     pub fn transactional(store: S) -> Self

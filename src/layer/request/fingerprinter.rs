@@ -96,6 +96,59 @@ impl Fingerprinter {
     ///     Fingerprint::from_bytes(Sha256::digest(body).into())
     /// });
     /// ```
+    ///
+    /// # Importing the keys of your own table
+    ///
+    /// When you [replace your own idempotency table](crate::guide::upgrading#replace-your-own-idempotency-table), you
+    /// can import its completed rows instead of waiting for them to expire. For each row, send a request through the
+    /// new layer to a handler that returns the row's response.
+    ///
+    /// The old table has only a hash of each request, so the layer has to use that hash as its fingerprint. This
+    /// example assumes that your old code stored the SHA-256 digest of the body:
+    ///
+    /// ```
+    /// # #[cfg(feature = "axum")] mod example {
+    /// use axum::http::{Request, StatusCode};
+    /// use axum::{BoxError, Router, body::Body};
+    /// use sha2::{Digest, Sha256};
+    /// use tower::ServiceExt;
+    /// use tower_idempotency::{Fingerprint, Fingerprinter, IdempotencyLayer, Store};
+    ///
+    /// /// The hash from an old row. An imported request carries it instead of a body.
+    /// #[derive(Clone)]
+    /// struct KnownHash([u8; 32]);
+    ///
+    /// /// Use this layer for the import and for your routes.
+    /// fn with_old_hashes<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
+    ///     layer.fingerprint(Fingerprinter::custom(|head, body| {
+    ///         let known = head.extensions.get::<KnownHash>().map(|known| known.0);
+    ///         Fingerprint::from_bytes(known.unwrap_or_else(|| Sha256::digest(body).into()))
+    ///     }))
+    /// }
+    ///
+    /// /// Imports one row. Check that this returns the status of the row.
+    /// async fn import(
+    ///     layer: &IdempotencyLayer<impl Store>,
+    ///     key: &str,
+    ///     hash: [u8; 32],
+    ///     response: (StatusCode, String),
+    /// ) -> Result<StatusCode, BoxError> {
+    ///     let app = Router::new().fallback(async move || response).layer(layer.clone());
+    ///     let request = Request::post("/").header("Idempotency-Key", key);
+    ///     let request = request.extension(KnownHash(hash)).body(Body::empty())?;
+    ///     Ok(app.oneshot(request).await?.status())
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// * Run the import while both the old code and the new layer are deployed, because the old code keeps writing rows
+    ///   until then. The import is safe to repeat.
+    /// * Set a scope first, and add to each imported request whatever your scope function reads. Without a scope, each
+    ///   imported request would need its caller's original credentials.
+    /// * Add `Outcome::Done` to imported error responses, because the layer does not store every error by default. In
+    ///   transactional mode, `Outcome::Done` also commits the handler's writes.
+    /// * Keep this fingerprint afterwards, or [migrate the keys](crate::guide::upgrading#migrate-keys-to-a-new-store)
+    ///   again to change it.
     #[must_use]
     pub fn custom(function: impl Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync + 'static) -> Self {
         Self { custom: Some(Function(Arc::new(function))), ..Self::default() }

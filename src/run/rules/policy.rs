@@ -246,6 +246,11 @@ pub enum OnOutage {
 ///
 /// A run is interrupted if its process dies, if the handler panics or the service returns an error, or if the response
 /// has [`Outcome::Interrupted`](crate::Outcome::Interrupted).
+///
+/// With `OnAbandoned::Refuse` or `ask`, abandoned keys never expire, so monitor how many there are. A client that can
+/// provoke failures can fill the store with them. A stalled database can leave some behind too: if more than 65,536
+/// claims fail at once, the layer cannot clean up all of them, and you may have to release keys whose requests never
+/// ran.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub enum OnAbandoned {
@@ -270,25 +275,47 @@ impl OnAbandoned {
     /// While the callback runs, the retry owns the record and its lease is renewed, so only one callback runs for a key
     /// at a time. Each call of the callback counts as an attempt. If the callback panics, the key is abandoned again.
     ///
-    /// This example is for a handler in plain mode that cannot be changed to use [steps](crate::Attempt::step). The
-    /// lookup must be conclusive: if it misses a charge that is still being processed, the handler charges again.
+    /// The callback runs when a retry finds an abandoned record, before the handler runs.
+    ///
+    /// This example prevents a second charge by a handler in plain mode that cannot be changed to use
+    /// [steps](crate::Attempt::step). The lookup must be conclusive: if it misses a charge that is still being
+    /// processed, the handler charges again. A gateway's search results can lag, so the handler saves the time before
+    /// it sends a charge, and the callback allows a rerun only after the charge [would have
+    /// appeared](crate::guide::handlers#gateways-without-idempotency-keys).
     ///
     /// ```
-    /// use http::{Response, StatusCode};
-    /// use tower_idempotency::{OnAbandoned, Verdict};
+    /// use std::{io, time::Duration};
+    /// use http::Response;
+    /// use tower_idempotency::{IdempotencyKey, IdempotencyLayer, OnAbandoned, Scope, Verdict};
     ///
-    /// let policy = OnAbandoned::ask(|abandoned| async move {
-    ///     match find_charge_at_gateway(abandoned.key().as_str()).await {
-    ///         Some(charge) => {
-    ///             let mut response = Response::new(charge.into());
-    ///             *response.status_mut() = StatusCode::CREATED;
-    ///             Verdict::Respond(response)
+    /// const SEARCH_LAG: Duration = Duration::from_secs(3600);
+    ///
+    /// fn ask_the_gateway<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
+    ///     layer.on_abandoned(OnAbandoned::ask(async |abandoned| {
+    ///         match look_up(abandoned.scope(), abandoned.key()).await {
+    ///             Ok(Charge::Found(id)) => Verdict::Respond(Response::new(id.into())),
+    ///             Ok(Charge::NeverSent) => Verdict::Rerun,
+    ///             Ok(Charge::Missing { sent_ago }) if sent_ago > SEARCH_LAG => Verdict::Rerun,
+    ///             Ok(Charge::Missing { .. }) | Err(_) => Verdict::Refuse,
     ///         }
-    ///         None => Verdict::Rerun,
-    ///     }
-    /// });
-    /// # async fn find_charge_at_gateway(_: &str) -> Option<String> { None }
+    ///     }))
+    /// }
+    ///
+    /// enum Charge {
+    ///     Found(String),
+    ///     Missing { sent_ago: Duration },
+    ///     NeverSent,
+    /// }
+    ///
+    /// /// A placeholder for your code, which reads the saved time and queries the gateway.
+    /// async fn look_up(scope: &Scope, key: &IdempotencyKey) -> io::Result<Charge> {
+    ///     Err(io::ErrorKind::Unsupported.into())
+    /// }
     /// ```
+    ///
+    /// Your handler has to send the scope and the key as the charge's reference. If the gateway does not reply, the
+    /// handler must respond with `Outcome::Interrupted`. Otherwise its 500 would be stored, or its 503 would release
+    /// the key, and the layer would never call your function.
     pub fn ask<F, Fut>(callback: F) -> Self
     where
         F: Fn(Abandoned) -> Fut + Send + Sync + 'static,

@@ -31,6 +31,16 @@ use crate::store::{Fenced, StoreError};
 ///     }
 /// }
 /// ```
+///
+/// # Compiler errors
+///
+/// | the compiler says | write |
+/// | --- | --- |
+/// | "`?` couldn't convert the error", or "recursive type has infinite size" after you have added `#[from] StepError` | [a `From` conversion](crate::guide::handlers#error-types) |
+/// | "type annotations needed" for a closure with `?` | `Ok::<_, sqlx::Error>(value)` as its last line |
+/// | "implementation of `AsyncFnOnce` is not general enough" at `commit` | `async \|tx\| book(tx).await` in place of `\|tx\| book(tx)` |
+/// | "the trait bound `E: From<sqlx::Error>` is not satisfied" at `commit` | a closure whose error type converts from `sqlx::Error`, because `begin` and `commit` may fail |
+/// | "use of moved value: `tx`" | `&mut *tx` for each query but the last |
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StepError<E> {

@@ -52,6 +52,36 @@ use crate::{
 /// The layer adds the `Attempt` to the extensions of each guarded request. In axum and actix-web, `Attempt` is also an
 /// extractor. Take `Option<Attempt>` on routes where the key is optional. [`Once`](crate::Once) passes the `Attempt` to
 /// its work as an argument.
+///
+/// # Unit tests
+///
+/// To get an `Attempt` in a unit test, run your function through a `Once` with a `MemoryStore`. A second run with the
+/// same key is a retry:
+///
+/// ```
+/// # #[cfg(not(feature = "memory"))] fn main() {}
+/// use tower_idempotency::{Attempt, StepError};
+/// # #[cfg(feature = "memory")]
+/// use tower_idempotency::{MemoryStore, Once};
+///
+/// /// The function under test. `reply` is what the fake gateway returns.
+/// async fn pay(attempt: Attempt, reply: Result<u32, ()>) -> Result<u32, StepError<()>> {
+///     attempt.step("charge", async |_key| reply).await
+/// }
+///
+/// # #[cfg(feature = "memory")]
+/// #[tokio::main] // In your tests, this is `#[tokio::test]`.
+/// async fn main() {
+///     let once = Once::new(MemoryStore::new()).resumable();
+///     let run = |reply| once.key("test", "k").run(move |attempt| pay(attempt, reply));
+///     assert!(run(Err(())).await.is_err());
+///     assert_eq!(run(Ok(7)).await.unwrap().into_result(), 7);
+/// }
+/// ```
+///
+/// The closure must own its fakes, so share them through an `Arc`. `Once` stores the result as JSON, so if your
+/// function returns a response, map that response to its status code. If your function commits, replace `MemoryStore`
+/// with a store in your test database, and call `migrate_receipts` first.
 #[derive(Clone)]
 pub struct Attempt {
     pub(crate) id: RecordId,

@@ -68,6 +68,10 @@ impl Attempt {
     /// another. It also has no effect on a call that returns `Ok` or is cancelled. If another step has had a side
     /// effect, or if an operator has retracted this step so that it runs again, the key stays partially completed. A
     /// retry or a recovery then makes this call again.
+    ///
+    /// The key also stays partially completed if the process dies before the run has ended. After an operator's
+    /// retraction, the key stays partially completed until the call succeeds, whatever errors occur before or during
+    /// the call.
     pub fn retract_step(&self, name: &str) {
         if let Some(run) = &self.run {
             run.journal().retract(name);

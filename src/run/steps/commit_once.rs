@@ -77,6 +77,17 @@ impl Attempt {
     /// the statement. The business error is recorded like a [decision](Self::decide). If this attempt then refunds the
     /// charge, no later attempt can book the order.
     ///
+    /// # Locks
+    ///
+    /// A slow transaction can commit at every isolation level. From the receipt's statement until the commit, the
+    /// transaction holds a lock that prevents a takeover of the key. So with `commit_once`, commit immediately after
+    /// the statement.
+    ///
+    /// * PostgreSQL ends a session that is idle for 10 seconds at that point. MySQL and MariaDB end it only after
+    ///   `wait_timeout`, so set that variable low.
+    /// * SQLite allows only one writer, so the layer cannot renew any lease while your transaction is open. With
+    ///   `commit_once`, use `begin immediate` for a transaction that reads before it writes.
+    ///
     /// # If the outcome of the commit is unknown
     ///
     /// After `work` has ended, the result is read from the committed receipt, whatever `work` returned. So if the

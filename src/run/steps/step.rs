@@ -88,7 +88,7 @@ impl Attempt {
     /// In resumable work, and with [`recommended`](crate::IdempotencyLayer::recommended) or
     /// [`recover`](crate::IdempotencyLayer::recover), a step's intent is recorded before `work` runs. From then on the
     /// step is *unresolved*, and each later attempt has to [replay or skip
-    /// it](crate::guide::behaviour#steps-in-plain-mode).
+    /// it](#steps-in-plain-mode).
     ///
     /// # Joins and races
     ///
@@ -102,6 +102,42 @@ impl Attempt {
     /// between steps has the same winner. That order is not preserved for items, commits or timers. If one of those
     /// takes part in a race, save the winner with [`decide`](Self::decide) before you act on it.
     ///
+    /// # Steps in plain mode
+    ///
+    /// In plain mode, the layer cannot tell whether you have handled a step's error or only passed it on, so your
+    /// response's status decides:
+    ///
+    /// * If the gateway times out or returns a 5xx, respond with a 5xx. Without `recommended`, also add
+    ///   `Outcome::Interrupted`.
+    /// * A 4xx after a step is stored, so no retry will finish the work, and the layer logs a warning. If you intend
+    ///   that, add `Outcome::Done`. In transactional mode, `Outcome::Done` also commits your writes.
+    /// * No error response is stored after a step was cancelled midway, or after any `StepError` other than `Failed`.
+    ///   The client gets 503 `not-committed` instead of a 4xx.
+    /// * Make your checks in `decide`, and refund only after a [recorded business
+    ///   error](crate::guide::recovery#refund).
+    ///
+    /// With `recommended` or `recover`, the layer reports [partially completed work](crate::guide::recovery), and keeps
+    /// that work's record until it is finished. Without either option, such work goes unnoticed.
+    ///
+    /// In a later attempt, a recorded step is *unresolved* until the attempt replays it or skips it with `skip_step`.
+    /// While a step is unresolved, these rules apply:
+    ///
+    /// | if the attempt | then |
+    /// | --- | --- |
+    /// | responds with an error that has no `Outcome` | Nothing is stored, and the work stays partially completed. The client gets 503 `not-committed` instead of a non-retryable 4xx. |
+    /// | writes in the layer's transaction | The writes are rolled back, and the client gets 503 `not-committed`. |
+    /// | starts a new step or commit | That call waits 5 seconds for the unresolved step to be replayed, and then fails with `StepError::Changed`. |
+    /// | does none of these and succeeds, or adds `Outcome::Done` to its error | The response is stored, and a warning names the unresolved step. |
+    ///
+    /// Some cases are handled less strictly:
+    ///
+    /// * Only the first row applies to an unresolved item, or to a step whose failure an earlier attempt ignored.
+    /// * A step or item may start after a commit has failed. That commit can then never succeed in a later attempt,
+    ///   unless the two calls ran concurrently in different branches of a join.
+    /// * A step inside the closure of `commit_once` is saved even if the transaction rolls back. The layer logs a
+    ///   warning.
+    /// * Without a recovery, a step that is older than `repeat_steps_for` is still repeated. The layer logs a warning.
+    ///
     /// # Transactional mode
     ///
     /// A step that uses the run's [transaction](Self::transaction) counts as finished only if that transaction commits.
@@ -113,9 +149,9 @@ impl Attempt {
     /// the step, so pass the guard into the step. The layer logs a warning for each step that could have made such a
     /// write.
     ///
-    /// A [commit](Self::commit_once) or a nested `Once` must not use the run's transaction, because a retry would skip
-    /// that call even if its writes had been rolled back. A call that breaks this rule fails, and the run's transaction
-    /// does not commit.
+    /// A [commit](Self::commit_once), a nested `Once` or an inner idempotency layer must not use the run's transaction,
+    /// because a retry would skip that call even if its writes had been rolled back. A call that breaks this rule
+    /// fails, and the run's transaction does not commit.
     ///
     /// On SQLite, no step can start while the transaction is open, because only one connection can write.
     ///
@@ -185,8 +221,10 @@ impl Attempt {
     /// ```
     ///
     /// Use items for calls that should all happen. To try alternatives one after another, such as saved cards, use
-    /// steps. In resumable work, other items may start after a call has failed, but a new step inside the same item may
-    /// not.
+    /// steps. With items, two alternatives can both take effect, and the layer can only log that.
+    ///
+    /// In resumable work, other items may start after a call has failed, but a new step inside the same item may not.
+    /// Otherwise one attempt could refund an order line that the next attempt books.
     ///
     /// # Errors
     ///

@@ -80,6 +80,13 @@ impl RedisStore<ManagedRedis> {
     /// # }
     /// ```
     ///
+    /// # Manual failover
+    ///
+    /// If you promote a server manually, send `SENTINEL REMOVE` and `SENTINEL MONITOR` to the surviving sentinels, and
+    /// the store follows them. Before you restart the failed sentinels and the old primary, correct their
+    /// configuration. Those sentinels have a higher epoch, so they could make your new primary a replica of the old
+    /// one, which would erase its keys.
+    ///
     /// # Errors
     ///
     /// Fails if an address is invalid, if no sentinel knows the name, if the sentinels do not agree within 4 s, or if
