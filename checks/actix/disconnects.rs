@@ -1,4 +1,4 @@
-//! Clients that leave, and servers that stop.
+//! Client disconnects and server shutdowns.
 
 use tokio::net::TcpStream;
 

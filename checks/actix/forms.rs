@@ -1,4 +1,4 @@
-//! HTML forms of guests.
+//! HTML forms from users who are not logged in.
 
 use crate::support::*;
 

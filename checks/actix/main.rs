@@ -1,4 +1,4 @@
-//! The promises of the layer in actix-web, over real sockets.
+//! Tests the layer's guarantees on actix-web, over real sockets.
 
 mod bodies;
 mod disconnects;

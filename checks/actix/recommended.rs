@@ -1,4 +1,4 @@
-//! What an ordinary application needs from the recommended set-up.
+//! A typical application with a `recommended` layer: token refreshes, several customers and duplicates.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! A server, a client that writes HTTP/1.1 by hand, and a gate at which handlers wait.
+//! Test helpers: a server, a raw HTTP/1.1 client, and a gate at which handlers wait.
 
 use std::{
     future::{Ready, ready},

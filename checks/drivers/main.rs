@@ -1,6 +1,6 @@
-//! Runs each recipe against an empty PostgreSQL database: `drivers URL ROOT_CERTIFICATE`.
+//! Runs each driver's recipe against an empty PostgreSQL database: `drivers URL ROOT_CERTIFICATE`.
 //!
-//! `drivers --payments URL` runs those for an existing handler that calls a gateway.
+//! `drivers --payments URL` runs the recipes for an existing handler that calls a gateway.
 
 mod existing;
 mod with_deadpool;

@@ -1,4 +1,4 @@
-//! Checks that workers which were forked from one master draw no token and no key twice.
+//! Checks that workers forked from one process never generate the same fencing token or idempotency key.
 
 use std::{
     collections::HashSet,

@@ -1,4 +1,4 @@
-//! The layer behind poem and salvo: what it promises, and what becomes of it when a client goes away.
+//! The layer with poem and salvo: replays, and what happens when a client disconnects.
 
 #[rustfmt::skip]
 #[path = "../../examples/recipes/poem.rs"]

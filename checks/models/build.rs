@@ -1,4 +1,4 @@
-//! Picks the locks and atomics of shuttle.
+//! Makes the crate use shuttle's locks and atomics.
 
 fn main() {
     println!("cargo::rustc-cfg=shuttle");

@@ -1,4 +1,4 @@
-//! Runs the recipes and the program against real servers.
+//! Runs the Redis recipes and the CLI against real servers.
 
 mod recipes;
 

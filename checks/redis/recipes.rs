@@ -1,7 +1,7 @@
-//! Recipes for applications that have a pool of Redis connections.
+//! Recipes for applications that have a Redis connection pool.
 //!
-//! The store connects with the settings of the pool, but takes none of its connections. So leases are renewed even
-//! while handlers hold all of them.
+//! The store uses the pool's settings, but opens its own connections. So leases are renewed even while handlers hold
+//! every connection in the pool.
 
 use bb8_redis::{RedisConnectionManager, bb8};
 use deadpool::managed::Manager;

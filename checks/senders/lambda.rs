@@ -1,4 +1,4 @@
-//! Local events of API Gateway, through the adapter that `lambda_http::run` uses.
+//! Sends API Gateway events locally through the adapter that `lambda_http::run` uses.
 
 use std::{future::pending, sync::Arc, thread::sleep, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Deliveries that the senders' own libraries have signed.
+//! Webhook deliveries that are signed by the senders' own libraries.
 
 use std::{
     process::Command,

@@ -1,4 +1,5 @@
-//! Runs what depends on the version of Tokio: renewing a lease, and waking a retry. `scripts/check-versions` builds it.
+//! Exercises the code that depends on Tokio's version: renewing a lease, and waking a waiting retry.
+//! `scripts/check-versions` builds this program.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

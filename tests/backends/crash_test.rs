@@ -1,4 +1,4 @@
-//! `testing::crash` finds what happens twice after a crash, and nothing else.
+//! `testing::crash` finds side effects that are repeated after a crash, and reports no false positives.
 
 mod advice;
 mod deployments;

@@ -1,7 +1,7 @@
-//! The target `behaviour`: what the layer and `Once` promise, with a folder for each subject and a file for each promise.
+//! The target `behaviour`: the guarantees of the layer and `Once`, with a folder for each subject.
 //!
-//! Tests that call `fresh_store` run on the store that the environment names, and those that loop over the stores run
-//! on each whose feature is on.
+//! Tests that call `fresh_store` run on the store that `TOWER_IDEMPOTENCY_TEST_STORE` names. Tests that loop over the
+//! stores run on each store whose feature is enabled.
 
 #![cfg_attr(not(feature = "full"), allow(unused, reason = "the feature `full` uses the rest of the helpers"))]
 #![allow(unreachable_pub, reason = "the recipes have the text of the guide")]

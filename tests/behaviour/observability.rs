@@ -1,4 +1,4 @@
-//! What operators see: each request once, by what it came to, and never a key, a scope or a body.
+//! Logs and metrics: each request is counted once, by its outcome, and no key, scope or body is ever logged.
 
 mod deliveries;
 mod drivers;

@@ -1,4 +1,4 @@
-//! Requests as senders make them: keys in the body, webhooks, retries that are built anew, and other protocols.
+//! Requests from real clients: keys in the body, webhooks, retries that are serialized again, and other protocols.
 
 mod agentic_commerce;
 mod browsers;

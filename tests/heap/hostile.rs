@@ -1,4 +1,4 @@
-//! Hostile clients over real sockets, with the memory of the process measured: what they can take is bounded.
+//! The process's memory use stays bounded under abusive clients on real sockets.
 
 use std::{
     sync::{

@@ -1,4 +1,6 @@
-//! What the crate takes of the heap: a program of its own, since its allocator counts, and one test at a time.
+//! The target `heap`: measures the crate's allocations.
+//!
+//! It is a separate binary because it installs a counting allocator, and its tests run one at a time.
 
 mod hostile;
 mod records;

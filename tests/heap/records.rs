@@ -1,4 +1,4 @@
-//! What a record takes in a `MemoryStore`, measured at the allocator, and that it is given back.
+//! Measures the memory that a record uses in a `MemoryStore`, and checks that this memory is freed.
 
 use std::time::Duration;
 

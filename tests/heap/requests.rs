@@ -1,4 +1,4 @@
-//! What the layer allocates: nothing where it guards nothing, and a known number where it does.
+//! The layer allocates nothing for an unguarded request, and a known number of times for a guarded request.
 
 use std::{
     convert::Infallible,

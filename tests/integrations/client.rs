@@ -1,4 +1,4 @@
-//! The client's half: which requests get a key, which are repeated, and that through a bad network each charge is made once.
+//! The client layers: which requests get a key and which are retried. A flaky network never causes a second charge.
 
 mod deadline;
 mod middleware;

@@ -1,4 +1,4 @@
-//! The target `integrations`: the crate beside other libraries, and under random input. It needs no server.
+//! The target `integrations`: the crate combined with other libraries, and property tests. It needs no server.
 
 /// The layers for clients, which add keys and retry.
 mod client;

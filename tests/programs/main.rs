@@ -1,4 +1,4 @@
-//! The target `programs`: whole processes, which are started and killed.
+//! The target `programs`: tests that start and kill whole processes.
 
 mod ports;
 

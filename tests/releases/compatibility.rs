@@ -1,4 +1,4 @@
-//! A request that had a correct result in a release still has it. `configurations/` has the table.
+//! A request that had a correct result in a release still has that result. `configurations/` has the cases.
 
 use std::{collections::BTreeMap, process::Command};
 

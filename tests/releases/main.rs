@@ -1,11 +1,11 @@
-//! What released versions stored still works. `shop/` and `configurations/` are programs that these tests start.
+//! Data that released versions stored still works. `shop/` and `configurations/` are programs that these tests start.
 //!
-//! `versions.txt` lists the versions, oldest first, each with its commit once it is released. The golden data of every
-//! release is opened on each store whose feature is on.
+//! `versions.txt` lists the versions, oldest first, each with its commit once it is released. Every release's golden
+//! data is opened on each store whose feature is enabled.
 //!
-//! A test whose name starts with `a_build_of_` runs a release beside today's source, so `scripts/check-releases` has to
-//! build that release first. The script runs the tests with `_or_later_` in their name on the previous release. With
-//! `--all`, it runs all of them, on each release that they name.
+//! A test whose name starts with `a_build_of_` runs a release alongside the current source, so `scripts/check-releases`
+//! has to build that release first. By default, the script runs the tests with `_or_later_` in their name, on the
+//! previous release. With `--all`, it runs all of these tests, on each release that they name.
 
 #![cfg_attr(not(feature = "full"), allow(unused, reason = "some helpers serve only the tests of other stores"))]
 

@@ -1,4 +1,4 @@
-//! Orders that leave a record of each kind in the shop, and what their retries have to get.
+//! Orders that leave each kind of record in the shop's store, and the responses that their retries must get.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The payments example continues on the databases that its released versions filled.
+//! The payments example keeps working on databases that its released versions filled.
 
 use http::Request;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What `CHANGELOG.md` says about going back to an earlier release, with a build of it.
+//! Checks what `CHANGELOG.md` says about rolling back, by running builds of earlier releases.
 
 use std::process::Command;
 

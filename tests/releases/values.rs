@@ -1,6 +1,7 @@
-//! Fingerprints, step keys, stored steps and results of `Once` are byte for byte those of the releases.
+//! Fingerprints, step keys, stored steps and results of `Once` are byte for byte the same as in earlier releases.
 //!
-//! They outlive the process in stores and at gateways. If a test here fails, change the code and not the golden file.
+//! Stores and gateways keep these values across upgrades. If a test here fails, change the code and not the golden
+//! file.
 
 use std::{
     convert::Infallible,

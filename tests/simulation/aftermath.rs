@@ -1,4 +1,4 @@
-//! The end of a history with a generated handler: an operator resolves whatever is left.
+//! The last phase of a simulated history, in which an operator reconciles the keys that are still unfinished.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The world of a shop, and the books of its gateway, by which each sale is judged.
+//! A simulated shop's state and its gateway's ledger, which is the oracle for each sale.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

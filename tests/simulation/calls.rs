@@ -1,4 +1,4 @@
-//! The calls and decisions of each run, and the promises that resumable work makes about them.
+//! Records each run's calls and decisions, and checks them against the guarantees of resumable mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Runs a generated program as a handler, and tells the ledger what it does and believes.
+//! Runs a generated program as a handler, and records its actions and the results that it saw in the ledger.
 
 mod calls;
 mod shop;

@@ -1,8 +1,8 @@
-//! Clients retry one key on several instances while things break. Then the faults stop, and the key has to finish,
-//! with the help of an operator if it needs one.
+//! Clients retry one key on several instances while faults are injected. Then the faults stop, and the key has to
+//! finish, with an operator's help if necessary.
 //!
-//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test --test simulation` repeats one history and prints all of it if it fails. A range
-//! such as `1000..5000` runs further seeds.
+//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test --test simulation` repeats one history, and prints all of it if it fails. A
+//! range such as `1000..5000` runs more seeds.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! What really happened in one history, and the promises that it is judged by.
+//! The oracle: records what really happened in one history, and checks it against the guarantees.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

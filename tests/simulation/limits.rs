@@ -1,4 +1,5 @@
-//! The limits for which the ledger excuses a history. Each has the number of its ID in docs/guarantees.md, such as L1.
+//! The documented limits that the oracle accepts as the reason for a violation. Each is numbered after its ID in
+//! docs/guarantees.md, such as L1.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Limit {

@@ -1,5 +1,6 @@
-//! An order with several lines meets outages of hours to weeks, under the default retention and step age. An operator
-//! works on it during the outages and after them, and then the gateway's ledger has to be correct.
+//! An order with several lines goes through outages of hours to weeks, with the default `retention` and
+//! `repeat_steps_for`. An operator intervenes during and after the outages, and then the gateway's ledger must be
+//! correct.
 
 mod gateway;
 mod history;

@@ -1,4 +1,4 @@
-//! Generates handlers, and prints them. A program is the same in each attempt, and its luck is not.
+//! Generates and prints handlers. Each attempt runs the same program, but meets different random failures.
 
 use std::{fmt, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Chooses the seeds of a test, and sums up their histories.
+//! Chooses a test's seeds, and summarizes their histories.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

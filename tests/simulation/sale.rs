@@ -1,4 +1,4 @@
-//! Generates the handler of a shop, whose world changes between attempts and whose gateway keeps books.
+//! Generates the handler of a shop whose state changes between attempts, and whose gateway keeps a ledger.
 
 use fastrand::Rng;
 

@@ -1,4 +1,4 @@
-//! Generates the set-up of a service: its front end, its options and its handler.
+//! Generates a service's configuration: its front end, its options and its handler.
 
 use std::{fmt, sync::Arc};
 

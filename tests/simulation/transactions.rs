@@ -1,4 +1,4 @@
-//! The database of the application in the simulation: the transactions of runs, and those with a receipt.
+//! The simulated application database, with the runs' transactions and the transactions that have a receipt.
 
 use std::{
     mem,

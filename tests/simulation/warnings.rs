@@ -1,4 +1,4 @@
-//! Tells the ledger of the warnings that an operator acts on.
+//! Records in the ledger the warnings that an operator acts on.
 
 use std::{cell::RefCell, fmt::Debug, sync::OnceLock};
 

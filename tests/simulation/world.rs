@@ -1,4 +1,4 @@
-//! What a generated handler needs from the place where it runs: the simulated network, or a real database.
+//! The environment that a generated handler runs in: the simulated network, or a real database.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Calls of a store as tests make them.
+//! Helpers that call a store directly.
 
 use std::{
     error::Error,

@@ -1,4 +1,4 @@
-//! A handler that a test holds up, and requests whose end it sees.
+//! A handler that a test can pause, and requests whose completion the test can observe.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the stores in databases can get wrong together: many claims at once, idle connections that end, a server that dies.
+//! Shared tests for the database stores: many concurrent claims, closed idle connections, and a server crash.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! A PostgreSQL or MariaDB for tests: one server that all share, or one of a test's own, and a database for each test.
+//! PostgreSQL or MariaDB for tests: a shared or a private server, with a separate database for each test.
 
 use std::{
     marker::PhantomData,

@@ -1,4 +1,4 @@
-//! The examples as processes.
+//! Runs the examples as processes.
 
 use std::{
     io::{BufRead, BufReader},

@@ -1,4 +1,4 @@
-//! The store that the tests run on: in memory, or the one that an environment variable names.
+//! The store that the tests run on: the memory store, or the store that an environment variable names.
 
 mod place;
 

@@ -1,4 +1,4 @@
-//! The contract of a store in the plainest form: a map that is right, or has one flaw.
+//! The simplest implementation of the `Store` contract: a map that is either correct or has one deliberate bug.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! A real PostgreSQL for tests, started from installed programs, and a PgBouncer before it.
+//! A real PostgreSQL for tests, started from installed programs, and a PgBouncer in front of it.
 
 use std::{process::Command, sync::OnceLock};
 

@@ -1,4 +1,4 @@
-//! Finds the programs of PostgreSQL, and says how a server is started.
+//! Finds PostgreSQL's programs, and defines the command that starts a server.
 
 use std::{env, fs, path::PathBuf};
 

@@ -1,6 +1,7 @@
-//! What most behaviour tests import: common names, handlers that count their runs, and clients that go away.
+//! What most behaviour tests import: common names, handlers that count their runs, and clients that disconnect.
 //!
-//! The helpers box their handlers. The layer and hyper are generic, and would be compiled again for each closure.
+//! The helpers box their handlers, because the layer and hyper are generic and would be compiled again for each
+//! closure.
 
 mod ledger;
 mod watched;

@@ -1,4 +1,4 @@
-//! A TCP proxy before a server: a network that breaks when a test wants it to.
+//! A TCP proxy in front of a server, with which a test injects network failures.
 
 use std::{
     net::SocketAddr,

@@ -1,6 +1,6 @@
 //! Real Redis or Valkey servers for tests, started from an installed program and stopped with the test.
 //!
-//! Tests that only need room for records share one. A test that breaks something has servers of its own.
+//! Tests that only store records share one server. A test that breaks a server starts its own.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,5 @@
-//! What starts servers for tests: a supervisor that ends with the tests, free ports, an ordinary user, and what is missing.
+//! Starts test servers on free ports, as an unprivileged user, under a supervisor that exits with the tests. It also
+//! reports missing programs.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! The SQL databases one after the other, for tests of what all of them promise, and a table of the application in each.
+//! Runs a test on each SQL database in turn, with an application table in each.
 
 use std::{
     any::Any,

@@ -1,4 +1,4 @@
-//! What the tests on SQLite share: a folder for the files, removed when the test ends, and statements.
+//! Helpers for the SQLite tests: a temporary folder for the database files, and SQL statements.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! HTTP/1.1 as bytes: a client that sends what it is told and shows what came back, byte for byte.
+//! A raw HTTP/1.1 client that sends exactly the given bytes, and returns the response byte for byte.
 
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},

@@ -1,4 +1,4 @@
-//! The page's handlers that call a gateway, each under the failures that it is meant for.
+//! Tests each handler of `docs/existing.md` that calls a gateway, under the failures that it is designed for.
 
 use std::time::{Duration, Instant};
 

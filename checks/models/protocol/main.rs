@@ -1,8 +1,9 @@
-//! Checks the protocol of claims, exhaustively, and that the check finds a fault when a safeguard is left out.
+//! Model-checks the claim protocol, and verifies that removing any safeguard produces a counterexample.
 //!
-//! The model is the protocol and not the code: one key, three requests that each may be a process of its own, a store whose
-//! calls are atomic, and a world in which calls take any time, answers get lost, calls arrive late, leases end at any moment
-//! and processes die. That a process is paused needs no action of its own, since every step may come at any time.
+//! The model describes the protocol, not the code. It has one key, three requests that may each be a separate process,
+//! and a store whose calls are atomic. Calls can take any time or arrive late, replies can be lost, leases can expire
+//! at any moment, and processes can die. A paused process needs no action in the model, because every action can be
+//! delayed indefinitely.
 
 mod properties;
 mod receipts;

@@ -1,4 +1,4 @@
-//! What must hold in every world, and what must be reached in some, so that the model says anything at all.
+//! The invariants that must hold in every state, and the states that must be reachable for the model to be meaningful.
 
 use std::collections::BTreeSet;
 

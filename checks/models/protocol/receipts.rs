@@ -1,8 +1,9 @@
-//! A model of one receipt: three runs of one key, each with a transaction that may outlive it.
+//! A model of one receipt: three runs of one key, each with a transaction that may outlive the run.
 //!
-//! It builds on what the model of claims shows, so a claim is one action here. Any record without a response may be taken
-//! over or taken back, because a lease can end at any time. A run that stops acting has crashed. The statement locks the
-//! record until its commit, so the two are one action.
+//! It relies on the results of the claim model, so a claim is a single action here. Any record without a response may
+//! be taken over or taken back, because a lease can expire at any time. A run that takes no further action has crashed.
+//! The statement that inserts the receipt locks the record until the commit, so the statement and the commit are a
+//! single action.
 
 use stateright::{Model, Property};
 

@@ -1,4 +1,4 @@
-//! What can happen next, and what is then.
+//! The model's transitions: the actions that are possible in a state, and the state that each leads to.
 
 use crate::{
     variant::{Policy, Variant, Without},

@@ -1,4 +1,4 @@
-//! The variants that are checked: the protocol as it is, and with one safeguard left out.
+//! The variants that are checked: the real protocol, and the protocol with one safeguard removed.
 
 use stateright::{Model, Property};
 

@@ -1,4 +1,4 @@
-//! What there is: the record of one key, three requests, and what was charged.
+//! The model's state: one key's record, three requests, and the charges that were made.
 
 /// How many requests there are, all with one key. A request is also the token of its claim, and the answer of its run.
 pub(crate) const REQUESTS: usize = 3;

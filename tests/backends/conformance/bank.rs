@@ -1,4 +1,4 @@
-//! A database with receipts, row locks and snapshots in memory. It can have one flaw, which the kit has to notice.
+//! An in-memory database with receipts, row locks and snapshots. It can be given one bug, which the kit must detect.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! The conformance kit itself: it lets a right store pass, and catches each of many wrong ones.
+//! Tests the conformance kit itself: a correct store passes, and each deliberately broken store fails.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Each SQL store passes the cases about receipts.
+//! Each SQL store passes the conformance cases for receipts.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The cases about receipts: they let a right store pass, and catch each of many wrong ones.
+//! Tests the conformance cases for receipts: a correct store passes, and each deliberately broken store fails.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The conformance kit on each store, also where sessions, poolers and the number of servers or processes are awkward.
+//! Runs the conformance kit on each store, also with unusual session settings, poolers, clusters and several processes.
 
 #[cfg(feature = "sql")]
 mod sql {

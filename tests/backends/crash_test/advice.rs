@@ -1,4 +1,4 @@
-//! The report says what the test has seen, and its advice fits that.
+//! The crash test's report states only what the test observed, and gives advice that fits.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The store wrapper that remembers: it answers as the store would, and forgets in time.
+//! The caching store wrapper returns what the inner store would, and its entries expire on time.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The warnings of a store about its server: plain text, several writers, and why it cannot connect.
+//! A store's warnings about its server: unencrypted connections, several writers, and why it cannot connect.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Drops each call of a store at each of its awaits.
+//! Cancels each store call at each of its await points.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The store wrapper that encrypts: what is kept shows nothing, and only the right answer of the right record comes back.
+//! The encrypting store wrapper stores no readable response, and decrypts a response only for its own record.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! A disk without a byte left under each store in a database: writes fail, nothing is lost, and it heals by itself.
+//! Each database store on a full disk: writes fail, no data is lost, and the store works again once there is space.
 
 #![cfg(unix)]
 

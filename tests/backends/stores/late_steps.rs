@@ -1,4 +1,4 @@
-//! A write of steps that arrives late erases no newer step, on each store.
+//! On each store, a delayed write of steps never overwrites newer steps.
 
 use std::time::Duration;
 

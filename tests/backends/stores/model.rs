@@ -1,8 +1,8 @@
-//! Every store against one small model: generated calls, the same outcome at each step.
+//! Model-based tests: every store must give the same result as a small model for each generated call.
 //!
-//! Time passes in two kinds of durations. The end of a short one is waited for right after the call that named it; a long
-//! one does not end within a test. So what a store says depends on nothing but the calls. The store in memory is played in
-//! paused time too, where it must agree with the model to the nanosecond.
+//! Durations are either short or long. The test waits for a short duration to expire right after the call that sets it,
+//! and a long duration never expires during a test. So the results depend only on the calls, and not on timing. The
+//! memory store also runs on Tokio's paused clock, where it must match the model to the nanosecond.
 
 use std::{
     collections::HashMap,

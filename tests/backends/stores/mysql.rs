@@ -1,4 +1,4 @@
-//! What is particular to MySQL and MariaDB: deadlocks, sessions, the length of messages, servers that only read or die.
+//! Cases specific to MySQL and MariaDB: deadlocks, sessions, message size limits, and read-only or crashed servers.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What only PostgreSQL can get wrong: schemas and roles, sessions, its clock, statements that are given up, indexes.
+//! Cases specific to PostgreSQL: schemas, roles, sessions, the server's clock, cancelled statements and indexes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Each advised set-up behind PgBouncer, with the application's own queries beside those of the store.
+//! Each documented PgBouncer configuration, with the application's queries running alongside the store's.
 
 use futures_util::future::join_all;
 use http::Extensions;

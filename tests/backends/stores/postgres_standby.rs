@@ -1,4 +1,4 @@
-//! PostgreSQL with a synchronous standby that is away, or that takes the place of its primary.
+//! PostgreSQL with a synchronous standby that is unreachable, or that is promoted to primary.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What is particular to Redis: scripts, memory, names, roles, outages, and the loss of a primary.
+//! Cases specific to Redis: scripts, memory, key names, roles, outages, and the loss of a primary.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How often each kind of request waits for its store, counted in a proxy.
+//! Counts, in a proxy, the round trips to the store that each kind of request needs.
 
 use axum::{Router, body::Body, routing::post};
 use http::{Request, StatusCode};

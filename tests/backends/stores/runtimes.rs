@@ -1,6 +1,7 @@
-//! One store on several runtimes, as the workers of actix-web have them. A runtime that blocks or ends stalls no other.
+//! One store is shared by several runtimes, as with actix-web's workers. A runtime that blocks or exits stalls no
+//! other.
 //!
-//! A worker here is a runtime with one thread. It is blocked whenever the test is not in its `block_on`.
+//! In these tests, a worker is a single-threaded runtime. It is blocked whenever the test is outside its `block_on`.
 
 use std::{sync::Arc, time::Duration};
 

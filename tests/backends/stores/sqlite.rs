@@ -1,4 +1,4 @@
-//! What only SQLite can get wrong: its one write lock, its pages, its log.
+//! Cases specific to SQLite: its single write lock, its pages and its write-ahead log.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

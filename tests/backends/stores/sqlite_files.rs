@@ -1,4 +1,4 @@
-//! Files that cannot be used as they are: each is told clearly, and heals without a restart where it can.
+//! Unusable SQLite files: each gets a clear error, and where possible the store works again without a restart.
 
 #![cfg(unix)]
 

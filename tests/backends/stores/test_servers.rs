@@ -1,4 +1,4 @@
-//! The support for tests on a real PostgreSQL: it starts, it is shared, and it leaves nothing behind.
+//! Tests the helpers that run a real PostgreSQL: the server starts, is shared, and leaves nothing behind.
 #![cfg(unix)]
 
 use std::{

@@ -1,4 +1,4 @@
-//! The defaults that the setters state are those of the code.
+//! The default that each setter documents matches the code.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A handler marks a response, and only its status is stored.
+//! If a handler marks its response, only the status is stored.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A run that was interrupted: what goes on to the client, what happens to the key, and what the next run is told.
+//! Interrupted runs: what the client receives, what happens to the key, and what the next attempt knows.
 
 use std::{future::ready, panic::AssertUnwindSafe, sync::Mutex};
 

@@ -1,4 +1,4 @@
-//! A callback that decides what becomes of a run that was interrupted.
+//! The callback that decides how a retry of an abandoned key is handled.
 
 use std::{collections::VecDeque, sync::Mutex};
 

@@ -1,4 +1,4 @@
-//! Bad input costs nothing: no run, no record, and a connection that is usable or closed properly.
+//! Invalid input starts no run and creates no record, and the connection stays usable or is closed cleanly.
 
 use support::{prelude::*, wire::Wire};
 use tower_idempotency::{KeyError, Profile, Rejection};

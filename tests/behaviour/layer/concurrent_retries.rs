@@ -1,5 +1,6 @@
-//! Requests under a key that is at work: never two runs, 409 or a wait for the answer, which ends in the same process by being woken and
-//! across processes by looking again.
+//! Duplicates of a request that is in flight never start a second run. They get 409, or wait for the response.
+//!
+//! A waiting duplicate is woken if the run is in the same process, and otherwise polls the store.
 
 use futures_util::stream::FuturesUnordered;
 use support::prelude::*;

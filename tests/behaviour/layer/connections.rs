@@ -1,4 +1,4 @@
-//! What clients do to a connection: pipelining, half a request, odd framing, odd versions.
+//! Unusual use of a connection: pipelining, partial requests, and uncommon framing or HTTP versions.
 
 use support::{
     prelude::*,

@@ -1,4 +1,4 @@
-//! The names of an earlier release do what they did then.
+//! Deprecated names still behave as they did in earlier releases.
 
 #![expect(deprecated, reason = "they are the subject")]
 

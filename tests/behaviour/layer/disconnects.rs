@@ -1,5 +1,6 @@
-//! The client going away changes nothing once the claim is made, and nothing runs if it goes before. A drain waits for every execution,
-//! those included, and says what is left.
+//! A client disconnect has no effect once the key is claimed, and nothing runs if the client disconnects earlier.
+//!
+//! A drain waits for every run, including those whose client has disconnected, and reports what is unfinished.
 
 use std::pin::pin;
 

@@ -1,4 +1,4 @@
-//! First answers are framed like replays: by what the body is, not by what the handler says of it.
+//! First responses are framed like replays: according to the actual body, not the handler's headers.
 
 use http::response;
 use support::{

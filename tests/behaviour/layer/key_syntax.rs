@@ -1,4 +1,4 @@
-//! A layer can accept fewer keys than by default, or longer ones.
+//! A layer can restrict the syntax of keys, or allow longer keys.
 
 use std::panic::catch_unwind;
 

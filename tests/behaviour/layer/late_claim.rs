@@ -1,5 +1,6 @@
-//! Claims over a slow network: answered late, carried out after they were given up, or repeated by the driver. The handler runs only
-//! under a lease that still holds. On Tokio's paused clock.
+//! Claims over a slow network: the reply is late, the claim takes effect after its timeout, or the driver repeats it.
+//!
+//! The handler runs only while its lease is valid. These tests use Tokio's paused clock.
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,7 @@
-//! A run that is merely late, because its process stood still or the store lost its record: nobody runs beside it in its own process,
-//! its response is kept although a retry that ran nothing took the record over, and an operator may settle its key.
+//! A run is still alive but no longer owns its record, because its process was paused or the store lost the record.
+//!
+//! No duplicate runs in the same process. The run's response is stored even if a retry took the record over without
+//! running anything, and an operator may settle the key.
 
 use support::prelude::*;
 use tower_idempotency::{Fingerprinter, store::Record};

@@ -1,4 +1,4 @@
-//! The layer among other layers: shared, nested, rewritten, compressed.
+//! The layer combined with other layers: sharing, nesting, rewritten requests and compression.
 
 use axum::{
     extract::Request,

@@ -1,5 +1,6 @@
-//! A live handler keeps its key, whatever else its thread or another runtime does; a crash blocks it for the lease; who lost the
-//! lease changes nothing.
+//! Leases: a running handler keeps its key, even if its thread or another runtime is blocked.
+//!
+//! A crash blocks the key until the lease expires, and a run that has lost its lease cannot change the record.
 
 use std::thread;
 

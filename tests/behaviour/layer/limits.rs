@@ -1,4 +1,4 @@
-//! Requests that are not taken: without a key, too large, broken off; and configurations that are none.
+//! Rejected requests, whose key is missing or whose body is too large or truncated, and invalid configurations.
 
 use std::{io, panic::catch_unwind};
 

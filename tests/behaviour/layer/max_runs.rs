@@ -1,5 +1,6 @@
-//! `max_runs` and readiness: no more runs at a time than allowed, whatever the clients do. The inner service that is
-//! ready is the one that is called, and nobody keeps a slot that is not used.
+//! `max_runs` and backpressure: the number of concurrent runs never exceeds the limit, whatever the clients do.
+//!
+//! The layer calls the same inner service that it polled for readiness, and never holds a permit that it does not use.
 
 use http_body_util::StreamBody;
 use support::prelude::*;

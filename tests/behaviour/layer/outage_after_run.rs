@@ -1,4 +1,4 @@
-//! The store fails after the handler ran: the client gets the answer, and no duplicate runs.
+//! The store fails after the handler has run: the client gets the response, and no duplicate runs.
 
 use std::future::ready;
 

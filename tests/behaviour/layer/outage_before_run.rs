@@ -1,5 +1,7 @@
-//! The store fails before anything runs: the request is refused, and the key is not blocked by it. A claim that failed may stand
-//! all the same, so it is given back until that works. A store that panics counts as one that is unavailable.
+//! The store fails before the handler runs: the request is rejected, and its key is not left blocked.
+//!
+//! A failed claim may still have taken effect, so the layer keeps trying to undo it. A store that panics is treated as
+//! unavailable.
 
 use support::prelude::*;
 use tower_idempotency::Purge;

@@ -1,4 +1,4 @@
-//! Leases under renewal when the store is slow, down or late. On Tokio's paused clock, and therefore without sockets.
+//! Lease renewal when the store is slow, down or late. These tests use Tokio's paused clock, and therefore no sockets.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! A replay is the first answer: status, header lines, body. Its marker stands on replays only.
+//! A replay has the first response's status, headers and body. Only replays have the `Idempotent-Replayed` header.
 
 use support::{prelude::*, wire::Wire};
 

@@ -1,4 +1,4 @@
-//! A shutdown under load: axum stops in order, the layer drains, and then every answer is where it belongs.
+//! A graceful shutdown under load: axum stops, the layer drains, and no response is lost.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! How long the layer waits for the end of a stream: after its client has left, and before a commit.
+//! How long the layer waits for a stream to end, after a client disconnect and before a commit.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Responses that go out while they are produced: the work goes on without its client, and the run ends with the response.
+//! Streaming responses: the work continues after a client disconnect, and the run ends when the body ends.
 
 use http::response;
 use http_body_util::StreamBody;

@@ -1,4 +1,4 @@
-//! Whose key it is: tenants, unknown callers, and strangers, who learn nothing about the keys of others, not even whether they exist.
+//! Scopes isolate tenants. Unknown callers are rejected, and nobody can tell whether a key exists in another scope.
 
 use http::{HeaderMap, Uri};
 use support::prelude::*;

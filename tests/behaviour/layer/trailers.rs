@@ -1,4 +1,4 @@
-//! Trailers, and the fields that are not repeated.
+//! Trailers, and the headers that a replay omits.
 
 use http_body_util::StreamBody;
 use hyper::client::conn::http2;

@@ -1,4 +1,4 @@
-//! The drivers of the stores log no key, scope or response either.
+//! The stores' database drivers log no key, scope or response either.
 
 use std::{env, io::Write, process::Command, sync::Arc};
 

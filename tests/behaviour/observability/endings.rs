@@ -1,4 +1,4 @@
-//! Every way in which a guarded request can end, with a key, a scope and a body that must not be told.
+//! Produces every outcome of a guarded request, with a key, a scope and a body that must not appear in any log.
 
 use std::pin::Pin;
 

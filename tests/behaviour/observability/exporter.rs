@@ -1,4 +1,4 @@
-//! Exporters: one that is read as Prometheus does, and one that panics.
+//! Metrics exporters for tests: one that is scraped as Prometheus would, and one that panics.
 
 use std::collections::BTreeMap;
 

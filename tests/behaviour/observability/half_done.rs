@@ -1,4 +1,4 @@
-//! The gauges of half-done records.
+//! The gauges for partially completed records.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::SeqCst},

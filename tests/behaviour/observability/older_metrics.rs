@@ -1,4 +1,4 @@
-//! An exporter for version 0.24 of the facade, which counts outcomes.
+//! An exporter for version 0.24 of the crate `metrics`, which counts outcomes.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! What is around the layer when requests come over sockets: hyper, tower-http and the driver of the store.
+//! The logs of hyper, tower-http and the store's driver contain no key, scope or body when requests use real sockets.
 
 use http::{header, request::Parts};
 use support::prelude::*;

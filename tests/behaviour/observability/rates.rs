@@ -1,4 +1,4 @@
-//! An incident is a few lines, which say how many more there were and for which keys.
+//! Warnings are throttled: an incident logs a few lines, with a count of the suppressed warnings and their keys.
 
 use support::{log::Log, prelude::*};
 use tower_idempotency::{Once, Purge};

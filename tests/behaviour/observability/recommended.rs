@@ -1,4 +1,4 @@
-//! What can still go wrong under `recommended` is logged with its cure, and not for each request.
+//! Problems that remain possible with `recommended` are logged with their fix, and not once per request.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

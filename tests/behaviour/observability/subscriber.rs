@@ -1,4 +1,4 @@
-//! A subscriber that panics at some of what it is told.
+//! A tracing subscriber that panics on some of its calls.
 
 use std::num::NonZeroU64;
 

@@ -1,4 +1,4 @@
-//! `Once`: the promises of the layer for work that is no HTTP request.
+//! `Once` gives the layer's guarantees to work that is not an HTTP request.
 
 use std::{collections::BTreeMap, future::pending, panic::AssertUnwindSafe};
 

@@ -1,4 +1,4 @@
-//! The wait, the purge, and how the set-up combines with other options.
+//! The wait and the purge that `recommended` turns on, and how it combines with other options.
 
 use std::{future::pending, panic::AssertUnwindSafe};
 

@@ -1,4 +1,4 @@
-//! What the users of an ordinary application need.
+//! A typical application with a `recommended` layer: different callers, revoked tokens and double clicks.
 
 use std::{collections::HashMap, future::pending};
 

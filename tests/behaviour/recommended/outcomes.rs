@@ -1,4 +1,4 @@
-//! Which errors are final, which are interruptions, and which free the key.
+//! Which error responses are stored, which interrupt the run, and which release the key.
 
 use std::future::pending;
 

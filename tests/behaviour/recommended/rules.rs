@@ -1,4 +1,4 @@
-//! The rules of each set-up and preset, and the order of the setters. `Debug` shows the rules that a layer follows.
+//! The rules that each configuration and preset sets, and the order of the setters. `Debug` prints a layer's rules.
 
 use std::collections::BTreeMap;
 

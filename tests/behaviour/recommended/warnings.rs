@@ -1,4 +1,4 @@
-//! What remains dangerous is logged, with its cure and at a bounded rate.
+//! Remaining risks are logged with their fix, and the warnings are throttled.
 
 use support::log::Log;
 use tower_idempotency::KeySource;

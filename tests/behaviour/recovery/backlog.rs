@@ -1,4 +1,4 @@
-//! The backlog of an outage drains by itself, also at a gateway with a rate limit.
+//! The backlog of an outage drains automatically, even through a rate-limited gateway.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! A recovery never charges twice, and never closes or loses a record whose charge it has not accounted for.
+//! A recovery never charges twice, and never completes or loses a record that has an unresolved charge step.
 
 use std::future::pending;
 

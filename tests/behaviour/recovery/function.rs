@@ -1,4 +1,4 @@
-//! When the function is called, with which records, and what becomes of its result.
+//! When the recovery function is called, which records it gets, and what happens to its result.
 
 use std::future::pending;
 

@@ -1,4 +1,4 @@
-//! Half-done work beside many completed records.
+//! Finding partially completed work among many completed records.
 
 use std::{collections::HashSet, sync::atomic::Ordering::SeqCst};
 

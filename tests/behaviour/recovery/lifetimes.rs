@@ -1,4 +1,4 @@
-//! The lifetime of a record doubles as a marker. No store confuses one marker with another, or with a retention.
+//! A record's lifetime also serves as a marker. No store confuses one marker with another, or with a retention (TTL).
 
 use futures_util::future::join_all;
 use support::{

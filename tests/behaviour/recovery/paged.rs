@@ -1,4 +1,4 @@
-//! A store whose pages are short, so that a few records stand for millions.
+//! A store that lists very short pages, so that a few records can simulate millions.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 

@@ -1,4 +1,4 @@
-//! Half-done records are kept and reported, also without a function.
+//! Partially completed records are kept and reported, even without a recovery function.
 
 use support::{log::Log, map_store::MapStore};
 use tower_idempotency::store::{Filter, Inspect};

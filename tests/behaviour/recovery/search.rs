@@ -1,4 +1,4 @@
-//! The search goes on after failures, and neither a client nor a warning gets ahead of the function.
+//! The recovery scan continues after failures. Client retries do not delay a recovery, and no warning precedes it.
 
 use std::sync::atomic::Ordering::SeqCst;
 

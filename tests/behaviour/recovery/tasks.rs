@@ -1,4 +1,4 @@
-//! When the purge and the search begin, and how they are turned off.
+//! When the purge and the recovery scan start, and how to turn them off.
 
 use axum::{Router, routing::post};
 use tokio::runtime::Handle;

@@ -1,4 +1,4 @@
-//! The function of `recover_from` is a retry without a client: it needs the same consent, and has the same judge.
+//! The function of `recover_from` acts as a retry without a client, and follows the same rules as a client's retry.
 
 use axum::{body::Body, extract::Request, response::Response};
 use http::{HeaderMap, HeaderName};

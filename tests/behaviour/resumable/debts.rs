@@ -1,4 +1,4 @@
-//! In resumable work, no response is final over a call that has failed or that the attempt has not come back to.
+//! In resumable mode, no response is stored while a step has failed or is unresolved.
 
 use futures_util::future::join;
 

@@ -1,4 +1,4 @@
-//! A decision gives later attempts its value, and costs no write.
+//! Later attempts reuse a decision's value, and a decision needs no extra write to the store.
 
 use support::fresh::{Fresh, KINDS};
 use tower_idempotency::testing::{Faulty, Operation};

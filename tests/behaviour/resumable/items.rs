@@ -1,4 +1,4 @@
-//! After a failure, only other items go on.
+//! After a step in an item fails, that item starts no new step, but other items continue.
 
 use super::app::*;
 

@@ -1,4 +1,4 @@
-//! An operator's command is based on a lookup, which may be outdated or wrong.
+//! An operator's command relies on a lookup at the gateway, which may be outdated or wrong.
 
 use support::prelude::take_over_id;
 use tower_idempotency::{

@@ -1,4 +1,4 @@
-//! The keys of a nested `Once` last as long as the unfinished work around them, and no longer.
+//! The keys of a nested `Once` are kept as long as the outer work is unfinished, and no longer.
 
 use std::sync::Mutex;
 

@@ -1,4 +1,4 @@
-//! An operator says what an unfinished step did, and the handler's own code finishes the work.
+//! An operator settles or retracts an unfinished step, and the handler's own code then finishes the work.
 
 use std::sync::Mutex;
 

@@ -1,4 +1,4 @@
-//! A resumable layer knows what has happened, so it needs no status to tell it.
+//! A resumable layer knows whether side effects have started, so it does not have to guess that from the status.
 
 use axum::Extension;
 

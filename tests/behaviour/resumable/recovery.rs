@@ -1,4 +1,4 @@
-//! The function that a handler calls after its decision finishes the work if nobody retries.
+//! If no client retries, the recovery finishes the work with the function that the handler calls after its decision.
 
 use axum::extract::State;
 

@@ -1,4 +1,4 @@
-//! Work that an operator has told to go on is finished, or stays partially completed.
+//! After an operator retracts a step, the work either finishes or stays partially completed.
 
 use tower_idempotency::Settled;
 

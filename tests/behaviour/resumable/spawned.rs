@@ -1,4 +1,4 @@
-//! A run of `Once` counts for the work that has created it, wherever it is polled.
+//! A run of `Once` is nested in the work that created it, whichever task polls it.
 
 use super::app::*;
 

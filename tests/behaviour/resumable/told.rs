@@ -1,4 +1,4 @@
-//! What the client is told is what happens: a call that sent nothing, a refusal that is not saved, and a free key.
+//! The response matches what really happens: calls that were never sent, unsaved business errors, and released keys.
 
 use std::future::pending;
 

@@ -1,4 +1,4 @@
-//! What real senders of webhooks deliver: handshakes, unusual IDs, batches and large bodies.
+//! What real webhook senders deliver: handshakes, unusual IDs, batches and large bodies.
 
 use tower_idempotency::{KeyError, KeySource, KeySyntax};
 

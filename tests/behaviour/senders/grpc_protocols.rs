@@ -1,4 +1,4 @@
-//! gRPC-Web and Connect, which one service may serve beside gRPC, and the pauses of clients that retry.
+//! gRPC-Web and Connect, which a service may serve alongside gRPC, and the backoff of clients that retry.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,4 @@
-//! Each preset keeps its rules with every two options and recipes, in every order.
+//! Each preset keeps its rules when combined with any two options or recipes, in any order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,4 @@
-//! Retries that are built anew.
+//! Semantic fingerprints: retries that have the same meaning but different bytes.
 
 use support::calls::id;
 use tower_idempotency::{Fingerprinter, KeySource, Outcome};

@@ -1,4 +1,4 @@
-//! Asking what became of a key.
+//! Looking up a key's status.
 
 use axum::{body::Body, middleware::map_request};
 use support::calls::{DAY, claimed, id, until};

@@ -1,4 +1,4 @@
-//! Keys that are sent in an unusual way are read, refused with their cause, or logged.
+//! A key that is sent in an unusual way is read, rejected with the reason, or logged.
 
 use support::log::Log;
 use tower_idempotency::{KeyError, KeySource, KeySyntax};

@@ -1,4 +1,4 @@
-//! A step that an attempt has begun is a debt, until a later attempt comes back to it.
+//! A step that an earlier attempt started is unresolved until the current attempt replays or skips it.
 
 use std::{future::pending, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Steps: what a run has finished never runs again, and the next attempt continues after it.
+//! A finished step never runs again, and the next attempt resumes after it.
 
 use std::{
     collections::{HashMap, HashSet},

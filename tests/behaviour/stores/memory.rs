@@ -1,4 +1,4 @@
-//! The in-memory store: the conformance kit, and what only this store promises.
+//! The memory store: the conformance kit, and the guarantees that only this store gives.
 
 use std::{panic::catch_unwind, sync::Arc, time::Duration};
 

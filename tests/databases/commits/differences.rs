@@ -1,5 +1,5 @@
-//! The same scripts run in `commit` and in an ordinary transaction of sqlx, on each database and isolation level. They
-//! agree, or `commit` fails for a reason that the guide names.
+//! Differential tests: the same scripts run in `commit` and in an ordinary sqlx transaction, on each database and
+//! isolation level. Either the results agree, or `commit` fails for a reason that the guide documents.
 
 use std::sync::{Arc, Mutex};
 

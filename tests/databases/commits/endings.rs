@@ -1,4 +1,4 @@
-//! `Ok` commits, a refusal is remembered, and an error is tried again.
+//! `Ok` commits the transaction, a business error is recorded, and any other error is retryable.
 
 use std::sync::Arc;
 

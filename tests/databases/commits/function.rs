@@ -1,4 +1,4 @@
-//! The function that adds a receipt on PostgreSQL, and the statement that stands in for it.
+//! The PostgreSQL function that inserts a receipt, and the fallback statement that is used without it.
 
 use std::sync::Arc;
 

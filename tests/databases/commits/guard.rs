@@ -1,4 +1,4 @@
-//! Nothing commits without its receipt, and no receipt without its writes, whatever the closure ignores.
+//! A transaction's writes and its receipt commit together or not at all, whatever errors the closure ignores.
 
 use std::{sync::Arc, time::Duration};
 

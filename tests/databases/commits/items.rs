@@ -1,4 +1,4 @@
-//! Within an item, a line whose commit fails is either refunded or booked.
+//! If a commit within an item fails, the order line ends up either refunded or booked, never both.
 
 use futures_util::future::join_all;
 use http::StatusCode;

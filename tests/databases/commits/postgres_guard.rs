@@ -1,4 +1,4 @@
-//! The guard on PostgreSQL: with one snapshot, behind a pooler, and if a reply is lost.
+//! The commit guard on PostgreSQL: with a single snapshot, behind a pooler, and when a reply is lost.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The privileges in the guide's table for administrators are enough.
+//! The privileges that `docs/stores.md` lists are sufficient.
 
 use std::{sync::Arc, time::Duration};
 

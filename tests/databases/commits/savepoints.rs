@@ -1,4 +1,4 @@
-//! Above read committed, the guard on PostgreSQL works with the savepoints of sqlx, and does not depend on their name.
+//! Above read committed, the commit guard on PostgreSQL works with sqlx's savepoints, whatever their names are.
 
 use std::sync::{Arc, Mutex};
 

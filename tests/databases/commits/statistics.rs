@@ -1,4 +1,4 @@
-//! The entries of `pg_stat_statements` do not grow with the requests, so they displace none of the application.
+//! Requests add no new entries to `pg_stat_statements`, so they never evict the application's entries.
 
 use std::{sync::Arc, time::Duration};
 

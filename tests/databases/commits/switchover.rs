@@ -1,6 +1,6 @@
-//! After a switchover, writes leave the old primary, although readers keep every connection of the pool busy.
+//! After a switchover, writes move to the new primary, even while readers keep every pooled connection busy.
 //!
-//! One server plays both primaries. The connections that a pool has are read-only, and new ones can write.
+//! One server simulates both primaries: the pool's existing connections are read-only, and new connections can write.
 
 use std::sync::Arc;
 

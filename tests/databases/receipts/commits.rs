@@ -1,4 +1,4 @@
-//! A transaction with a receipt commits once, whatever its driver and its handler say.
+//! A transaction with a receipt commits exactly once, whatever its driver and its handler report.
 
 use std::future::pending;
 

@@ -1,4 +1,4 @@
-//! A commit in doubt is resolved before the response leaves.
+//! A commit whose outcome is unknown is resolved before the response is sent.
 
 use std::sync::{Arc, Mutex};
 

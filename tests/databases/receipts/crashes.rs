@@ -1,4 +1,4 @@
-//! Processes die around their commits: at each point in the crash test, and at random by `kill -9`.
+//! Processes crash around their commits: at each point of the crash test, and at random with `kill -9`.
 
 use std::{
     collections::HashSet,

@@ -1,4 +1,4 @@
-//! A receipt does not commit over a step that its attempt has not come back to, and is not forgotten while its run lives.
+//! A receipt cannot commit while its attempt has an unresolved step, and is kept as long as its run is alive.
 
 use http::StatusCode;
 use support::log::Log;

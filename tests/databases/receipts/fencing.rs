@@ -1,4 +1,4 @@
-//! The statement of each store against takeovers, completion and expiry.
+//! How each store's receipt statement behaves after a takeover, a completion or the record's expiry.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A write through the transaction of a run is never skipped after its rollback, whatever it is nested in.
+//! A write in the run's transaction is never skipped after a rollback, whatever the write is nested in.
 
 use std::sync::Arc;
 

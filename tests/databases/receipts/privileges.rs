@@ -1,4 +1,4 @@
-//! A missing privilege on the receipts is named, and never frees a key that has one.
+//! A missing privilege on the receipts table is reported, and never causes the release of a key that has a receipt.
 
 use support::{
     calls::{DAY, LONG, answer, assert_mentions, claim, claimed, id, told},

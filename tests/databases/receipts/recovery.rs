@@ -1,4 +1,4 @@
-//! A receipt alone makes a record half done.
+//! A receipt alone makes a record partially completed.
 
 use std::{future::pending, time::Duration};
 

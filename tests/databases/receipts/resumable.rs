@@ -1,4 +1,4 @@
-//! Commits in resumable work: refusals, joins with a loop, and runs without a record.
+//! Commits in resumable mode: business errors, joins with a loop, and runs without a record.
 
 use std::{sync::Arc, time::Duration};
 

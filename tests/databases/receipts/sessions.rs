@@ -1,4 +1,4 @@
-//! Receipts hold whatever the settings of a session are.
+//! Receipts keep their guarantees under any session settings.
 
 use std::time::Duration;
 

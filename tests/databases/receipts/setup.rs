@@ -1,4 +1,4 @@
-//! Mistakes are loud, and receipts work through wrappers.
+//! Configuration mistakes cause errors, and receipts work through store wrappers.
 
 use std::sync::Arc;
 

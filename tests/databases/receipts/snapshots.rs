@@ -1,4 +1,4 @@
-//! On a server, the statement fences also in a transaction that stays open during other calls of the store.
+//! The receipt statement rejects a superseded run even if its transaction stays open during other store calls.
 
 use support::{
     calls::{LONG, answer, claim, claimed, completed, id, until},

@@ -1,4 +1,4 @@
-//! A run reads one receipt, and changes its own token to learn whether a transaction has committed.
+//! A run looks up a single receipt, and replaces its own fencing token to learn whether a transaction has committed.
 
 use std::{pin::pin, time::Duration};
 

@@ -1,4 +1,4 @@
-//! An application with a table of charges, whose handler does what a request says, and a client for it.
+//! An application with a table of charges, whose handler follows the instructions in each request, and a client for it.
 
 use std::{
     collections::HashMap,

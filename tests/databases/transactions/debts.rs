@@ -1,4 +1,4 @@
-//! No write of a run commits over a step that it has not come back to.
+//! A run's writes cannot commit while the run has an unresolved step.
 
 use axum::{
     Router,

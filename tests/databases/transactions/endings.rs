@@ -1,4 +1,4 @@
-//! Once the server or the driver has ended the transaction of a run, nothing more commits.
+//! Once the server or the driver has ended a run's transaction, nothing more commits.
 
 use axum::{Router, http::StatusCode, routing::post};
 use http::Extensions;

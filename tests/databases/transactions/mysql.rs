@@ -1,4 +1,4 @@
-//! What is particular to transactional mode on MariaDB: isolation levels and deadlocks.
+//! Transactional mode on MariaDB: isolation levels and deadlocks.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What is particular to transactional mode on PostgreSQL: roles, poolers, servers that only read, and a network that breaks.
+//! Transactional mode on PostgreSQL: roles, poolers, read-only servers and network failures.
 
 use std::{
     sync::Arc,

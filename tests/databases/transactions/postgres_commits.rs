@@ -1,4 +1,4 @@
-//! A commit on PostgreSQL keeps the same rules in one message, with the function, and in two.
+//! A commit on PostgreSQL follows the same rules whether it takes one message (with the SQL function) or two.
 
 use std::time::Duration;
 

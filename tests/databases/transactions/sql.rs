@@ -1,4 +1,4 @@
-//! What transactional mode promises on each SQL database, over real sockets.
+//! The guarantees of transactional mode on each SQL database, over real sockets.
 
 use std::time::Duration;
 

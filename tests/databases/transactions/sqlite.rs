@@ -1,4 +1,4 @@
-//! What is particular to transactional mode on SQLite, where one transaction writes at a time.
+//! Transactional mode on SQLite, which allows only one writing transaction at a time.
 
 use std::{
     convert::Infallible,

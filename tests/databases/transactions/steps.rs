@@ -1,4 +1,4 @@
-//! Steps and failures in the transaction of a run, on each SQL database.
+//! Steps and failures within a run's transaction, on each SQL database.
 
 use std::sync::Arc;
 

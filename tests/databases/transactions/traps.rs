@@ -1,4 +1,4 @@
-//! Mistakes that are easy to make with the transaction of a run: each is harmless, fails, or is logged.
+//! Common mistakes with a run's transaction: each is harmless, fails, or is logged.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How long the client goes on: through a lease and an outage, up to its deadline, and within the bounds that you set.
+//! How long the client keeps retrying: through a lease and an outage, up to its deadline, and within configured limits.
 
 use super::*;
 

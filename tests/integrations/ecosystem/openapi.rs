@@ -1,4 +1,4 @@
-//! What an OpenAPI document says of a guarded operation is what its server answers: each refusal is provoked and compared.
+//! The OpenAPI description of a guarded operation matches the server: the tests trigger each rejection and compare it.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Layers around this one and inside of it: timeouts, panics, logs, limits and CORS, and what an outer one holds for the handler.
+//! Layers outside and inside this one: timeouts, panics, logs, limits and CORS, and resources that an outer layer holds
+//! for the handler.
 
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Whole HTTP/1.1 connections: whatever the bytes are, a key runs once, and what comes back is well-formed.
+//! Whole HTTP/1.1 connections: for any input bytes, each key runs once and the responses are well-formed.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! The fingerprints of requests, as their records keep them.
+//! Properties of request fingerprints, in the form in which records store them.
 
 use std::{convert::Infallible, sync::Arc};
 

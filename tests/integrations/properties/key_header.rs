@@ -1,4 +1,4 @@
-//! The key header: what is a key, by an independent reader of structured fields, and which one.
+//! The key header's parser agrees with an independent structured-field parser on what is a valid key, and on its value.
 
 use http::HeaderValue;
 use sfv::{BareItem, Parser};

@@ -1,4 +1,4 @@
-//! Properties over bytes: a short random run of each here, a long one by `scripts/fuzz`, which includes the same files.
+//! Runs each property briefly on random bytes. `scripts/fuzz` includes the same files for longer runs.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The stored response: nothing but what was written is read, and it comes back as it was.
+//! A stored response decodes to exactly what was encoded, and bytes that the encoder cannot produce are rejected.
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode};

@@ -1,4 +1,4 @@
-//! Each command on each store, with records as a service leaves them.
+//! Each command on each store, with records that a real service has written.
 
 use std::{io::Write, process::Stdio, sync::Arc, time::Duration};
 

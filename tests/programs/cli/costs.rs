@@ -1,4 +1,4 @@
-//! What a command reads does not grow with the store.
+//! The amount of data that a command reads does not grow with the store.
 
 use std::{fs, sync::Arc, time::Duration};
 

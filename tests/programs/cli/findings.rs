@@ -1,4 +1,4 @@
-//! Commands name the attempt that was looked up, say what continues a key, and come in bulk with `apply`.
+//! Commands name the attempt that the operator looked up, say what will resume the key, and run in bulk with `apply`.
 
 use std::{fs, io::Write, process::Stdio, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `erase` and `forget` ask first, and leave what the service needs.
+//! `erase` and `forget` require confirmation, and keep the data that the service needs.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `list --half-done` and `show` say what interrupted records have done, and three commands let their work go on.
+//! `list --half-done` and `show` report the progress of interrupted work, and three commands let that work resume.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! The runbook's commands for an outage of the gateway, as they are printed, take 2,000 stuck keys to a correct ledger.
+//! The runbook's commands for a gateway outage, run verbatim, reconcile 2,000 stuck keys and leave a correct ledger.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,4 +1,4 @@
-//! The program, with the store in its environment, and a service that uses the same store.
+//! Runs the CLI with its store configured in the environment, and a service that uses the same store.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,4 @@
-//! The commands of docs/operating.md, as they are printed, bring stuck orders to balanced books.
+//! The commands in docs/operating.md, run verbatim, reconcile stuck orders and leave a balanced ledger.
 
 use std::{
     sync::{Arc, Mutex},

@@ -1,4 +1,5 @@
-//! The program does no silent harm: to steps, results, retentions, passwords, shells or terminals.
+//! The CLI's safeguards: it never silently damages steps, results or retentions, never prints a password, and escapes
+//! its output for shells and terminals.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! How the program behaves towards people, terminals and other programs.
+//! How the CLI interacts with users, terminals and other programs.
 
 use std::{
     env,

@@ -1,4 +1,4 @@
-//! Runs the metrics example, reads it as Prometheus does, and holds the dashboard and the documentation against it.
+//! Scrapes the metrics example as Prometheus would, and checks the dashboard and the documentation against the result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Runs the payments example as a user does: over its socket, by its printed lines, stopped by signals.
+//! Runs the payments example as a user would: calls it over its socket, reads its output, and stops it with signals.
 
 use std::{net::TcpStream, process::Command, time::Instant};
 

@@ -1,4 +1,4 @@
-//! Runs `examples/postgres` under failures of the shop. `checkout.rs` has those of a real gateway.
+//! Runs `examples/postgres` while the shop fails. `checkout.rs` covers the failures of a real gateway.
 
 use std::{process::Command, sync::Arc};
 

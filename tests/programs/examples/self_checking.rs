@@ -1,4 +1,4 @@
-//! The examples that check what they show, and end by themselves.
+//! Runs the examples that assert their own results and then exit.
 
 use std::process::Command;
 

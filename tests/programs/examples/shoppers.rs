@@ -1,8 +1,8 @@
-//! Generated shoppers at a real shop process: is no order paid twice, and can every unpaid order still be paid?
+//! Generated shoppers use a real shop process. No order may be paid twice, and every unpaid order must stay payable.
 //!
-//! A day has several scenes, in each of which all shoppers act at once. The seed fixes their choices, but not the order
-//! in which their requests arrive. So the days go on until every ingredient has occurred. The gateway's ledger is the
-//! oracle, and `TOWER_IDEMPOTENCY_SEED` chooses another seed.
+//! A day has several scenes, in each of which all shoppers act concurrently. The seed fixes their choices, but not the
+//! order in which their requests arrive. So the test adds days until every required situation has occurred. The
+//! gateway's ledger is the oracle, and `TOWER_IDEMPOTENCY_SEED` chooses another seed.
 
 mod checkout;
 mod shopper;

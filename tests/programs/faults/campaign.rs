@@ -1,8 +1,8 @@
-//! Processes of the payments example, clients that retry, and a seeded schedule of faults: is anybody charged twice?
+//! Fault injection: clients retry at processes of the payments example, under a seeded schedule of faults.
 //!
-//! After a while everything heals, each key is asked for, and the books are checked. A short campaign on each durable store
-//! belongs to the tests. `scripts/faults` runs long ones; it sets `FAULTS_SECONDS` and `FAULTS_SEED`. All traffic stays on the
-//! loopback interface, and every wait ends.
+//! After a while, all faults are removed, each key is retried, and the ledger is checked for double charges. The test
+//! suite has a short run on each durable store. `scripts/faults` starts long runs by setting `FAULTS_SECONDS` and
+//! `FAULTS_SEED`. All traffic stays on the loopback interface, and every wait has a timeout.
 
 use std::{
     env,

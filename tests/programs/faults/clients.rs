@@ -1,4 +1,4 @@
-//! Clients: some retry as a good one does, some hang up at the worst moment, and they share keys.
+//! Clients that share keys. Some retry correctly, and some disconnect at the worst moment.
 
 use std::{
     sync::{

@@ -1,4 +1,4 @@
-//! The deployment of a campaign: a store, how an instance reaches it, and what can break in between.
+//! The deployment under test: a store, each instance's connection to it, and the parts that can be made to fail.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

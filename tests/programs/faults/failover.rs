@@ -1,7 +1,7 @@
 //! The primary is killed while clients pay, and its replica takes over.
 //!
-//! The replica hears nothing during the last moments of the primary, so it lacks every commit that did not wait for it. The
-//! tests fail over once. `scripts/faults` repeats that with new servers, and breaks other things before each failover.
+//! Replication is cut shortly before the primary dies, so the replica lacks every commit that did not wait for it. The
+//! tests fail over once. `scripts/faults` repeats the failover with new servers, and injects other faults before each.
 
 use std::time::Duration;
 

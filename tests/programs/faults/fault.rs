@@ -1,4 +1,4 @@
-//! The faults, how a seed draws them, and how each is applied.
+//! The kinds of fault, how a seed selects them, and how each is injected.
 
 use std::{collections::HashSet, future::ready, mem, sync::Arc, time::Duration};
 

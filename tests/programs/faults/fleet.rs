@@ -1,4 +1,4 @@
-//! The instances of a shop that is an ignored test, with their store and their gateway.
+//! Starts a shop's instances, with their store and their gateway. Each instance runs an ignored test as its process.
 
 use std::{
     sync::{Arc, Mutex},

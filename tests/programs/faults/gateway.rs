@@ -1,6 +1,6 @@
-//! A payment gateway that remembers everything. At chosen points it kills its callers, holds them up or loses its reply.
+//! A payment gateway that records every call. At chosen points it kills its caller, delays it or loses its reply.
 //!
-//! It also keeps the books of shops without transactions.
+//! It also keeps the ledger for shops that have no transactions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

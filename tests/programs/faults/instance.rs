@@ -1,4 +1,4 @@
-//! A process of a shop that ends with the tests, and can be killed, stopped, paused and started again.
+//! A shop process that can be killed, stopped, paused and restarted, and that exits with the tests.
 
 use std::{
     env, fs,

@@ -1,6 +1,6 @@
-//! Consumers that are killed while they read a queue: is a message booked twice, or lost?
+//! Consumers are killed while they read a queue. No message may be processed twice or lost.
 //!
-//! Each message is sent twice, and a message that a dead consumer had is delivered again. The tests send some, and
+//! Each message is sent twice, and a dead consumer's messages are redelivered. The tests send a few messages, and
 //! `scripts/faults` sends 100,000 (`FAULTS_MESSAGES`).
 
 use std::{

@@ -1,8 +1,9 @@
-//! Clients that never retry, and instances that are killed: is every charge booked or refunded exactly once?
+//! Instances are killed and clients never retry. Every charge must be booked or refunded exactly once.
 //!
-//! Each instance of the [shop] has three routes on one table. One finishes half-done work, one refunds it, and one has
-//! no `recover`, so it must lose charges. The gateway kills its callers at chosen points, and other kills come at random.
-//! `scripts/faults` adds all other faults, and the SQL stores without transactions.
+//! Each instance of the [shop] has three routes that share one table. The first finishes partially completed work, and
+//! the second refunds it. The third is a control without `recover`, so it must lose charges. The gateway kills its
+//! callers at chosen points, and other kills come at random. `scripts/faults` adds all other faults, and the SQL stores
+//! without transactions.
 
 mod shop;
 

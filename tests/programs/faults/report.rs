@@ -1,4 +1,4 @@
-//! The verdict: what the clients saw, what was charged, and every breach of a promise.
+//! The oracle: compares the clients' responses with the charges, and reports every violated guarantee.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

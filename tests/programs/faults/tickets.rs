@@ -1,8 +1,9 @@
-//! The ticket shop of the README under faults: is every charge booked or refunded once, and every client told the truth?
+//! Fault injection for the README's ticket shop. Every charge must be booked or refunded exactly once, and every
+//! response must match what happened.
 //!
 //! There are more [buyers] than seats, and half of them never retry. The gateway of the [shop] loses replies, and kills
 //! handlers and recoveries at [chosen points](plans). Other kills come at random, and `scripts/faults` adds all other
-//! faults. In the end, the [judge] compares the gateway with the [books] of the shop.
+//! faults. At the end, the [oracle](judge) compares the gateway's charges with the shop's [ledger](books).
 
 mod books;
 mod buyers;

@@ -1,7 +1,7 @@
-//! When clients send their requests, and which instances are serving one.
+//! Paces the clients' requests, and tracks which instances are serving a request.
 //!
-//! Clients that never pause would use all processor time that they can get. So in a short run they send in waves: their
-//! requests still race with each other, and each fault waits for a wave.
+//! Clients that never pause would use all available CPU time. So in a short run they send in waves. Their requests
+//! still race with each other, and each fault waits for a wave.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},

@@ -1,6 +1,7 @@
 //! Runs a table of configurations, and prints what clients and gateways see in each: `configurations POSTGRES_URL`.
 //!
-//! It compiles against each release since 0.1.1. `tests/golden` has what each release printed, so a row never changes.
+//! This program compiles against each release since 0.1.1. `tests/golden` has each release's output, so never change an
+//! existing row.
 
 #![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature for each later version")]
 

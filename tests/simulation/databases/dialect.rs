@@ -1,4 +1,4 @@
-//! What differs between the databases: their drivers, their tables, and the troubles that they have.
+//! What differs between the databases: their drivers, their tables, and the errors that can be injected.
 
 use async_trait::async_trait;
 use sqlx::{AssertSqlSafe, Pool, Row};

@@ -1,5 +1,5 @@
-//! One client retries a generated handler while its transactions meet troubles. Then those stop, and the key has to
-//! finish. The store works and nothing crashes, so the ledger is stricter than in the simulation.
+//! One client retries a generated handler while errors are injected into its transactions. Then the errors stop, and
+//! the key has to finish. The store works and nothing crashes, so the oracle is stricter than in the main simulation.
 //!
 //! `TOWER_IDEMPOTENCY_SEED=7 scripts/test --test simulation databases::` repeats one history on each database.
 

@@ -1,4 +1,4 @@
-//! A real database as the world of a generated handler. The server itself raises each error.
+//! Runs a generated handler on a real database. The server itself raises each error.
 
 use std::{
     mem,

@@ -1,4 +1,4 @@
-//! The single calls of a generated handler: steps, items, receipts and writes.
+//! The individual calls of a generated handler: steps, items, receipts and writes.
 
 use std::{fmt::Debug, slice};
 

@@ -1,4 +1,4 @@
-//! One process of a service that works through the lines of an order, with all times but the lease at their defaults.
+//! One process of a service that handles an order's lines. All durations except the lease have their defaults.
 
 use std::{
     convert::Infallible,

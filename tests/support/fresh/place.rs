@@ -1,4 +1,4 @@
-//! The stores that this build of the tests has.
+//! The stores that are compiled into this build of the tests.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A store whose transactions take entries of a handler, which stand only once they are committed.
+//! A transactional store for tests. A handler writes entries in its transaction, and only committed entries are kept.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! A store whose calls are counted, and can be held up, repeated, late or refused.
+//! A store wrapper that counts calls, and can block, repeat, delay or reject them.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! A store that opens its own connections replaces those that break, go silent or lose their user.
+//! A store that opens its own connections replaces those that break, stop responding or lose their user.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Every call, dropped at each of its awaits: the connection is as good as before, for the application too.
+//! Cancelling any store call at any await point leaves the connection usable, also for the application.
 
 use support::redis_server::Server;
 use tower_idempotency::{RedisStore, store::RecordId};

@@ -1,4 +1,4 @@
-//! What `check` finds out about a user and a connection.
+//! `check` verifies the Redis user's privileges and the server's configuration.
 
 use redis::{
     Cmd, Pipeline, RedisFuture, Value,

@@ -1,6 +1,6 @@
-//! Sentinels contradict each other, because some are dead, behind, or were told to monitor another server.
+//! Sentinels disagree about the primary, because some are dead, out of date, or configured to monitor another server.
 //!
-//! The servers are separate primaries, so sentinels that name different ones cannot hear of each other.
+//! The servers are separate primaries, so sentinels that monitor different servers cannot discover each other.
 
 use std::cell::{Cell, RefCell};
 

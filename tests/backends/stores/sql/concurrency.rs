@@ -1,4 +1,4 @@
-//! Every store in a SQL database under many calls at once.
+//! Every SQL store under many concurrent calls.
 
 use std::{
     sync::{

@@ -1,4 +1,4 @@
-//! The connections of the stores on database servers: how many there are, when they are replaced, and when they end.
+//! The stores' connections to database servers: how many there are, when they are replaced, and when they are closed.
 
 use std::{sync::Arc, time::Duration};
 

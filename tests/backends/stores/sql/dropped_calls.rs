@@ -1,4 +1,4 @@
-//! Every call of every SQL store, dropped at each of its awaits: the pool is as good as before, for the application too.
+//! Cancelling any SQL store call at any await point leaves the pool usable, also for the application.
 
 use std::{mem, sync::Arc, time::Duration};
 

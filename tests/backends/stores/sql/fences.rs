@@ -1,4 +1,4 @@
-//! `check` fails if the table of receipts would accept a late or repeated receipt, or forget one.
+//! `check` fails if the receipts table would accept a late or duplicate receipt, or lose a receipt.
 
 use support::{
     calls::{assert_mentions, told},

@@ -1,4 +1,4 @@
-//! A migration stops no running service, and an interrupted one is repaired by the next.
+//! A migration never blocks a running service, and the next migration repairs an interrupted one.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The name of a database, schema or file may contain what would mean something in a statement.
+//! The name of a database, schema or file may contain characters that are special in SQL.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The rows of every store in a SQL database: damaged ones, those that somebody holds, and those that are due.
+//! The rows of every SQL store: corrupt rows, locked rows and expired rows.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The table of every store in a SQL database: it is made, found, refused and read.
+//! The table of every SQL store: creating, finding and reading it, and rejecting an invalid one.
 
 use futures_util::future::join_all;
 use support::{

@@ -1,4 +1,5 @@
-//! `connect` never sends plain text if its URL asks for TLS, and takes the URLs of providers. The servers have no TLS.
+//! `connect` accepts hosting providers' URLs, and never connects unencrypted if the URL asks for TLS. The test servers
+//! have no TLS.
 
 use support::{calls::told, log::Log};
 

@@ -1,4 +1,4 @@
-//! `hide_values` keeps responses out of the text of statements, which servers show in their slow logs and lists of sessions.
+//! `hide_values` keeps responses out of the statement text, which servers show in slow-query logs and session lists.
 
 use http::Extensions;
 use support::{

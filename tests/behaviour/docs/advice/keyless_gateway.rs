@@ -1,4 +1,4 @@
-//! Looking a charge up before a rerun, as `docs/behaviour.md` and `docs/handlers.md` advise.
+//! Looking up a charge before a rerun, as `docs/behaviour.md` and `docs/handlers.md` advise.
 
 use std::{
     collections::HashMap,

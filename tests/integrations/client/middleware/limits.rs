@@ -1,4 +1,4 @@
-//! The middleware's limits of time and memory, and what it does not retry.
+//! The middleware's time and memory limits, and what it does not retry.
 
 use axum::body::Body as AxumBody;
 use reqwest_middleware::Error;

@@ -1,4 +1,4 @@
-//! The middleware beside reqwest-retry and other middleware that repeats requests.
+//! The middleware combined with reqwest-retry and other middleware that retries requests.
 
 use futures_util::future::BoxFuture;
 use http::Extensions;

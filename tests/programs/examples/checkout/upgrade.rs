@@ -1,4 +1,5 @@
-//! Payments that the example of 0.1.5 has begun. Their calls have other fields, and their intents name no shop.
+//! Payments that were started by the example of 0.1.5. Their gateway calls have other fields, and their payment intents
+//! name no shop.
 
 use std::time::Duration;
 

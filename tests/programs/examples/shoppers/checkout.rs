@@ -1,6 +1,6 @@
-//! The generated shoppers at `examples/postgres`, with cards, debits and challenges.
+//! The generated shoppers at `examples/postgres`, with cards, debits and 3-D Secure challenges.
 //!
-//! One process has the gateway and takes its events, and another serves the shoppers. Both die at each `kill -9`.
+//! One process runs the gateway and receives its events, and another serves the shoppers. Each `kill -9` ends both.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! One shopper with two tabs: what they do next, and what the ledger has to say about their order.
+//! One shopper with two tabs: their next action, and what the ledger must show for their order.
 
 use std::mem;
 

@@ -1,4 +1,4 @@
-//! The generated shoppers at `examples/tickets`. Each has a show of their own, so it can sell out for them alone.
+//! The generated shoppers at `examples/tickets`. Each shopper has a separate show, so a sell-out affects only them.
 
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};

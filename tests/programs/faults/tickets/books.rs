@@ -1,4 +1,4 @@
-//! The tables and records of the ticket shop, as its operator sets them up and reads them.
+//! The ticket shop's ledger: creates and reads its tables and records, as an operator would.
 
 use std::collections::{BTreeMap, BTreeSet};
 

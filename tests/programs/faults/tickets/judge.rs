@@ -1,4 +1,4 @@
-//! Compares the gateway, the books of the shop, the records and what the buyers were told.
+//! The oracle: compares the gateway's charges, the shop's ledger, the records and the buyers' responses.
 
 use futures_util::{StreamExt, stream};
 

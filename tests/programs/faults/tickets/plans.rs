@@ -1,4 +1,4 @@
-//! The faults that every campaign has: an order for each point at which a handler or a recovery can be hit.
+//! The faults that every test run includes: one order for each point at which a handler or a recovery can fail.
 
 use futures_util::future::join_all;
 

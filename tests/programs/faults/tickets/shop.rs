@@ -1,7 +1,7 @@
-//! An instance of the shop in `examples/tickets`, on PostgreSQL or MariaDB. It runs in a process of its own.
+//! An instance of the shop in `examples/tickets`, on PostgreSQL or MariaDB. It runs in a separate process.
 //!
-//! Its handler is the README's for one payment, with a key from the header and no rounds, which `examples::shoppers`
-//! tests. It also tells the gateway how far it has come, so that a fault can hit it there.
+//! The handler is the README's, except that it takes its key from the header and has no rounds. `examples::shoppers`
+//! tests rounds. The handler also reports its progress to the gateway, so that a fault can be injected at each point.
 
 use std::{env, sync::Arc, time::Duration};
 
