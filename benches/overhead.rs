@@ -1,7 +1,7 @@
-//! What a request costs in the layer, side by side with the bare service: `cargo bench --bench overhead`.
+//! Measures the latency that the layer adds to a bare service: `cargo bench --bench overhead`.
 //!
-//! The service answers at once with a body as long as the request's, without a socket, so that only the layer is
-//! measured. The store is a `MemoryStore`.
+//! The service responds immediately, with a body as long as the request's. There is no socket and the store is a
+//! `MemoryStore`, so only the layer is measured.
 
 use std::{
     convert::Infallible,

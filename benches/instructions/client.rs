@@ -1,4 +1,4 @@
-//! A client on a connection in memory, so that neither sockets nor a second HTTP library are counted.
+//! An HTTP client on an in-memory connection, so that the count includes neither sockets nor a second HTTP library.
 
 use std::{
     future::pending,

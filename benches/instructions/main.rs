@@ -1,6 +1,6 @@
-//! Counts the instructions that the layer adds to a request. Run it by `scripts/bench instructions`.
+//! Counts the CPU instructions that the layer adds to a request. Run it with `scripts/bench instructions`.
 //!
-//! The program runs itself under callgrind, which gives the same count on a busy machine.
+//! The program runs itself under callgrind, whose count does not depend on the machine's load.
 
 mod client;
 mod profile;
@@ -14,16 +14,17 @@ use profile::Profile;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Counts the instructions that the layer on the memory store adds to a request to axum.
+/// Counts the CPU instructions that the layer adds to an axum request, on the memory store.
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench instructions")]
 struct Options {
+    /// The cases to compare with the baseline, which is bare axum.
     #[arg(value_enum, default_values_t = [Case::Noop, Case::First, Case::Replay, Case::Recommended])]
     cases: Vec<Case>,
-    /// Send an order of up to this size as the body.
+    /// Send a JSON order of up to this many bytes as the body.
     #[arg(long, default_value_t = 0)]
     bytes: usize,
-    /// Also list this many functions, those that add the most first.
+    /// Also list this many of the functions that add the most instructions.
     #[arg(long, default_value_t = 0)]
     functions: usize,
     /// Install an exporter and a subscriber, for the features `metrics` and `tracing`.
@@ -44,13 +45,13 @@ enum Case {
     First,
     /// A retry of a completed request.
     Replay,
-    /// A first request in the recommended set-up.
+    /// A first request with a `recommended` layer.
     Recommended,
     /// A resumable request with a loop of 100 items.
     HundredItems,
-    /// The same with 1,000 items.
+    /// A resumable request with a loop of 1,000 items.
     ThousandItems,
-    /// A request in that set-up whose key was used for another body.
+    /// A request that reuses a key with a different body, with a `recommended` layer.
     Reused,
 }
 
@@ -74,7 +75,7 @@ fn main() -> Outcome<()> {
         return server::run(options.cases[0], requests, &options);
     }
     let bare = Profile::of_request(Case::Bare, &options)?;
-    println!("Bare axum takes {:.0} instructions for a request. Each case adds, without SHA-256:", bare.total());
+    println!("The baseline, bare axum, takes {:.0} instructions. Each case adds, without SHA-256:", bare.total());
     for &case in &options.cases {
         let added = Profile::of_request(case, &options)?.minus(&bare);
         println!("{:8.0}  {}", added.total(), case.name());

@@ -1,8 +1,9 @@
-//! The ticket shop of `benches/stores` on the crates `dbos` and `durare`. That benchmark creates the tables and starts this.
+//! The ticket shop of `benches/stores`, implemented with the crates `dbos` and `durare`. That benchmark creates the
+//! tables and starts this program.
 //!
-//! Each gets its cheapest safe form. The order is the input of the workflow, so it costs no checkpoint, and the workflow
-//! runs at once and not from a queue.
-//! Beside the application's pool of 10 connections, each has 10 of its own for its checkpoints, and one that listens.
+//! Each crate is used in its cheapest safe form. The order is the workflow's input, so it needs no checkpoint, and the
+//! workflow runs directly instead of from a queue. Besides the application's pool of 10 connections, each crate has 10
+//! connections for its checkpoints, and one that listens for notifications.
 
 use std::{
     env,

@@ -1,4 +1,4 @@
-//! What the handlers of all servers do.
+//! The request and response bodies and the error type that all benchmarked handlers share.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

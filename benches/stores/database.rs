@@ -1,4 +1,4 @@
-//! The database of a store, in a folder that is removed afterwards. Commits wait for the disk, except on Redis.
+//! Starts a store's database in a temporary folder. Commits use fsync, except on Redis.
 
 use std::{
     fs,

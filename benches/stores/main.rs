@@ -1,7 +1,7 @@
-//! Compares the layer on a store with bare axum and with the same flow written by hand. Run it by `scripts/bench`.
+//! Compares the layer's throughput and latency with bare axum and a hand-written baseline. Run it with `scripts/bench`.
 //!
-//! Each server is a process of its own. What is compared is measured in turn, round by round, so that a disturbance of
-//! the machine hits all of it. Clients, server and database share what processors there are.
+//! Each server is a separate process. Every round measures each case once, so that noise on the machine affects all
+//! cases alike. The clients, the server and the database share the machine's CPUs.
 
 mod charge;
 mod database;
@@ -29,32 +29,37 @@ use payment::GATEWAY_MS;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Compares the layer on a store with bare axum and with the same flow written by hand.
+/// Compares the layer's throughput and latency with bare axum and with a hand-written baseline.
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench")]
 struct Options {
+    /// The benchmark to run.
     #[arg(value_enum, default_value_t = Question::First)]
     question: Question,
+    /// The store to measure. The benchmark starts its database, and removes it afterwards.
     #[arg(long, value_enum, default_value_t = Kind::Memory)]
     store: Kind,
-    /// Of each measurement.
+    /// The duration of each measurement, in seconds.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
+    /// How often each row is measured. The table shows the median of these rounds.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Clients, each with one request or record at a time.
+    /// The number of concurrent clients. Each has one request or record in flight.
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// Connections of the application's pool. A baseline also gets as many as the store opens. Without it: the best of some for the flow by hand; 16 where `--rows` applies.
+    /// The size of the application's connection pool. A baseline also gets the connections that the store would open.
+    /// By default, `payment` and `purge` use sqlx's default pool, `growth` and `search` use 16 connections, and the
+    /// other benchmarks pick the size that gives the baseline its highest throughput.
     #[arg(long)]
     pool: Option<u32>,
-    /// Use the pool that sqlx makes by default: 10 connections, each pinged before use. Other pools ping only for `messages`.
+    /// Use sqlx's default pool: 10 connections, each pinged before use. Other pools ping only in `messages`.
     #[arg(long, conflicts_with = "pool")]
     default_pool: bool,
-    /// Milliseconds added to each round trip to a database server. Each value gets a table, as in `0,1`.
+    /// The latency to add to each database round trip, in milliseconds. A list such as `0,1` prints a table for each.
     #[arg(long, value_delimiter = ',', default_value = "0", value_parser = milliseconds)]
     delay: Vec<Duration>,
-    /// Milliseconds that the gateway of `payment` takes to respond.
+    /// The payment gateway's latency in milliseconds, for `payment`.
     #[arg(long, default_value_t = 0)]
     gateway: u64,
     /// Measure only the rows of `payment`, `first` or `replay` with these letters, as in `d,e`.
@@ -63,19 +68,19 @@ struct Options {
     /// Respond with 48 bytes instead of 1 KiB.
     #[arg(long)]
     small: bool,
-    /// Bytes of each response, except that of a payment, which has only its ID.
+    /// The response size in bytes. A payment's response ignores this, and contains only its ID.
     #[arg(long, default_value_t = 1024, conflicts_with = "small")]
     response: usize,
-    /// Bytes of each request of `first` or `replay`, at least 53. It is an order in JSON, with as many lines as fit.
+    /// The request size in bytes for `first` and `replay`, at least 53. The body is a JSON order of up to this size.
     #[arg(long, default_value_t = 53)]
     request: usize,
-    /// Records for `growth` and `search`, and expired records for each half of a round of `purge`.
+    /// The number of records for `growth` and `search`, or of expired records that each purge removes in `purge`.
     #[arg(long, default_value_t = 100_000)]
     rows: usize,
-    /// Records that have not expired, for `purge`.
+    /// The number of unexpired records, for `purge`.
     #[arg(long, default_value_t = 0)]
     live: usize,
-    /// Where the database keeps its files: on a disk, or commits cost nothing.
+    /// The folder for the database's files. Use a real disk, because fsync costs nothing on an in-memory file system.
     #[arg(long, default_value_os_t = env::temp_dir())]
     folder: PathBuf,
 }
@@ -92,19 +97,19 @@ fn milliseconds(text: &str) -> Outcome<Duration> {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Question {
-    /// What does a whole payment cost, compared with the same flow by hand? On PostgreSQL or MariaDB.
+    /// A whole payment, compared with a hand-written baseline. Needs PostgreSQL or MariaDB.
     Payment,
-    /// What does a first request cost?
+    /// First requests, each with a new key.
     First,
-    /// What does a replay cost?
+    /// Retries that get a stored response.
     Replay,
-    /// What does a record cost in a store that has many, compared with an empty one?
+    /// Writes to a store with many records, compared with an empty store.
     Growth,
-    /// How fast are expired payments removed, and what does that cost new ones? On a SQL store.
+    /// The purge's throughput, and how much the purge slows new payments. Needs a SQL store.
     Purge,
-    /// What does the search for half-done work cost a first request, in a store with many records?
+    /// First requests on a store with many records, with and without a running recovery scan.
     Search,
-    /// What does a message cost with `Once`, compared with an inbox table by hand? On PostgreSQL.
+    /// Deduplicating messages with `Once`, compared with an inbox table as the baseline. Always uses PostgreSQL.
     Messages,
 }
 
@@ -146,7 +151,7 @@ fn main() -> Outcome<()> {
     }
     runtime.enable_all().build()?.block_on(async {
         for &delay in &options.delay {
-            println!("With {delay:?} added to each round trip to the store:");
+            println!("With {delay:?} of latency added to each round trip to the store:");
             let mut database = Database::start(options.store, &options.folder, delay).await?;
             match options.question {
                 Question::Payment => {

@@ -1,4 +1,4 @@
-//! What is measured, and the table that is printed.
+//! Computes throughput, latency, CPU time and memory use, and prints the table of results.
 
 use std::{fs, time::Instant};
 
@@ -8,13 +8,13 @@ pub struct Measured {
     pub rate: f64,
     p50_us: f64,
     p99_us: f64,
-    /// What the process took for each: time of processors, and memory that it kept.
+    /// The process's CPU time and memory growth per operation.
     cpu_us: f64,
     bytes: f64,
 }
 
 impl Measured {
-    /// Runs what returns latencies in microseconds, and looks at what it costs a process.
+    /// Runs `work`, which returns latencies in microseconds, and measures the process's CPU time and memory meanwhile.
     pub async fn of(pid: u32, work: impl Future<Output = Outcome<Vec<f64>>>) -> Outcome<Self> {
         let (before, start) = (used(pid)?, Instant::now());
         let mut latencies = work.await?;
@@ -47,9 +47,13 @@ pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Prints a line for each case, with the ratios of its rate to those above it.
+/// Prints a line for each case, with its throughput relative to each case above it.
 pub fn print(cases: &[(&str, Vec<Measured>)]) {
-    println!("{:50} per second   CPU us   p50 us   p99 us    bytes   times the rate of each row above", "");
+    println!(
+        "{0:50} throughput      CPU  latency  latency   memory    throughput relative to each row above\n\
+         {0:50} per second       us   p50 us   p99 us    bytes    median (lowest-highest)",
+        ""
+    );
     for (number, (name, rounds)) in cases.iter().enumerate().filter(|(_, (_, rounds))| !rounds.is_empty()) {
         let middle = |field: fn(&Measured) -> f64| median(rounds.iter().map(field));
         print!("({}) {name:46} {:10.0}", char::from(b'a' + number as u8), middle(|it| it.rate));
@@ -62,9 +66,7 @@ pub fn print(cases: &[(&str, Vec<Measured>)]) {
         }
         println!();
     }
-    println!(
-        "Each number is the median of the rounds, each ratio that of the ratios within a round, with their range."
-    );
+    println!("Figures are medians of the rounds. CPU and memory are per operation. Ratios are taken within a round.");
 }
 
 /// Prints by how much the latency of a case exceeds that of the same flow without protection, if both were measured.

@@ -1,4 +1,4 @@
-//! Measures consumers that do the work of each message once. There is no queue, so nothing else takes time.
+//! Measures consumers that deduplicate messages. There is no queue, so only the consumers take time.
 
 use std::{
     process,
@@ -35,14 +35,14 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
         let mut best = 0.0;
         for size in [4, 16, 64] {
             let rate = measure(database, options, size, Consumer::InboxTable).await?.rate;
-            println!("an inbox table with --pool {size}: {rate:.0} per second");
+            println!("baseline throughput with --pool {size}: {rate:.0} per second");
             (best, pool) = if rate > best { (rate, size) } else { (best, pool) };
         }
     }
     let mut cases = [
-        ("an inbox table by hand", Consumer::InboxTable),
+        ("baseline: an inbox table", Consumer::InboxTable),
         ("Once", Consumer::Once),
-        ("an inbox table, a charge in the same transaction", Consumer::InboxTableWithCharge),
+        ("baseline, a charge in the same transaction", Consumer::InboxTableWithCharge),
         ("Once, a charge in the same transaction", Consumer::OnceWithCharge),
     ]
     .map(|(name, consumer)| (name, consumer, Vec::new()));

@@ -1,4 +1,4 @@
-//! A proxy that puts the database at a distance.
+//! A proxy that adds network latency between the server and the database.
 
 use std::{
     io::{self, Read, Write},

@@ -1,8 +1,8 @@
-//! A whole payment on a database server: with the layer, carefully by hand, and without protection.
+//! Measures a whole payment on a database server: with the layer, with a hand-written baseline, and unprotected.
 //!
-//! Each flow authenticates, charges and books. The ticket shop has the successful path of the README's handler, so it
-//! also reads a price and takes a seat. The gateway takes as long as `--gateway` says. A handler that only writes is
-//! measured too, beside one that saves its key in the same transaction.
+//! Each flow authenticates the user, charges the card and books the payment. The ticket shop is the successful path of
+//! the README's handler, so it also reads a price and takes a seat. `--gateway` sets the gateway's latency. A handler
+//! with a single commit is measured too, and its baseline saves the key in the same transaction.
 
 use std::{
     env, io,
@@ -28,14 +28,14 @@ use crate::{
 };
 
 const NAMES: [&str; 11] = [
-    "a payment by hand",
+    "a payment, baseline",
     "a payment without protection",
     "a payment in a step and a commit",
     "a payment in a step and transactional mode",
-    "the ticket shop by hand",
+    "the ticket shop, baseline",
     "the ticket shop without protection",
     "the ticket shop of the README",
-    "one transaction by hand, with its key",
+    "one commit, baseline",
     "one commit",
     "the ticket shop on dbos",
     "the ticket shop on durare",

@@ -1,6 +1,6 @@
-//! Measures how fast a purge removes expired payments with their receipts, and what that costs the README's shop.
+//! Measures how fast a purge removes expired payments and their receipts, and how much it slows the README's shop.
 //!
-//! The records are copies of one that the shop has written, with random scopes and keys.
+//! The records are copies of one record that the shop has written, with random scopes and keys.
 
 use std::{
     sync::Arc,
@@ -74,7 +74,7 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
     }
     print(&cases);
     let (alone, beside) = (median(alone.into_iter()), median(beside.into_iter()));
-    println!("The purge removed {alone:.0} records a second alone, and {beside:.0} beside the payments.");
+    println!("The purge removed {alone:.0} records per second alone, and {beside:.0} during the payments.");
     Ok(())
 }
 

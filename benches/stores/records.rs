@@ -1,4 +1,4 @@
-//! Measures records of a store without HTTP, while it has many.
+//! Measures a store's throughput without HTTP, when it is empty and when it holds many records.
 
 use std::{
     process,

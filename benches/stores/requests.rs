@@ -1,4 +1,4 @@
-//! Measures first requests and replays, by clients that each send one request after the other.
+//! Measures first requests and replays. Each client sends one request at a time.
 
 use std::time::{Duration, Instant};
 
@@ -91,7 +91,7 @@ async fn best_pool(database: &mut Database, options: &Options) -> Outcome<u32> {
     let mut best = (0.0, 1);
     for pool in [1, 4, 16, 64] {
         let rate = measure(database, options, pool, BY_HAND).await?.rate;
-        println!("the flow by hand with --pool {pool}: {rate:.0} per second");
+        println!("baseline throughput with --pool {pool}: {rate:.0} per second");
         best = if rate > best.0 { (rate, pool) } else { best };
     }
     Ok(best.1)

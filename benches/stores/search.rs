@@ -1,4 +1,4 @@
-//! Measures first requests in a store with many records, with and without the search for half-done work.
+//! Measures first requests on a store with many records, with and without a running recovery scan.
 
 use std::{
     process,
@@ -32,11 +32,11 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
     write(&store, 256, options.rows, Duration::MAX, DAY).await?;
     let start = Instant::now();
     let stats = Stats::of(store.as_inspect().ok_or("the store lists no records")?, &Filter::new()).await?;
-    println!("Listing {} records without a rest took {:.1?}.", stats.completed, start.elapsed());
+    println!("Listing {} records without pausing took {:.1?}.", stats.completed, start.elapsed());
 
     let app = Router::new().route("/", post(async |body: String| created(charge(&body))));
     let app = app.layer(IdempotencyLayer::new(Arc::clone(&store)));
-    let mut cases = ["first requests", "the same while a search runs"].map(|name| (name, Vec::new()));
+    let mut cases = ["first requests", "first requests during a recovery scan"].map(|name| (name, Vec::new()));
     for round in 0..options.rounds {
         // The store grows, so the two take turns at being first.
         for case in [round % 2, 1 - round % 2] {
@@ -53,7 +53,7 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
     let mut ratios: Vec<_> =
         cases[1].1.iter().zip(&cases[0].1).map(|(with, without)| with.rate / without.rate).collect();
     ratios.sort_by(f64::total_cmp);
-    println!("The ratios of the rounds: {ratios:.2?}");
+    println!("Throughput ratio in each round: {ratios:.2?}");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A server that is measured, in a process of its own.
+//! Runs the benchmarked server in a separate process.
 
 use std::{
     env,

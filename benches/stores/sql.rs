@@ -1,4 +1,4 @@
-//! The stores in SQL databases, and what people write by hand in their place.
+//! The SQL stores, and the hand-written baselines that they are compared with.
 
 use std::{convert::identity, time::Duration};
 
@@ -111,12 +111,12 @@ macro_rules! database {
                 let ours = post(charge_in_transaction).layer(IdempotencyLayer::transactional(store.clone()));
                 let prepared = post(charge_in_transaction).layer(IdempotencyLayer::transactional($hide(store)));
                 opened.servers.extend([
-                    ("by hand, a charge in the same transaction", post(charge_by_hand).with_state(pool.clone())),
+                    ("baseline, a charge in the same transaction", post(charge_by_hand).with_state(pool.clone())),
                     ("this layer, a charge in the same transaction", ours),
                     ("this layer, a charge in a step", in_step),
                     ("this layer, a charge with a receipt", with_receipt),
                     ("a charge without protection", post(charge_unprotected).with_state(pool)),
-                    ("as (e), but the completion is never text", prepared),
+                    ("as (e), but with hide_values", prepared),
                 ]);
                 Ok(opened)
             }

@@ -30,8 +30,7 @@ impl Opened {
     pub fn new<S: Store>(store: impl Fn() -> S, by_hand: MethodRouter) -> Self {
         let bare = post(async |body: String| created(charge(&body)));
         let layer = IdempotencyLayer::new(store());
-        let servers =
-            vec![("bare axum", bare.clone()), ("the flow by hand", by_hand), ("this layer", bare.layer(layer))];
+        let servers = vec![("bare axum", bare.clone()), ("the baseline", by_hand), ("this layer", bare.layer(layer))];
         Self { store: Arc::new(store()), servers }
     }
 }

@@ -1,4 +1,4 @@
-//! What a payment writes to PostgreSQL.
+//! Measures the WAL and the table space that a payment takes on PostgreSQL.
 
 use sqlx::{Connection, PgConnection, query_as, query_scalar, raw_sql};
 
