@@ -4,16 +4,9 @@
 #[doc = include_str!("../../README.md")]
 mod readme {}
 
-#[cfg(feature = "integrations")]
-#[doc = include_str!("../../docs/behaviour.md")]
-mod behaviour {}
-
 #[cfg(feature = "postgres")]
 #[doc = include_str!("../../docs/handlers.md")]
 mod handlers {}
-
-#[doc = include_str!("../../docs/operating.md")]
-mod operating {}
 
 #[cfg(feature = "postgres")]
 #[doc = include_str!("../../docs/production.md")]
