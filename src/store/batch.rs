@@ -1,7 +1,8 @@
-//! Sends writes in batches. While one batch is being sent, new writes collect for the next.
+//! Group commit: queues writes while one batch is in progress, and sends them together.
 //!
 //! A database store passes its writes to a [`Batcher`], and implements [`Backend`], which sends a batch. A claim goes
-//! through `Batcher::claim`, `Lane::call`, [`send`] and the database's `Backend::send`, which is in its `adapter.rs`.
+//! through `Batcher::claim`, `Lane::call`, [`send`] and the store's `Backend::send`. For PostgreSQL and MySQL, that
+//! implementation is in `sql/server/store.rs`.
 
 use std::{future::Future, slice, sync::Arc, time::Duration};
 
@@ -23,13 +24,13 @@ const MAX_RESPONSE_BYTES: usize = 128 << 20;
 pub(crate) struct Call {
     pub(crate) id: RecordId,
     pub(crate) write: Write,
-    /// Whether the call was sent before and is sent once more.
+    /// Whether this is the call's second try.
     pub(crate) is_resent: bool,
-    /// How often the record was locked.
+    /// How many times the call found its record locked.
     lock_failures: u32,
 }
 
-/// The kind of write and its values. All except the claim are fenced by their token.
+/// The kind of write and its values. Every write except a claim applies only if the record has its fencing token.
 #[derive(Debug)]
 pub(crate) enum Write {
     Claim(Claim),
@@ -85,7 +86,7 @@ impl Write {
         }
     }
 
-    /// Returns the token of the owner.
+    /// Returns the owner's fencing token.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite", shuttle, test))]
     pub(crate) fn token(&self) -> Token {
         match self {
@@ -105,8 +106,8 @@ impl Written {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store batches in one way")]
 pub(crate) enum Batching {
-    /// In batches of one kind, which are sent side by side. A call that is larger than a batch is sent separately at
-    /// once.
+    /// In batches of one kind each, which are sent concurrently. A call that is larger than a batch is sent separately,
+    /// without waiting for the other calls.
     ByKind,
     /// All kinds in one batch, because all writes share a connection.
     Mixed,
@@ -121,7 +122,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     fn batching(&self) -> Batching;
 
-    /// Returns where the store works. Without it, that is always the runtime of the caller.
+    /// Returns the store's [`Home`]. Without one, the store always works on the caller's runtime.
     fn home(&self) -> Option<&Home> {
         None
     }
@@ -138,8 +139,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
         self.connect()
     }
 
-    /// Connects for a call in the task of its caller, who may stop polling it. Returns `None` if the call would hold or
-    /// queue for something that others need, and then it is sent with a batch.
+    /// Connects for a call that runs in its caller's task, which may stop polling it. Returns `None` if the call would
+    /// hold or wait for a resource that other calls need. The call is then sent in a batch instead.
     fn connect_inline(&self) -> impl Future<Output = Result<Option<Self::Session>, StoreError>> + Send {
         async { self.connect().await.map(Some) }
     }
@@ -147,8 +148,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Sends a batch, which is ordered by record and has one call per record. Returns the results in the order of the
     /// calls.
     ///
-    /// An error means that nothing was done, and its [`Retry`] says what follows. `is_fallback` is set if a call is
-    /// sent alone because its batch failed. All other calls wait in the meantime.
+    /// An error means that nothing was written, and its [`Retry`] says what to do next. `is_fallback` is set if a call
+    /// is sent alone because its batch failed. All other calls wait in the meantime.
     fn send(
         &self,
         session: &mut Self::Session,
@@ -156,7 +157,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
         is_fallback: bool,
     ) -> impl Future<Output = Result<Vec<WriteResult>, StoreError>> + Send;
 
-    /// Returns whether the next batch may use the same connection. Otherwise others get their turn first.
+    /// Returns whether the next batch may reuse this connection. Otherwise the connection is released for other
+    /// callers.
     fn may_keep(&self, _: &Self::Session) -> bool {
         true
     }
@@ -164,9 +166,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
 /// Sends the writes of a store.
 ///
-/// Each lane sends one batch at a time, because a few large batches are faster than many small ones side by side.
+/// Each lane sends one batch at a time, because a few large batches are faster than many small concurrent ones.
 pub(crate) struct Batcher<B: Backend> {
-    /// The lanes until the store moves to its [thread](super::home), and those after that.
+    /// The lanes that are used until the store moves to its [thread](super::home). `moved` is used after that.
     first: Lanes<B>,
     moved: Arc<Lanes<B>>,
 }
@@ -190,7 +192,7 @@ impl<B: Backend> Batcher<B> {
         }
     }
 
-    /// Sends a write that carries the token of its claim.
+    /// Sends a write that carries its claim's fencing token.
     pub(crate) async fn fenced(&self, id: &RecordId, write: Write) -> Result<Fenced, StoreError> {
         if let Write::Complete(_, response, _) = &write {
             check_length(response)?;
@@ -203,7 +205,7 @@ impl<B: Backend> Batcher<B> {
 
     /// # Cancel safety
     ///
-    /// If this is dropped before its batch is sent, the call is left out. Otherwise it runs to its end.
+    /// If the future is dropped before its batch is sent, the call is omitted. Otherwise the call runs to completion.
     // Boxed, or the compiler would prove for each caller anew that all the database's code behind it is `Send`.
     fn write(&self, id: &RecordId, write: Write) -> BoxFuture<'_, WriteResult> {
         let call = Call::new(id, write);
@@ -242,16 +244,18 @@ impl<B: Backend> Lanes<B> {
     }
 }
 
-/// Refuses a response that is too long for every database.
+/// Rejects a response that is too large for every database.
 pub(crate) fn check_length(response: &StoredResponse) -> Result<(), StoreError> {
     let bytes = response.as_encoded().len();
     if bytes > MAX_RESPONSE_BYTES {
-        return Err(StoreError::rejected(format!("the response takes {bytes} bytes, more than {MAX_RESPONSE_BYTES}")));
+        return Err(StoreError::rejected(format!(
+            "the response has {bytes} bytes, but the store's limit is {MAX_RESPONSE_BYTES}"
+        )));
     }
     Ok(())
 }
 
-/// Sends a batch. If one call made it fail, each call is sent alone, and only that one fails.
+/// Sends a batch. If one call makes the batch fail, each call is sent alone, so that only that call fails.
 async fn send<B: Backend>(backend: &B, session: &mut B::Session, calls: &[Call]) -> Vec<WriteResult> {
     let error = match backend.send(session, calls, false).await {
         Ok(outcomes) => return outcomes,
@@ -270,8 +274,8 @@ async fn send<B: Backend>(backend: &B, session: &mut B::Session, calls: &[Call])
     outcomes
 }
 
-/// Returns whether a call has to be sent once more. A release is not repeated, because a second one could not show
-/// whether the first was applied.
+/// Returns whether a call has to be resent. A release is never resent, because a second release could not show whether
+/// the first was applied.
 fn needs_resend(call: &Call, outcome: &WriteResult) -> bool {
     !call.is_resent
         && !matches!(call.write, Write::Release(_))

@@ -1,11 +1,12 @@
-//! A store in MySQL or MariaDB: one table, shared by any number of instances.
+//! A store in one MySQL or MariaDB table, which any number of instances share.
 //!
-//! A batch is one text with several statements in one transaction. So it takes one round trip and one commit, and the
-//! server replies to each call separately. Values are hexadecimal literals, which mean the same in every mode of a
-//! session. The text contains `begin` and `commit`, so `autocommit` does not matter.
+//! A batch is one text message with several statements in one transaction. It therefore takes one round trip and one
+//! commit, and the server still replies to each statement separately. Values are hexadecimal literals, which mean the
+//! same in every SQL mode. The message begins and commits its own transaction, so `autocommit` does not matter.
 //!
-//! A multi-row `insert ignore` decides the claims. The rows that then have a claim's own token are new only if the
-//! server reports the same number of inserted rows. A savepoint marks a handler's transaction.
+//! A multi-row `insert ignore` decides which claims succeed. A row that has a claim's fencing token afterwards counts
+//! as new only if the number of such rows equals the number that the server has inserted. A savepoint marks a handler's
+//! transaction, so the store can detect that the transaction has ended early.
 
 use std::{fmt, time::Duration};
 
@@ -39,7 +40,7 @@ mod transaction;
 
 use session::{MySqlDialect, Table};
 
-/// The transaction of a guarded run under [`MySqlStore`].
+/// A handler's transaction in transactional mode with a [`MySqlStore`].
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {
@@ -60,13 +61,13 @@ use session::{MySqlDialect, Table};
 /// ```
 pub type MySqlTransaction = SqlTransaction<MySql>;
 
-/// Stores records in a table of MariaDB 10.6, MySQL 8.0 or newer, so the promises of this crate hold across processes
-/// and crashes.
+/// Stores records in a table of MariaDB 10.6, MySQL 8.0 or newer.
 ///
-/// MySQL accepts passwords only over TLS or with RSA. For TLS, enable the feature `tls-rustls` of this crate or one of
-/// sqlx's `tls-…` features. For RSA, enable sqlx's feature `mysql-rsa`.
+/// This crate's guarantees hold across all instances that share the table, and through crashes. Create one store for
+/// your application and clone it. Clones share the connections and the batches.
 ///
-/// Create one store for your application and clone it. Clones share the pool and the batches.
+/// MySQL accepts a password only over TLS or with RSA encryption. For TLS, enable this crate's feature `tls-rustls`, or
+/// one of sqlx's `tls-…` features. For RSA, enable sqlx's feature `mysql-rsa`.
 ///
 /// ```no_run
 /// use axum::{Router, http::StatusCode, routing::post};
@@ -87,76 +88,92 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 ///
 /// # Logs
 ///
-/// The text of the statements contains scopes, keys and responses as hexadecimal digits, so the store turns off sqlx's
-/// statement log on its own connections. The commit of a handler's transaction uses a connection of your pool, and the
-/// store keeps it out of `tracing`. It cannot do that for a logger of the `log` crate. So if such a logger listens to
-/// sqlx, the store sends the values separately in a prepared statement, which costs one more round trip. It does the
-/// same when it has to borrow a connection from your pool. To avoid both, call `disable_statement_logging` on the
-/// options of your pool.
+/// The store's statements embed scopes, keys and responses in hexadecimal, so the store turns off sqlx's statement
+/// logging on its own connections.
+///
+/// A handler's transaction commits on a connection from your pool. The store can hide that statement from `tracing`,
+/// but not from a logger of the `log` crate. If such a logger receives sqlx's statements, the store therefore sends the
+/// values separately as a bind parameter, which costs one more round trip. The store also sends the values separately
+/// whenever it has to borrow a connection from your pool. To avoid the extra round trip in both cases, call
+/// `disable_statement_logging` on your pool's connect options.
 ///
 /// The server's general log always contains the values. Its slow query log and process list contain them too, unless
 /// you set [`hide_values`](Self::hide_values).
 ///
 /// # Batches
 ///
-/// While writes to the store are under way, further writes of the same kind collect and travel together in the next
-/// batch, with one round trip and one transaction.
+/// The store uses group commit: while one batch of writes is in progress, further writes of the same kind (claims,
+/// renewals, completions or releases) are queued, and are then sent together in one round trip and one transaction.
 ///
-/// The stores on one pool share up to five [connections of their own](Self::own_connections), with the options of that
-/// pool. Leases are renewed on those, so handlers keep their keys even if they hold all connections of the pool. If the
-/// server allows no more connections, the stores use the pool. Their own connections are all replaced when one of them
-/// fails or the pool gets new connect options, and they close with the pool or the last store.
+/// If another transaction has locked a record, the writes to that record wait outside the batches, so they do not delay
+/// other keys. They use at most one more connection for each kind of write.
 ///
-/// If another transaction holds the row of a write, that write waits outside of the batches, on at most one more
-/// connection for each kind. At most 4,096 writes of a kind wait. Further writes wait for room, and a request that
-/// waits longer than the layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout) is refused with 503.
+/// Each queue holds at most 4,096 writes, and further writes wait for space in it. A request that waits longer than the
+/// layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout) is rejected with 503.
+///
+/// # Connections
+///
+/// The store opens up to five [connections of its own](Self::own_connections) with your pool's options. All stores on
+/// one pool share these connections. Leases are renewed on them, so handlers keep their keys even while your pool is
+/// exhausted. If the server allows no more connections, the store borrows from your pool instead.
+///
+/// The store replaces all of its own connections when one of them fails, or when your pool gets new connect options.
+/// They close when you close the pool or drop the last store.
 ///
 /// # Operators
 ///
-/// You can query the table. Its readable columns are `scope` and `idempotency_key` (both as bytes), `status` (`STARTED`
-/// or `COMPLETED`), `attempt`, `response_status`, `created_at`, `updated_at`, `lease_until` and `expires_at`. All times
-/// are in UTC. In a scope, a NUL or a backslash is escaped with a backslash. A scope longer than 512 bytes is stored as
-/// its SHA-256 digest.
+/// You can query the table directly. Its human-readable columns are:
 ///
-/// # Responses
+/// * `scope` and `idempotency_key`, both as bytes. In a scope, a NUL or a backslash is escaped with a backslash. A
+///   scope longer than 512 bytes is stored as its SHA-256 digest.
+/// * `status` (`STARTED` or `COMPLETED`), `attempt` and `response_status`.
+/// * `created_at`, `updated_at`, `lease_until` and `expires_at`, in UTC.
 ///
-/// A response is sent in one statement, in which it takes twice its size. So it can have nearly half of the server's
-/// `max_allowed_packet`, and 128 MiB at most. For a longer response, the layer stores only that the request was
-/// completed.
+/// # Response size
 ///
-/// # Sessions
+/// The store writes a response in one statement, in which hexadecimal encoding doubles its size. A response is
+/// therefore limited to just under half of the server's `max_allowed_packet`, and to 128 MiB. For a larger response,
+/// the layer stores only that the request was completed.
+///
+/// # Session settings
 ///
 /// The store works with any time zone, `sql_mode`, character set, isolation level, `autocommit` and `completion_type`.
-/// If statement logging is off and you do not set `hide_values`, it sends only text, so poolers do not have to support
-/// prepared statements. Each message contains the comment `/* tower-idempotency */`.
+/// If statement logging is off and you do not set `hide_values`, the store sends only SQL text, so a connection
+/// pooler does not have to support prepared statements. Each message contains the comment `/* tower-idempotency */`.
 ///
-/// Two settings matter to handlers in transactional mode. Keep `completion_type` at its default, because sqlx ends
-/// transactions with a plain `rollback`, which would begin another one. And do not set `timestamp`, because leases and
-/// retention follow it.
+/// Two settings matter in transactional mode:
 ///
-/// For its own statements, the store changes `wait_timeout`, `innodb_lock_wait_timeout`, `lock_wait_timeout` and, on
-/// MariaDB, `max_statement_time`. A connection returns to the pool with its original settings and without a
-/// transaction. If that is not certain, because a call was dropped or took too long, the connection is closed.
+/// * Keep `completion_type` at its default. sqlx ends transactions with a plain `rollback`, which could otherwise begin
+///   another transaction.
+/// * Do not set `timestamp`, because it overrides the clock by which leases and retentions (TTLs) expire.
 ///
-/// With `binlog_format = STATEMENT` the server refuses a purge, because the purge locks no gaps.
+/// For its own statements, the store temporarily changes `wait_timeout`, `innodb_lock_wait_timeout`,
+/// `lock_wait_timeout`, `foreign_key_checks` and, on MariaDB, `max_statement_time`. A connection returns to the pool
+/// with its original settings and without an open transaction. If the store cannot be sure of that, because a call was
+/// cancelled or has timed out, it closes the connection.
 ///
-/// If a server becomes read-only after a failover, the store closes its connections to it.
+/// With `binlog_format = STATEMENT`, the server rejects the purge, because the purge runs at read committed to avoid
+/// gap locks.
 ///
-/// # After a crash of the server
+/// If a server becomes read-only after a failover, the store closes its connections to that server.
 ///
-/// With the default `innodb_flush_log_at_trx_commit = 1`, every acknowledged write survives. With 2, a power failure
-/// erases the last second, and with 0, a crash of the server does too. A retry of an erased request then runs as if it
-/// were the first attempt.
+/// # Durability
 ///
-/// Leases depend on the server's wall clock. If the clock jumps, leases end early or late by the same amount.
+/// With the default `innodb_flush_log_at_trx_commit = 1`, every acknowledged write survives a crash. With the value 2,
+/// a power failure loses the last second of writes. With the value 0, a server crash loses them too. If a request's
+/// record is lost, its retry runs as if it were the first attempt.
 ///
-/// # Transactions of handlers
+/// Leases depend on the server's wall clock. If that clock jumps, leases end early or late by the same amount.
 ///
-/// A handler must not end its transaction itself. So do not send `commit` or a statement that commits implicitly, such
-/// as `create table`. Otherwise the writes before it are committed even though the client gets 503, and its retry runs
+/// The manual explains [how to keep keys through a failover](crate::guide::stores#sql-durability).
+///
+/// # Transactional mode
+///
+/// A handler must not end its own transaction, so do not send `commit`, or a statement that commits implicitly, such as
+/// `create table`. Such a statement commits the handler's earlier writes, but the client gets 503, and its retry runs
 /// as the next attempt.
 ///
-/// After a deadlock, the server rolls the transaction back, and the run is interrupted. Later writes of the handler
+/// After a deadlock, the server rolls the transaction back, and the run is interrupted. The handler's later writes
 /// never commit, because its session is read-only and has `autocommit` off until the run ends.
 ///
 /// # Settings
@@ -179,49 +196,70 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias = "MariaDB")]
 #[derive(Clone)]
 pub struct MySqlStore {
     body: ServerStore<MySqlDialect>,
 }
 
 impl MySqlStore {
-    /// Stores records in the table `idempotency_keys` of the database that the pool is connected to. Create the table
-    /// with [`migrate`](Self::migrate). This opens no connection.
+    /// Creates a store that uses the table `idempotency_keys` in the pool's database.
+    ///
+    /// This function opens no connection. Create the table with [`migrate`](Self::migrate).
     #[must_use]
     pub fn new(pool: MySqlPool) -> Self {
         Self { body: ServerStore::new(&pool, MySqlDialect::default()) }
     }
 
-    /// Connects to a URL such as `mysql://shop@db/shop?ssl-mode=verify_identity`, for applications without a pool of this
-    /// version of sqlx. TLS needs the feature `tls-rustls`. This creates no table.
+    /// Creates a store and its pool from a URL such as `mysql://shop@db/shop?ssl-mode=verify_identity`.
+    ///
+    /// Use this if your application has no sqlx 0.9 pool. See [`options`](Self::options) for the supported URL
+    /// parameters. TLS needs the feature `tls-rustls`. This function does not create the table, so also call
+    /// [`migrate`](Self::migrate).
     ///
     /// # Errors
     ///
-    /// Fails if the URL is invalid, or if the server cannot be reached or refuses the connection.
+    /// Fails if the URL is invalid, or if the server is unreachable or rejects the connection.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
         let store = Self::new(open_pool(Self::options(url)?).await?);
         store.body.table.connections.warn_of_plain_text().await;
         Ok(store)
     }
 
-    /// Reads a URL as [`connect`](Self::connect) does, for a pool of your own.
+    /// Parses a URL as [`connect`](Self::connect) does, so that you can create your own pool with the options.
     ///
-    /// It accepts the URLs of hosting providers, JDBC and Prisma. If the URL asks for TLS in any spelling, such as
-    /// `ssl=true`, the options require TLS, whereas sqlx would ignore that parameter. If sqlx ignores a parameter,
-    /// or verifies less than the URL's own driver would, a warning is logged.
+    /// This function accepts the URLs of hosting providers, JDBC and Prisma. sqlx ignores most of the ways in which
+    /// such a URL can ask for TLS, such as `ssl=true`, but the returned options honour them:
+    ///
+    /// | the URL has | the connection |
+    /// | --- | --- |
+    /// | `ssl-mode=required`, `requireSSL=true`, `tls=skip-verify`, or `useSSL=true` in a `jdbc:mysql:` URL | requires TLS, but does not verify the server |
+    /// | `ssl=true` or `useSSL=true` in a URL without `jdbc:` | requires TLS, and a warning says that the server is not verified |
+    /// | `ssl-mode=verify_ca`, or a CA in `ssl-ca` without a mode that makes TLS optional | requires TLS and verifies the certificate, and a warning says that the host name is not verified |
+    /// | `ssl-mode=verify_identity`, `sslmode=verify-full`, `sslaccept=strict`, `tls=true` or `ssl={"rejectUnauthorized":true}` | requires TLS, and verifies the certificate and the host name |
+    /// | `ssl=true` or `useSSL=true` in a `jdbc:mariadb:` URL | requires TLS, and verifies the certificate and the host name, unless `sslMode` or `trustServerCertificate` turns verification off |
+    ///
+    /// If TLS parameters contradict each other, the strictest one applies. Parameters that sqlx does not support are
+    /// ignored with a warning, although an unknown parameter whose name mentions SSL, TLS or a certificate still
+    /// requires TLS, unless the mode makes TLS optional. A URL may name only one host.
+    ///
+    /// The manual explains [how to enable TLS, and which mode to use](crate::guide::stores#tls).
     ///
     /// # Errors
     ///
-    /// Fails if the URL is invalid. The error does not quote the URL, because it may contain a password.
+    /// Fails if the URL is invalid or has an unknown TLS mode. The error does not quote the URL, which may contain a
+    /// password.
+    #[doc(alias = "parse_url", alias = "sslmode", alias = "tls")]
     pub fn options(url: &str) -> Result<MySqlConnectOptions, StoreError> {
         Address::options(url)
     }
 
-    /// Keeps keys and responses out of the text of statements, which the server shows in its slow log and its list of
-    /// sessions. By default, the text contains them.
+    /// Keeps keys and responses out of the statement text, which the server shows in its slow query log and its session
+    /// list.
     ///
-    /// With this option, the store sends them ahead in a prepared statement, so each call takes one more round trip.
-    /// The server's general log still shows them.
+    /// By default, the store's statements embed these values. With this option, the store first sends the values as a
+    /// bind parameter, so each call takes one more round trip. The server's general log still shows the values.
+    #[doc(alias = "redact")]
     #[must_use]
     pub fn hide_values(self) -> Self {
         self.change(|own| own.hides_values = true)
@@ -231,92 +269,108 @@ impl MySqlStore {
     ///
     /// # Errors
     ///
-    /// [`InvalidIdentifier`] if the name needs quotes or is longer than 48 bytes.
+    /// Returns [`InvalidIdentifier`] if the name would need quoting or is longer than 48 bytes.
     pub fn table(self, name: &str) -> Result<Self, InvalidIdentifier> {
         let table = identifier(name)?;
         Ok(self.change(|own| own.table = table))
     }
 
-    /// Sets the database of the table, which MySQL also calls a schema. Default: the database of the connection on
-    /// which the store first looks for its table. A later `use` in a handler has no effect on it, but connect options
-    /// that name another database do.
+    /// Sets the table's database, which MySQL also calls a schema. Default: the database of the connection on which the
+    /// store first looks up its table.
+    ///
+    /// A later `use` statement in a handler does not change that default. However, if you give the pool connect options
+    /// that name another database, the store follows them.
     ///
     /// # Errors
     ///
-    /// [`InvalidIdentifier`] if the name needs quotes or is longer than 48 bytes.
+    /// Returns [`InvalidIdentifier`] if the name would need quoting or is longer than 48 bytes.
     pub fn schema(self, name: &str) -> Result<Self, InvalidIdentifier> {
         let schema = identifier(name)?;
         Ok(self.change(|own| own.schema = Some(schema)))
     }
 
-    /// Sets how many connections the store may open beside those of the pool, from 0 to 1,000. Default: 5.
+    /// Sets how many connections the store may open in addition to your pool, from 0 to 1,000. Default: 5.
     ///
-    /// Stores with the same pool and number share these connections. One of them is reserved for renewing leases, so if
-    /// you set 1, all other calls use the pool. If you set 0, renewals use the pool too, and **handlers that hold all
-    /// connections of the pool for a whole lease lose their keys**.
+    /// Stores with the same pool and the same limit share these connections. One connection is reserved for lease
+    /// renewals, so with a limit of 1, all other calls use your pool. With a limit of 0, renewals use your pool too,
+    /// and **running handlers lose their keys if the pool stays exhausted for a whole lease**.
     ///
     /// # Panics
     ///
-    /// Panics if the number is above 1,000.
+    /// Panics if the limit is above 1,000.
+    #[doc(alias = "max_connections", alias = "pool_size")]
     #[must_use]
     #[track_caller]
     pub fn own_connections(self, limit: u32) -> Self {
         Self { body: self.body.own_connections(limit) }
     }
 
-    /// Sets the time limit for the statements of a batch or of one part of a purge. If they take longer, their
-    /// connection is closed. Default: 5 s. Long responses get one more second per MiB.
+    /// Sets the timeout for the statements of one batch, including a batch of a purge. Default: 5 s.
     ///
-    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease.
-    /// Renewals do not wait that long. After an eighth of the lease, or 500 ms if that is longer, they are sent again
-    /// on a new connection.
+    /// If the timeout expires, the store closes the connection. The timeout grows by one second for each MiB that is
+    /// sent.
+    ///
+    /// A call on an unresponsive connection waits for this whole timeout, so keep it below a third of the lease. Lease
+    /// renewals wait less: the store resends them on a new connection after an eighth of the lease, or after 500 ms if
+    /// that is longer.
     ///
     /// # Panics
     ///
     /// Panics if the time is zero.
+    #[doc(alias = "statement_timeout")]
     #[must_use]
     #[track_caller]
     pub fn statement_time(self, longest: Duration) -> Self {
         Self { body: self.body.statement_time(longest) }
     }
 
-    /// Sets the isolation level for the transactions of handlers. Default: that of the session, which is repeatable
-    /// read unless you changed it.
+    /// Sets the isolation level of your handlers' transactions. Default: the session's level, which is repeatable read
+    /// unless you have changed it.
     #[must_use]
     pub fn isolation(self, level: Isolation) -> Self {
         Self { body: self.body.adjust(|own| own.isolation = Some(level)) }
     }
 
-    /// Creates the table if it does not exist. Any number of instances can do this at the same time.
-    /// If the table was swapped or restored without its keys or indexes, this adds them without blocking writes.
+    /// Creates the table if it does not exist.
+    ///
+    /// Any number of instances can call this concurrently. If the table was swapped or restored without its constraints
+    /// or indexes, the migration adds them without blocking writes.
     ///
     /// # Errors
     ///
-    /// Fails if the server does or is too old, if the user may not create a table, or if a table with this name belongs
-    /// to another application or has a newer format.
+    /// Fails if the server returns an error or is too old, or if the user lacks the privilege to create a table. Also
+    /// fails if a table with this name belongs to another application or has a newer format.
+    #[doc(alias = "create_table")]
     pub async fn migrate(&self) -> Result<(), StoreError> {
         self.body.table.migrate().await?;
         self.body.table.repair(false).await
     }
 
-    /// Returns the statement that [`migrate`](Self::migrate) runs, for your own migrations. You can run it repeatedly.
+    /// Returns the SQL with which [`migrate`](Self::migrate) creates the table, for use in your own migrations.
+    ///
+    /// The statement is safe to run repeatedly.
     #[must_use]
     pub fn ddl(&self) -> String {
         self.body.table.ddl()
     }
 
-    /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
-    /// in a transaction that it rolls back. Call it when your application starts, to get a clear error early.
+    /// Checks the table's format, and that the store can claim, renew, complete and purge records.
     ///
-    /// It logs a warning on a cluster with several writers, such as Galera, on a server that is not supported, and if the
-    /// store cannot use TLS to a server that is not local.
+    /// Call this at startup to get a clear error early. The trial writes run in a transaction that is rolled back.
+    ///
+    /// The check logs a warning if the server belongs to a cluster with several writers, such as Galera, or is an
+    /// unsupported product, such as TiDB. It also warns if the connection to a remote server falls back to plain text.
     ///
     /// # Errors
     ///
-    /// Fails if the server does or is too old, or if the table is missing, belongs to another application or has a newer format.
-    /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
-    /// its table, and the error names the missing one. If there is a table of receipts, the store also needs `select`
-    /// on that table.
+    /// Fails in these cases:
+    ///
+    /// * The server is unreachable, returns an error or is too old.
+    /// * The table is missing, belongs to another application or has a newer format.
+    /// * The store lacks a [privilege](crate::guide::stores#sql-privileges), or one of its statements fails for another
+    ///   reason. The store needs `select`, `insert`, `update` and `delete` on its table, and `select` on the receipts
+    ///   table if that exists. The error names the missing privilege.
+    #[doc(alias = "health_check")]
     pub async fn check(&self) -> Result<(), StoreError> {
         self.body.table.resolve().await?;
         self.body.table.warn_of_topology().await?;
@@ -326,9 +380,11 @@ impl MySqlStore {
         try_reading(self).await
     }
 
-    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once).
-    /// That table is named like the table of records, with the suffix `_receipts`. Any number of instances can do this
-    /// at the same time.
+    /// Does what [`migrate`](Self::migrate) does, and also creates the table for
+    /// [receipts](crate::Attempt::commit_once).
+    ///
+    /// That table has the name of the records table with the suffix `_receipts`. Any number of instances can call this
+    /// concurrently.
     ///
     /// # Errors
     ///
@@ -339,7 +395,8 @@ impl MySqlStore {
         check_migrated(self.body.table.find_receipts().await?, &self.body.table.receipts_name())
     }
 
-    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    /// Returns the SQL that creates the receipts table, for use in your own migrations. Run it after
+    /// [`ddl`](Self::ddl).
     #[must_use]
     pub fn receipts_ddl(&self) -> String {
         self.body.table.receipts_ddl()

@@ -1,10 +1,11 @@
-//! A store in PostgreSQL: one table, shared by any number of instances.
+//! A store in one PostgreSQL table, which any number of instances share.
 //!
-//! Session settings do not decide where the records are. The store looks up the schema of its table once, and names it
-//! in every statement. In a handler's transaction, the completion runs under the store's role. The commit then runs
-//! under the handler's role, search path and lock timeout. A session that cannot write is closed, for example because
-//! its server was demoted or its role lacks the right. If the store gives up on a statement, its next connection ends
-//! that statement on the server.
+//! Session settings cannot redirect the store to another table, because the store looks up its table's schema once, and
+//! names that schema in every statement. In a handler's transaction, the record is completed under the store's role.
+//! The commit then runs under the handler's role, search path and lock timeout.
+//!
+//! The store closes a session that cannot write, for example because its server was demoted or its role lacks a
+//! privilege. If a statement times out, the store uses its next connection to terminate that statement on the server.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -39,7 +40,7 @@ use function::Function;
 use protocol::Protocol;
 use session::{PgDialect, Table};
 
-/// The transaction of a guarded run under [`PostgresStore`].
+/// A handler's transaction in transactional mode with a [`PostgresStore`].
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {
@@ -60,10 +61,10 @@ use session::{PgDialect, Table};
 /// ```
 pub type PostgresTransaction = SqlTransaction<Postgres>;
 
-/// Stores records in a table of PostgreSQL 12 or newer, so the promises of this crate hold across processes and
-/// crashes.
+/// Stores records in a table of PostgreSQL 12 or newer.
 ///
-/// Create one store for your application and clone it. Clones share the pool and the batches.
+/// This crate's guarantees hold across all instances that share the table, and through crashes. Create one store for
+/// your application and clone it. Clones share the connections and the batches.
 ///
 /// ```no_run
 /// use axum::{Router, http::StatusCode, routing::post};
@@ -84,37 +85,47 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 ///
 /// # Batches
 ///
-/// While writes to the store are under way, further writes of the same kind collect and travel together in the next
-/// statement. An idle store sends each write at once.
+/// The store uses group commit: while one batch of writes is in progress, further writes of the same kind (claims,
+/// renewals, completions or releases) are queued, and are then sent together in one statement. An idle store sends each
+/// write immediately.
 ///
-/// If another transaction holds the row of a write, that write waits outside of the batches, on at most one more
-/// connection for each kind. At most 4,096 writes of a kind wait. Further writes wait for room, and a request that
-/// waits longer than the layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout) is refused with 503.
+/// If another transaction has locked a record, the writes to that record wait outside the batches, so they do not delay
+/// other keys. They use at most one more connection for each kind of write.
+///
+/// Each queue holds at most 4,096 writes, and further writes wait for space in it. A request that waits longer than the
+/// layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout) is rejected with 503.
 ///
 /// # Operators
 ///
-/// You can query the table. Its readable columns are `scope`, `idempotency_key`, `status` (`STARTED` or `COMPLETED`),
-/// `attempt`, `response_status`, `created_at`, `updated_at`, `lease_until` and `expires_at`. In a scope, a NUL or a
-/// backslash is escaped with a backslash. A scope longer than 512 bytes is stored as its SHA-256 digest.
+/// You can query the table directly. Its human-readable columns are:
+///
+/// * `scope`, in which a NUL or a backslash is escaped with a backslash. A scope longer than 512 bytes is stored as its
+///   SHA-256 digest.
+/// * `idempotency_key`, `status` (`STARTED` or `COMPLETED`), `attempt` and `response_status`.
+/// * `created_at`, `updated_at`, `lease_until` and `expires_at`.
 ///
 /// # Connections
 ///
-/// The stores on one pool share up to five [connections of their own](Self::own_connections), with the options of that
-/// pool. Leases are renewed on those, so handlers keep their keys even if they hold all connections of the pool. If the
-/// server allows no more connections, the stores use the pool. Their own connections are all replaced when one of them
-/// fails or the pool gets new connect options, and they close with the pool or the last store.
+/// The store opens up to five [connections of its own](Self::own_connections) with your pool's options. All stores on
+/// one pool share these connections. Leases are renewed on them, so handlers keep their keys even while your pool is
+/// exhausted. If the server allows no more connections, the store borrows from your pool instead.
 ///
-/// The store sends prepared statements, as sqlx does for your own queries. Behind PgBouncer in transaction mode, set
-/// `max_prepared_statements` there (from 1.21 on). With an older PgBouncer, use session mode, or see
-/// [`without_prepared_statements`](Self::without_prepared_statements). The store works with any session settings.
+/// The store replaces all of its own connections when one of them fails, or when your pool gets new connect options.
+/// They close when you close the pool or drop the last store.
 ///
-/// # After a crash of the server
+/// The store works with any session settings. It uses prepared statements, as sqlx does for your own queries. If you
+/// run PgBouncer 1.21 or newer in transaction mode, set PgBouncer's `max_prepared_statements`. With an older PgBouncer,
+/// use session mode or [`without_prepared_statements`](Self::without_prepared_statements).
 ///
-/// Every acknowledged write survives. If `synchronous_commit` is off, the store turns it on for its own transactions
-/// and for those of guarded handlers. Otherwise the server could forget a charge whose response was already sent. With
-/// `fsync` off, the server can still forget it.
+/// # Durability
 ///
-/// Leases depend on the server's wall clock. If the clock jumps, leases end early or late by the same amount.
+/// Every acknowledged write survives a server crash, unless `fsync` is off. If `synchronous_commit` is off, the store
+/// turns it on for its own transactions and for your handlers' commits. Otherwise a crash could erase the record of a
+/// charge whose response was already sent.
+///
+/// Leases depend on the server's wall clock. If that clock jumps, leases end early or late by the same amount.
+///
+/// The manual explains [how to keep keys through a failover](crate::guide::stores#sql-durability).
 ///
 /// # Settings
 ///
@@ -138,25 +149,33 @@ pub type PostgresTransaction = SqlTransaction<Postgres>;
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias = "PostgreSQL", alias = "PgStore")]
 #[derive(Clone)]
 pub struct PostgresStore {
     body: ServerStore<PgDialect>,
 }
 
 impl PostgresStore {
-    /// Stores records in the table `idempotency_keys` on the search path. Create the table with
-    /// [`migrate`](Self::migrate). This opens no connection.
+    /// Creates a store that uses the table `idempotency_keys` on the pool's search path.
+    ///
+    /// This function opens no connection. Create the table with [`migrate`](Self::migrate).
     #[must_use]
     pub fn new(pool: PgPool) -> Self {
         Self { body: ServerStore::new(&pool, PgDialect::new()) }
     }
 
-    /// Connects to a URL such as `postgres://shop@db/shop?sslmode=verify-full`, for applications without a pool of this
-    /// version of sqlx. TLS needs the feature `tls-rustls`. This creates no table.
+    /// Creates a store and its pool from a URL such as `postgres://shop@db/shop?sslmode=verify-full`.
+    ///
+    /// Use this if your application has no sqlx 0.9 pool. See [`options`](Self::options) for the supported URL
+    /// parameters. TLS needs the feature `tls-rustls`. This function does not create the table, so also call
+    /// [`migrate`](Self::migrate).
+    ///
+    /// If a connection pooler loses prepared statements, the store logs a warning and switches to
+    /// [`without_prepared_statements`](Self::without_prepared_statements).
     ///
     /// # Errors
     ///
-    /// Fails if the URL is invalid, or if the server cannot be reached or refuses the connection.
+    /// Fails if the URL is invalid, or if the server is unreachable or rejects the connection.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
         let store = Self::new(open_pool(Self::options(url)?).await?);
         store.body.table.connections.warn_of_plain_text().await;
@@ -164,31 +183,50 @@ impl PostgresStore {
             tracing::warn!(
                 target: "tower_idempotency",
                 event = crate::observe::code::STORE_CONFIGURATION,
-                "the pooler does not keep prepared statements, so the store sends text, which the server may log"
+                "the connection pooler loses prepared statements, so the store sends its statements as text, which the \
+                 server may log. To avoid that, set `max_prepared_statements` in PgBouncer 1.21 or newer"
             );
             return Ok(store.without_prepared_statements());
         }
         Ok(store)
     }
 
-    /// Reads a URL as [`connect`](Self::connect) does, for a pool of your own.
+    /// Parses a URL as [`connect`](Self::connect) does, so that you can create your own pool with the options.
     ///
-    /// It accepts the URLs of hosting providers, JDBC and Prisma. If the URL asks for TLS in any spelling, such as
-    /// `ssl=true`, the options require TLS, whereas sqlx would ignore that parameter. If sqlx ignores a parameter,
-    /// or verifies less than the URL's own driver would, a warning is logged.
+    /// This function accepts the URLs of hosting providers, JDBC and Prisma. sqlx ignores most of the ways in which
+    /// such a URL can ask for TLS, such as `ssl=true`, but the returned options honour them:
+    ///
+    /// | the URL has | the connection |
+    /// | --- | --- |
+    /// | `sslmode=require`, `requiressl=1` or `tls=skip-verify` | requires TLS, but does not verify the server |
+    /// | `ssl=true` or `useSSL=true` in a URL without `jdbc:` | requires TLS, and a warning says that the server is not verified |
+    /// | `channel_binding=require`, `gssencmode=require` or `sslnegotiation=direct` | requires TLS, and a warning says that sqlx does not support the requested feature |
+    /// | `sslmode=verify-ca`, or a CA in `sslrootcert` without a mode that makes TLS optional | requires TLS and verifies the certificate, and a warning says that the host name is not verified |
+    /// | `sslmode=verify-full`, `sslrootcert=system`, `sslaccept=strict`, `tls=true` or `ssl={"rejectUnauthorized":true}` | requires TLS, and verifies the certificate and the host name |
+    /// | `ssl=true` or `useSSL=true` in a `jdbc:postgresql:` URL | requires TLS, and verifies the certificate and the host name, unless `sslmode` or `NonValidatingFactory` turns verification off |
+    ///
+    /// If TLS parameters contradict each other, the strictest one applies. Parameters that sqlx does not support are
+    /// ignored with a warning, although an unknown parameter whose name mentions SSL, TLS or a certificate still
+    /// requires TLS, unless the mode makes TLS optional. A URL may name only one host.
+    ///
+    /// The manual explains [how to enable TLS, and which mode to use](crate::guide::stores#tls).
     ///
     /// # Errors
     ///
-    /// Fails if the URL is invalid. The error does not quote the URL, because it may contain a password.
+    /// Fails if the URL is invalid or has an unknown TLS mode. The error does not quote the URL, which may contain a
+    /// password.
+    #[doc(alias = "parse_url", alias = "sslmode", alias = "tls")]
     pub fn options(url: &str) -> Result<PgConnectOptions, StoreError> {
         Address::options(url)
     }
 
-    /// Keeps keys and responses out of the text of statements, which the server shows in its slow log and its list of
-    /// sessions. By default, the text that commits a handler's transaction contains them.
+    /// Keeps keys and responses out of the statement text, which the server shows in its slow query log and its session
+    /// list.
     ///
-    /// With this option, that commit takes one more round trip. Also set `log_parameter_max_length = 0` on the server,
-    /// because it otherwise logs the parameters of statements too.
+    /// By default, the message that commits a handler's transaction embeds these values. With this option, the store
+    /// sends them as bind parameters, so that commit takes one more round trip. Also set `log_parameter_max_length = 0`
+    /// on the server, which otherwise logs bind parameters too.
+    #[doc(alias = "redact")]
     #[must_use]
     pub fn hide_values(self) -> Self {
         self.change(|own| own.hides_values = true)
@@ -198,74 +236,84 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// [`InvalidIdentifier`] if the name needs quotes or is longer than 48 bytes.
+    /// Returns [`InvalidIdentifier`] if the name would need quoting or is longer than 48 bytes.
     pub fn table(self, name: &str) -> Result<Self, InvalidIdentifier> {
         let table = identifier(name)?;
         Ok(self.change(|own| own.table = table))
     }
 
-    /// Sets the schema of the table. Default: the first schema on the search path that has the table when the store
-    /// first looks for it. Later changes of the search path have no effect.
+    /// Sets the table's schema. Default: the first schema on the search path that contains the table.
+    ///
+    /// The store looks up the default only once, so later changes to the search path have no effect.
     ///
     /// # Errors
     ///
-    /// [`InvalidIdentifier`] if the name needs quotes or is longer than 48 bytes.
+    /// Returns [`InvalidIdentifier`] if the name would need quoting or is longer than 48 bytes.
     pub fn schema(self, name: &str) -> Result<Self, InvalidIdentifier> {
         let schema = identifier(name)?;
         Ok(self.change(|own| own.schema = Some(schema)))
     }
 
-    /// Sends each statement as text in a single message, for poolers without prepared statements, such as PgBouncer
-    /// before 1.21 in transaction mode. Default: prepared statements, which are faster.
+    /// Sends each statement as SQL text in a single message. Default: prepared statements, which are faster.
     ///
-    /// This protects only the store's statements, so **give such a pool to the store alone**. sqlx prepares your own
-    /// queries in one round trip and runs them in another, even with `statement_cache_capacity(0)`. In between, the pooler
-    /// may switch connections, and your values then run with another client's statement.
+    /// Use this behind a connection pooler that does not support prepared statements, such as PgBouncer before 1.21 in
+    /// transaction mode.
     ///
-    /// The texts contain scopes, keys and responses as hexadecimal digits. They do not reach the log of sqlx, but the
-    /// server may log them.
+    /// This option protects only the store's statements, so **give the store a dedicated pool**. sqlx prepares each of
+    /// your own queries in one round trip and executes it in another, even with `statement_cache_capacity(0)`. If the
+    /// pooler switches server connections in between, your values are bound to another client's statement.
+    ///
+    /// The statement text contains scopes, keys and responses in hexadecimal. The store keeps that text out of sqlx's
+    /// log, but the server may log it.
+    #[doc(alias = "pgbouncer")]
     #[must_use]
     pub fn without_prepared_statements(self) -> Self {
         self.change(|own| own.dialect.protocol = Protocol::Text)
     }
 
-    /// Sets how many connections the store may open beside those of the pool, from 0 to 1,000. Default: 5.
+    /// Sets how many connections the store may open in addition to your pool, from 0 to 1,000. Default: 5.
     ///
-    /// Stores with the same pool and number share these connections. One of them is reserved for renewing leases, so if
-    /// you set 1, all other calls use the pool. If you set 0, renewals use the pool too, and **handlers that hold all
-    /// connections of the pool for a whole lease lose their keys**.
+    /// Stores with the same pool and the same limit share these connections. One connection is reserved for lease
+    /// renewals, so with a limit of 1, all other calls use your pool. With a limit of 0, renewals use your pool too,
+    /// and **running handlers lose their keys if the pool stays exhausted for a whole lease**.
     ///
     /// # Panics
     ///
-    /// Panics if the number is above 1,000.
+    /// Panics if the limit is above 1,000.
+    #[doc(alias = "max_connections", alias = "pool_size")]
     #[must_use]
     #[track_caller]
     pub fn own_connections(self, limit: u32) -> Self {
         Self { body: self.body.own_connections(limit) }
     }
 
-    /// Sets the time limit for the statement of a batch. If it takes longer, its connection is closed. Default: 5 s.
-    /// Long responses get one more second per MiB.
+    /// Sets the timeout for the statement that writes a batch. Default: 5 s.
     ///
-    /// This is also how long a call waits for a connection that went silent, so keep it below a third of the lease.
-    /// Renewals do not wait that long. After an eighth of the lease, or 500 ms if that is longer, they are sent again
-    /// on a new connection.
+    /// If the timeout expires, the store closes the connection. The timeout grows by one second for each MiB that is
+    /// sent.
+    ///
+    /// A call on an unresponsive connection waits for this whole timeout, so keep it below a third of the lease. Lease
+    /// renewals wait less: the store resends them on a new connection after an eighth of the lease, or after 500 ms if
+    /// that is longer.
     ///
     /// # Panics
     ///
     /// Panics if the time is zero.
+    #[doc(alias = "statement_timeout")]
     #[must_use]
     #[track_caller]
     pub fn statement_time(self, longest: Duration) -> Self {
         Self { body: self.body.statement_time(longest) }
     }
 
-    /// Sets the time limit for one batch of a purge, from 1 ms to 1 h. If a batch takes longer, the server stops it,
-    /// and a smaller one follows. Default: 1 s.
+    /// Sets the timeout for one batch of a purge, from 1 ms to 1 h. Default: 1 s.
+    ///
+    /// If a batch takes longer, the server cancels it, and the store retries with a batch of half the size.
     ///
     /// # Panics
     ///
     /// Panics if the time is below 1 ms or above 1 h.
+    #[doc(alias = "purge_timeout")]
     #[must_use]
     #[track_caller]
     pub fn purge_time(self, longest: Duration) -> Self {
@@ -274,52 +322,63 @@ impl PostgresStore {
         Self { body: self.body.adjust(|own| own.dialect.purge_time = longest) }
     }
 
-    /// Sets the isolation level for the transactions of handlers. Default: that of the database, which is read
-    /// committed unless you changed it.
+    /// Sets the isolation level of your handlers' transactions. Default: the database's level, which is read committed
+    /// unless you have changed it.
     ///
-    /// At a level above read committed, a handler that runs longer than a third of its lease cannot commit, because the
-    /// renewal of the lease changes the record after the snapshot of the transaction. The client gets 503, and a retry
-    /// runs again.
+    /// Above read committed, a handler in transactional mode cannot commit if it runs for longer than a third of its
+    /// lease. By then, a lease renewal has updated the record after the transaction took its snapshot, so the commit
+    /// conflicts. The client gets 503, and its retry runs the handler again.
     #[must_use]
     pub fn isolation(self, level: Isolation) -> Self {
         Self { body: self.body.adjust(|own| own.isolation = Some(level)) }
     }
 
-    /// Creates the table and its index if they do not exist. Any number of instances can do this at the same time.
-    /// If the table was swapped or restored without its keys or indexes, this adds them without blocking writes.
+    /// Creates the table and its index if they do not exist.
     ///
-    /// If the role owns the table and may do so, this also creates the function `{table}_complete_1`. It saves a round
-    /// trip in transactional mode, and everything works without it.
+    /// Any number of instances can call this concurrently. If the table was swapped or restored without its constraints
+    /// or indexes, the migration adds them without blocking writes.
+    ///
+    /// If the connected role owns the table and may create functions, the migration also creates the function
+    /// `{table}_complete_1`. That function is optional, and saves a round trip in transactional mode.
     ///
     /// # Errors
     ///
-    /// Fails if the database does, if the role may not create a table, or if a table with this name belongs to another
-    /// application or has a newer format.
+    /// Fails if the database returns an error, or if the role lacks the privilege to create a table. Also fails if a
+    /// table with this name belongs to another application or has a newer format.
+    #[doc(alias = "create_table")]
     pub async fn migrate(&self) -> Result<(), StoreError> {
         self.body.table.migrate(&[Function::Complete]).await?;
         self.body.table.repair(false).await
     }
 
-    /// Returns the statements that create the table and its index, for your own migrations. You can run them
-    /// repeatedly. Omit `create schema` if the role may not create schemas, because PostgreSQL then refuses it even if
-    /// the schema exists.
+    /// Returns the SQL that creates the table and its index, for use in your own migrations.
+    ///
+    /// The statements are safe to run repeatedly. If your role lacks the privilege to create schemas, omit the
+    /// `create schema` statement, because PostgreSQL rejects it even if the schema exists.
     #[must_use]
     pub fn ddl(&self) -> String {
         self.body.table.ddl()
     }
 
-    /// Checks the format of the table, and that the store can claim, renew, complete and purge. It sends these statements
-    /// in a transaction that it rolls back. Call it when your application starts, to get a clear error early.
+    /// Checks the table's format, and that the store can claim, renew, complete and purge records.
     ///
-    /// It logs a warning if the store cannot use TLS to a server that is not local, or if the database uses Citus.
+    /// Call this at startup to get a clear error early. The trial writes run in a transaction that is rolled back.
+    ///
+    /// The check logs a warning if the connection to a remote server falls back to plain text, or if the database uses
+    /// Citus.
     ///
     /// # Errors
     ///
-    /// Fails if the server does, or if the table is missing, belongs to another application or has a newer format.
-    /// Also fails if a statement is refused. The store needs the rights `select`, `insert`, `update` and `delete` on
-    /// its table, and the error names the missing one. If there is a table of receipts, the store also needs `select`
-    /// on that table, and its constraints must be in force. It also fails behind a pooler that would lose the prepared
-    /// statements of the store.
+    /// Fails in these cases:
+    ///
+    /// * The server is unreachable or returns an error.
+    /// * The table is missing, belongs to another application or has a newer format.
+    /// * The store lacks a [privilege](crate::guide::stores#sql-privileges), or one of its statements fails for another
+    ///   reason. The store needs `select`, `insert`, `update` and `delete` on its table, and `select` on the receipts
+    ///   table if that exists. The error names the missing privilege.
+    /// * The receipts table exists, but its constraints are not enforced.
+    /// * A connection pooler would lose the store's prepared statements.
+    #[doc(alias = "health_check")]
     pub async fn check(&self) -> Result<(), StoreError> {
         self.body.table.resolve().await?;
         if self.body.table.dialect.protocol == Protocol::Prepared && self.body.table.loses_statements().await? {
@@ -333,13 +392,15 @@ impl PostgresStore {
         try_reading(self).await
     }
 
-    /// Does what [`migrate`](Self::migrate) does, and creates the table for [receipts](crate::Attempt::commit_once).
-    /// That table is named like the table of records, with the suffix `_receipts`. Any number of instances can do this
-    /// at the same time.
+    /// Does what [`migrate`](Self::migrate) does, and also creates the table for
+    /// [receipts](crate::Attempt::commit_once).
     ///
-    /// The first call also adds an index to the table of records. If that table is large, the index is built
-    /// concurrently, so writes are not blocked. If the role owns the table, this also creates a function with the suffix
-    /// `_receipt_1`, which saves the server time in each `commit`. Everything works without it.
+    /// That table has the name of the records table with the suffix `_receipts`. Any number of instances can call this
+    /// concurrently.
+    ///
+    /// The first call also adds an index to the records table. If that table is large, the index is built concurrently,
+    /// so writes are not blocked. If the connected role owns the table, the migration also creates the function
+    /// `{table}_receipt_1`. That function is optional, and saves the server from planning a statement in each `commit`.
     ///
     /// # Errors
     ///
@@ -350,7 +411,8 @@ impl PostgresStore {
         check_migrated(self.body.table.find_receipts().await?, &self.body.table.receipts_name())
     }
 
-    /// Returns the statements for receipts, for your own migrations. Run them after those of [`ddl`](Self::ddl).
+    /// Returns the SQL that creates the receipts table, for use in your own migrations. Run it after
+    /// [`ddl`](Self::ddl).
     #[must_use]
     pub fn receipts_ddl(&self) -> String {
         self.body.table.receipts_ddl()

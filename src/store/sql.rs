@@ -1,4 +1,4 @@
-//! What the stores on SQL databases share.
+//! Code that all SQL stores share: table names, table formats and error classification.
 
 use std::{error::Error as StdError, fmt, iter};
 
@@ -30,8 +30,8 @@ pub use transaction::{SqlTransaction, TransactionGuard};
 /// The default name of the table.
 pub(crate) const TABLE: &str = "idempotency_keys";
 
-/// PostgreSQL truncates names at 63 bytes, and MySQL refuses names over 64 characters. This limit leaves room for the
-/// suffix of an index.
+/// The maximum length of a name. PostgreSQL truncates names at 63 bytes, and MySQL rejects names over 64 characters, so
+/// this limit leaves room for an index's suffix.
 const MAX_NAME_BYTES: usize = 48;
 
 /// Checks that a name can be used in a statement without quotes.
@@ -63,8 +63,8 @@ impl fmt::Display for InvalidIdentifier {
 
 impl StdError for InvalidIdentifier {}
 
-/// Returns whether a retry of the whole transaction may succeed: after a serialization failure, a deadlock, a lock
-/// timeout, a connection that ended or was refused, or an exhausted pool.
+/// Returns whether a retry of the whole transaction may succeed. That is the case after a serialization failure, a
+/// deadlock, a lock timeout, a broken or rejected connection, or with an exhausted pool.
 pub(crate) fn is_transient(error: &Error) -> bool {
     #[cfg(feature = "sqlite")]
     if let Some(code) = sqlite_code(error) {
@@ -74,7 +74,8 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     }
     #[cfg(feature = "mysql")]
     if let Some(number) = mysql_number(error) {
-        // A connection exception, a refused login, a blocked host, an expired password, a locked account, a killed session.
+        // A connection exception, a rejected login, a blocked host, an expired password, a locked account, a killed
+        // session.
         if code(error).is_some_and(|code| ["08", "28"].contains(&&code[..2]))
             || matches!(number, 1129 | 1130 | 1820 | 1862 | 3118 | 3169 | 3955 | 4150 | 4151)
         {
@@ -93,7 +94,7 @@ pub(crate) fn is_transient(error: &Error) -> bool {
         return true;
     }
     match code(error) {
-        // A prepared statement is missing or exists already, because a pooler has switched connections.
+        // A prepared statement is missing or already exists, because a pooler has switched connections.
         Some(code) if code == "26000" || code == "42P05" => true,
         Some(code) => {
             matches!(&*code, "40001" | "40P01" | "55P03" | "25P02" | "25006")
@@ -111,14 +112,14 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     }
 }
 
-/// Returns the error of the database that has caused a store error.
+/// Returns the database error that caused a store error.
 pub(crate) fn cause(error: &StoreError) -> Option<&Error> {
     iter::successors(error.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
 }
 
-/// Corrects the error of a claim. A client is told not to retry a rejected claim, so only an error about the claim's
-/// own scope or key counts as a rejection. An operator can repair anything else, such as a missing partition or a
-/// trigger that fails.
+/// Reclassifies a claim's error. A rejected claim is non-retryable for the client, so only an error about the claim's
+/// own scope or key counts as a rejection. Any other error is retryable, because an operator can fix its cause, such as
+/// a missing partition or a failing trigger.
 pub(crate) fn failed_claim(error: StoreError, is_about_values: fn(&Error) -> bool) -> StoreError {
     match cause(&error).map(is_about_values) {
         Some(true) => error.into_rejected(),
@@ -136,7 +137,7 @@ fn is_fatal(error: &Error) -> bool {
     error.is_some_and(|error| matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic))
 }
 
-/// Returns whether the role of a PostgreSQL session lacks a right.
+/// Returns whether a PostgreSQL session's role lacks a privilege.
 #[cfg(feature = "postgres")]
 pub(crate) fn is_forbidden(error: &Error) -> bool {
     code(error).is_some_and(|code| code == "42501")
@@ -162,23 +163,24 @@ pub(crate) fn mysql_number(error: &Error) -> Option<u16> {
     Some(error.as_database_error()?.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>()?.number())
 }
 
-/// The format of the table, which is saved next to it in the database. In a newer format, the columns may have another
-/// meaning.
+/// The table's format version, which is saved with the table. In a newer format, the columns may mean something else.
 pub(crate) const FORMAT: i64 = 1;
 
-/// The columns of this format. They identify a table that was copied or restored without its format.
+/// The columns of this format. They identify a table that was copied or restored without its format version.
 pub(crate) const COLUMNS: &str = "attempt created_at expires_at idempotency_key lease_until purge_at request_hash response_body \
     response_status scope status token updated_at";
 
-/// Explains why a table is refused: it has a newer format, or (because of `why`) it belongs to another application.
+/// Explains why a table is rejected: it has a newer format, or it belongs to another application, as `why` shows.
 pub(crate) fn refused(table: &str, format: Option<i64>, why: &str) -> String {
     match format {
         Some(newer) => format!(
-            "the table {table} has format {newer}; this version of the crate knows format {FORMAT}. Update the crate"
+            "the table {table} has format {newer}, but this version of tower-idempotency supports only \
+             format {FORMAT}. Upgrade the crate"
         ),
         None => format!(
-            "the table {table} was not created by this crate ({why}). If it holds your keys, repair it, because their \
-             retries would run again with an empty table. A new installation can set its own name with `table`"
+            "the table {table} was not created by this crate ({why}). If it holds your idempotency keys, repair it, \
+             because retries would run again with an empty table. For a new installation, choose a different name \
+             with the store's setter `table`"
         ),
     }
 }
@@ -190,9 +192,9 @@ pub(crate) fn missing(store: &str, table: &str, source: Option<Error>) -> Explai
         return Explained { advice: receipts::GONE.to_owned(), source };
     }
     let advice = format!(
-        "the table {table} is missing. If it had records, check the address or bring it back, because their retries would run \
-         again with an empty table. For a new installation, run `{store}::migrate`, `idempotency migrate`, or the \
-         statements that `{store}::ddl` returns"
+        "the table {table} is missing. If it had records, check the database address or restore the table, because \
+         retries would run again with an empty table. For a new installation, run `{store}::migrate`, \
+         `idempotency migrate`, or the SQL that `{store}::ddl` returns"
     );
     Explained { advice, source }
 }
@@ -218,14 +220,15 @@ impl StdError for Explained {
     }
 }
 
-/// A handler's transaction failed.
+/// The error of a handler's transaction in transactional mode.
 ///
-/// With the feature `axum`, a handler can return this error as its response. If a retry may succeed, for example after
-/// a serialization failure, a deadlock, a broken connection or with an exhausted pool, it is a 503 with `Retry-After`,
-/// and the run counts as interrupted. Otherwise it is a 500. Both roll the transaction back.
+/// With the feature `axum`, a handler can return this error as its response, which always rolls the transaction back:
 ///
-/// Neither the response nor this crate's events contain the cause, because databases quote values in their errors. To
-/// see what is wrong with a statement, log the cause in your own error type:
+/// * A [retryable](Self::is_transient) error becomes a 503 with `Retry-After`, and the run counts as interrupted.
+/// * Any other error becomes a 500.
+///
+/// Neither the response nor this crate's logs contain the cause, because databases quote values in their errors. To see
+/// why a statement has failed, wrap this error in your own error type, and log the cause there:
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {
@@ -234,7 +237,7 @@ impl StdError for Explained {
 ///
 /// struct Failure(TransactionError);
 ///
-/// /// For `?`, also on errors of sqlx.
+/// /// Lets `?` convert sqlx errors too.
 /// impl<E: Into<TransactionError>> From<E> for Failure {
 ///     fn from(error: E) -> Self {
 ///         Self(error.into())
@@ -263,15 +266,18 @@ impl StdError for Explained {
 ///
 /// // With `?` in a handler:
 /// let error = TransactionError::from(sqlx::Error::PoolTimedOut);
-/// assert!(error.is_transient(), "503, and the retry runs");
+/// assert!(error.is_transient(), "503, and a retry runs the handler again");
 /// let error = TransactionError::from(sqlx::Error::RowNotFound);
-/// assert!(!error.is_transient(), "500, and the retry gets it again");
+/// assert!(!error.is_transient(), "500, because a retry would fail too");
 /// ```
 #[derive(Debug)]
 pub struct TransactionError(sqlx::Error);
 
 impl TransactionError {
-    /// Returns whether the same request may succeed if it is retried.
+    /// Returns whether the error is retryable, so that the same request may succeed later.
+    ///
+    /// Examples are a serialization failure, a deadlock, a lock timeout, a broken connection and an exhausted pool.
+    #[doc(alias = "is_retryable")]
     #[must_use]
     pub fn is_transient(&self) -> bool {
         is_transient(&self.0)

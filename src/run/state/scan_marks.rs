@@ -1,11 +1,13 @@
-//! Makes sure that a SQL store has marked a record for the recovery scan before its work can have a side effect.
+//! Decides when a record is marked for the recovery scan, to save index updates and round trips.
 //!
-//! Setting a mark updates an index, and so does the completion that removes the mark. So PostgreSQL leaves the mark out
-//! of a claim that will probably only be completed, and sets it with the first renewal. A step records its intent with
-//! a renewal, but a receipt that follows no step has to send a renewal of its own.
+//! A SQL store must mark a record before its work can have a side effect. Setting the mark updates an index, and so
+//! does the completion that removes it. PostgreSQL therefore omits the mark from a claim that will probably only be
+//! completed, and sets it with the first renewal. This saves index updates for resumable handlers without steps.
 //!
-//! Both cost more than a claim that is marked from the start. So claims are marked while most runs reach a step, and
-//! for a while after such a receipt.
+//! A step records its intent with a renewal, which also sets the mark. A commit that follows no step has to send an
+//! extra renewal. In both cases, marking the claim from the start would have been cheaper. So claims are marked while
+//! most runs reach a step, and for a while after such a commit. This saves a round trip for each commit of a
+//! `recommended` layer that would otherwise have to send that renewal.
 
 use std::{
     num::NonZeroU32,
@@ -22,16 +24,16 @@ use crate::{
     store::{Claim, Lease, Token},
 };
 
-/// Claims are marked while [`Engine::lead_of_marks`] is above this. A few steps in a row are chance.
+/// Claims are marked while [`Engine::lead_of_marks`] is above this, because a few steps in a row may be a coincidence.
 const CLEAR_LEAD: u32 = 8;
 
-/// The highest lead, which a receipt that follows no step gives at once. So at most 256 claims are marked in vain.
+/// The maximum lead. A commit that follows no step sets it directly, so at most 256 claims are marked needlessly.
 const HIGHEST_LEAD: u32 = CLEAR_LEAD + 256;
 
-/// A receipt waits no longer for its mark, because on SQLite the application may hold the lock that the renewal needs.
+/// How long a commit waits for its mark. On SQLite, the application may hold the lock that the renewal needs.
 const LONGEST_WAIT: Duration = Duration::from_millis(250);
 
-/// What the claims under one policy have in common. It is computed once, because each request needs it.
+/// What all claims under one policy have in common. It is computed once, because every request needs it.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::run) struct ClaimTerms {
     lease: Lease,
@@ -53,14 +55,15 @@ impl ClaimTerms {
 }
 
 impl RunContext {
-    /// Precedes a write of the steps. The first one counts twice, because its claim has counted against it.
+    /// Counts a run that needs a mark, before its steps are first written. Adds 2, because its claim has subtracted 1.
     pub(super) fn count_for_marks(&self) {
         if self.lacks_mark() {
             let _ = self.engine.lead_of_marks.fetch_update(Relaxed, Relaxed, |lead| Some(HIGHEST_LEAD.min(lead + 2)));
         }
     }
 
-    /// Precedes a receipt. If it fails, the search finds the record all the same, only later.
+    /// Marks the record before a receipt is written. If that fails, the recovery scan still finds the record, but
+    /// later.
     pub(in crate::run) async fn mark_for_scan(self: &Arc<Self>) {
         if !self.lacks_mark() {
             return;
@@ -71,12 +74,12 @@ impl RunContext {
         }
     }
 
-    /// Returns whether only the claim can have marked the record. A takeover marks it, and so does a write of the steps.
+    /// Returns whether the record is unmarked, unless its claim has marked it. A takeover or a write of steps marks it.
     fn lacks_mark(&self) -> bool {
         self.engine.policy.mode.tracks_half_done() && self.attempt == 1 && !self.journal().is_in_record()
     }
 
-    /// Runs in a task, so that the last write of the run can wait for it.
+    /// Runs in its own task, so that the run's final write can wait for it.
     async fn mark(self: Arc<Self>) {
         let _renewing = self.renewing.lock().await;
         let Claim { token, lease, likely_retention, .. } = self.claim();

@@ -1,4 +1,4 @@
-//! The queue for a kind of write, and the tasks that send the waiting calls.
+//! The queue for one kind of write, and the tasks that send its calls.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -22,7 +22,7 @@ mod interleavings;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
 
-/// The maximum number of waiting calls in a lane. Further calls wait for room.
+/// The maximum number of queued calls in a lane. Further calls wait for space, which provides backpressure.
 const MAX_QUEUED: usize = 4096;
 
 /// The maximum number of calls in a batch. Larger batches are not faster, and affect more calls if they fail.
@@ -31,7 +31,7 @@ const MAX_BATCH_CALLS: usize = 256;
 /// The maximum size of a batch in bytes, not counting its first call.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// How often a call is sent whose record is locked.
+/// The maximum number of tries for a call whose record is locked.
 const MAX_LOCK_TRIES: u32 = 5;
 
 /// The calls that wait for their batch.
@@ -49,7 +49,7 @@ pub(super) struct Lane<B> {
 struct Queue {
     /// Indexed by [`Route`].
     lines: [Line; 2],
-    /// Whether a call travels alone.
+    /// Whether an inline call is in progress, which runs in its caller's task instead of a batch.
     has_inline_call: bool,
     /// The number of calls in the last batch.
     last_batch_len: usize,
@@ -60,7 +60,7 @@ struct Queue {
 #[derive(Default)]
 struct Line {
     waiting: VecDeque<Waiting>,
-    /// Whether a task is sending them.
+    /// Whether a task is sending the waiting calls.
     running: bool,
 }
 
@@ -80,19 +80,19 @@ impl<B: Backend> Lane<B> {
     /// Sends a call with the next batch, or at once if no batch is being sent.
     pub(super) async fn call(self: &Arc<Self>, mut call: Call) -> WriteResult {
         if let Some(inline) = self.try_inline(&call) {
-            // Runs to its end, because a caller with a short time limit must not end a connection each time before it is
-            // ready. But the call of a caller that is gone is left out, as it is from a batch.
+            // Not cancellable, or a caller with a short timeout could close every connection before it is ready. But if
+            // the caller is gone by then, the call is omitted, as it would be from a batch.
             let sent = to_end_with(async move |caller| {
                 let backend = &*inline.0.backend;
                 let outcome = match backend.connect_inline().await {
                     Ok(None) => return (call, None),
-                    Ok(_) if caller.is_gone() => Err(StoreError::unavailable("the caller is gone")),
+                    Ok(_) if caller.is_gone() => Err(StoreError::unavailable("the call was cancelled")),
                     Ok(Some(mut session)) => send(backend, &mut session, slice::from_ref(&call)).await.remove(0),
                     Err(error) => Err(error),
                 };
                 (call, Some(outcome))
             });
-            // Outside of a task, a runtime that is shutting down lets timers panic.
+            // Timers panic while a runtime shuts down, and here no task of the store would catch that panic.
             let Ok((sent, outcome)) = AssertUnwindSafe(sent).catch_unwind().await else {
                 return Err(StoreError::unavailable("the call panicked"));
             };
@@ -140,16 +140,16 @@ impl<B: Backend> Lane<B> {
         (!mem::replace(&mut line.running, true)).then_some(route)
     }
 
-    /// Lets a call travel alone, in the task of its caller, if no other one is under way. That saves waking a task.
+    /// Lets a call run inline, in its caller's task, if no other call is in progress. That saves waking a task.
     ///
-    /// Others do not wait for it, because nobody can tell when its caller is polled again. So it can overtake another call
-    /// of its kind, which matters only to renewals.
+    /// Other calls do not wait for an inline call, because its caller may not be polled again for a long time. Calls of
+    /// one kind can therefore be reordered. That matters only for renewals, which never run inline.
     fn try_inline(self: &Arc<Self>, call: &Call) -> Option<InlineCall<B>> {
         if self.backend.batching() == Batching::Mixed || matches!(call.write, Write::Renew(..)) {
             return None;
         }
         let mut queue = self.queue();
-        // Where calls meet each other, batches save more.
+        // Under concurrent load, batching saves more than an inline call does.
         let is_busy = queue.has_inline_call || queue.last_batch_len > 1 || queue.lines.iter().any(|line| line.running);
         if is_busy || queue.locked.contains(&call.id) {
             return None;
@@ -181,7 +181,7 @@ impl<B: Backend> Lane<B> {
         waiting.iter().all(|(call, _)| matches!(call.write, Write::Renew(..)))
     }
 
-    /// Takes the next batch, ordered by record, or the next call that is sent alone. If there is none, the dispatcher ends.
+    /// Takes the next batch, ordered by record, or the next call to send alone. If there is none, the dispatcher ends.
     fn next(&self, route: Route) -> Vec<Waiting> {
         let mut queue = self.queue();
         let line = &mut queue.lines[route as usize];
@@ -213,7 +213,7 @@ impl<B: Backend> Lane<B> {
     }
 }
 
-/// A call that travels alone.
+/// An inline call in progress.
 struct InlineCall<B: Backend>(Arc<Lane<B>>);
 
 impl<B: Backend> Drop for InlineCall<B> {
@@ -236,8 +236,8 @@ impl<B: Backend> Dispatcher<B> {
             let backend = &*self.lane.backend;
             let session = match kept.take() {
                 Some(session) => Ok(session),
-                // Connecting now could fail, and a later call would get that error although the store may be back by
-                // then.
+                // Do not connect without a waiting call. If that failed, a later call would get the error, although the
+                // store may have recovered by then.
                 None if self.lane.is_idle(self.route) => {
                     self.is_finished = true;
                     return;
@@ -269,7 +269,7 @@ impl<B: Backend> Dispatcher<B> {
         }
     }
 
-    /// Sends the results to the callers, except for calls that are sent once more.
+    /// Sends the results to the callers, except for calls that are retried.
     fn deliver(&self, calls: Vec<Call>, callers: Vec<oneshot::Sender<WriteResult>>, outcomes: Vec<WriteResult>) {
         for ((mut call, caller), outcome) in calls.into_iter().zip(callers).zip(outcomes) {
             if needs_resend(&call, &outcome) {

@@ -1,4 +1,4 @@
-//! Implements the traits of a store, mostly by passing each call to the shared body.
+//! Implements the store traits for `MySqlStore`, mostly by delegating to `ServerStore`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Writes the calls of the store into a message.
+//! Turns the store's calls into the statements of a message.
 
 use std::{collections::HashSet, iter, time::Duration};
 
@@ -19,11 +19,11 @@ use crate::{
 /// The duration that stands for forever. MySQL supports dates up to the year 9999.
 pub(super) const FOREVER: i64 = 7500 * 365 * 24 * 60 * 60 * 1_000_000;
 
-/// Completions share a statement only from this retention on, because a record has to outlive the look-up that may follow.
+/// The minimum retention for completions that share a statement. A record has to outlive the lookup that may follow.
 const MIN_SHARED_RETENTION: Duration = Duration::from_secs(600);
 
 impl Message {
-    /// Adds the statement of a call. For a claim, this only continues an insert with its row.
+    /// Adds a call's statement. For a claim, this only appends the claim's row to an insert.
     pub(super) fn call(self, call: &Call) -> Self {
         let ((scope, key), token) = (identity(&call.id), call.write.token());
         let owned = [scope.as_bytes(), key.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
@@ -52,8 +52,8 @@ impl Message {
         self.then(insert, []).join(calls, ", ", |message, call| message.call(call))
     }
 
-    /// Adds the statements of writes other than claims. Several completions share one if they have the same retention and
-    /// different tokens, because the server parses and replies to each statement separately.
+    /// Adds the statements for writes other than claims. Completions with the same retention and different tokens share
+    /// one statement, which is cheaper because the server parses and replies to each statement separately.
     pub(super) fn writes(self, calls: &[Call]) -> Self {
         let Some((statuses, responses, retention)) = shared_completion(calls) else {
             return calls.iter().fold(self, |message, call| message.call(call));
@@ -66,17 +66,18 @@ impl Message {
         self.then(sql::COMPLETE, values).text("(").join(calls.iter().zip(&statuses), " or ", owned).text(")")
     }
 
-    /// Adds a statement that gives a record to a claim.
+    /// Adds a statement that makes a claim the owner of a record.
     pub(super) fn takeover(self, template: &str, id: &RecordId, claim: &Claim) -> Self {
         let (scope, key) = identity(id);
-        // No token is nil, so nil replaces nothing.
+        // No real token is nil, so nil replaces nothing.
         let replaces = claim.replaces.map_or([0; 16], |token| *token.as_uuid().as_bytes());
         let owner = [&claim.token.as_uuid().as_bytes()[..], claim.fingerprint.as_bytes()].map(Value::Bytes);
         let record = [scope.as_bytes(), key.as_bytes(), &replaces].map(Value::Bytes);
         self.then(template, owner.into_iter().chain(lease(claim.lease)).chain(record))
     }
 
-    /// Adds a statement that fails at once if the record is locked. Otherwise the server would wait for at least a second.
+    /// Adds a statement that fails at once if the record is locked. Otherwise the server would wait for at least a
+    /// second.
     pub(super) fn lock(self, id: &RecordId) -> Self {
         self.about(sql::LOCK, id).text(" for update nowait")
     }
@@ -89,8 +90,8 @@ impl Message {
 
     /// Adds a statement that ends with the condition for these scopes and keys.
     ///
-    /// A list is the fastest form. But MariaDB would scan the whole table to delete a list of one, and it finds nothing in a
-    /// list of hidden values.
+    /// An `in` list is the fastest form. But MariaDB would scan the whole table to delete a list of one record, and it
+    /// finds no rows for a list of hidden values.
     pub(super) fn about_all<'a>(
         self,
         template: &str,

@@ -1,4 +1,4 @@
-//! Claims records, and finds out from the rows who has got each of them.
+//! Claims records, and determines from the rows which claims have succeeded.
 
 use std::{collections::HashMap, slice};
 
@@ -17,21 +17,21 @@ use crate::store::{
 };
 
 impl Table {
-    /// Claims all absent records together. If some exist, reads them. Then claims each remaining record alone: those
-    /// that may be taken over, those that have expired, those that appeared or disappeared in the meantime, and those
-    /// whose creator is unclear.
+    /// Claims all absent records together, and reads the records that already exist. Then claims each remaining record
+    /// alone: those that may be taken over, those that have expired, those that were inserted or deleted in the
+    /// meantime, and those whose creator is unclear.
     pub(super) async fn claim(&self, session: &mut Session, calls: &[Call]) -> Result<Vec<WriteResult>, StoreError> {
         let replies = self.transact(session, self.message(session).claims(sql::INSERT_IGNORE, calls)).await?;
         let inserted = replies.first().map_or(0, |reply| reply.affected);
         if inserted == calls.len() as u64 {
-            // Most claims are new, so reading them in the same message would be for nothing.
+            // Most claims are new, so reading the records in the same message would usually be wasted.
             return Ok(calls.iter().map(|_| Ok(Written::Claimed(Claimed::Acquired { attempt: 1 }))).collect());
         }
         let ids: Vec<_> = calls.iter().map(|call| identity(&call.id)).collect();
         let select = self
             .message(session)
             .about_all(sql::SELECT, ids.iter().map(|(scope, key)| (scope.as_bytes(), key.as_bytes())));
-        // If this fails, each is claimed alone, because some may have been inserted.
+        // If this read fails, each record is claimed alone, because some may have been inserted.
         let replies = self.transact(session, select).await.unwrap_or_default();
         let rows = replies.iter().flat_map(|reply| &reply.rows);
         let rows: HashMap<_, _> = rows.filter_map(|row| Some((identity_of(row).ok()?, row))).collect();
@@ -62,7 +62,7 @@ impl Table {
         Ok(outcomes)
     }
 
-    /// Claims one record with its own statements, which replace an expired or abandoned record.
+    /// Claims one record outside of a batch, with statements that replace an expired or abandoned record.
     async fn take_over(&self, session: &mut Session, call: &Call, claim: &Claim) -> Result<Claimed, StoreError> {
         let mut insert = sql::INSERT_IGNORE;
         for _ in 0..MAX_TRIES {
@@ -76,7 +76,7 @@ impl Table {
             let replies = self.transact(session, message).await?;
             let affected = |at: usize| replies.get(at).map_or(0, |reply| reply.affected);
             let Some(row) = replies.get(3).and_then(|reply| reply.rows.first()) else {
-                // `ignore` may have hidden why the server refuses the row.
+                // `ignore` may have hidden why the server rejects the row.
                 insert = sql::INSERT;
                 continue;
             };
@@ -87,6 +87,6 @@ impl Table {
                 return Ok(Claimed::Existing(record));
             }
         }
-        Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
+        Err(StoreError::unavailable("other sessions kept inserting and deleting the record during the claim"))
     }
 }

@@ -1,8 +1,8 @@
 //! Begins and ends the transactions of `Attempt::commit`.
 //!
-//! They are XA transactions that commit in one phase, so they are never prepared and end with their session like any other.
-//! The server refuses every other commit within one: that of a statement such as `truncate`, and the one that sqlx sends
-//! after it has lost count of its savepoints.
+//! These are XA transactions that commit in one phase, so they are never prepared, and they end with their session like
+//! any other transaction. Within an XA transaction, the server rejects every other commit. That includes the implicit
+//! commit of a statement such as `truncate`, and the commit that sqlx sends after it has lost count of its savepoints.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -27,22 +27,22 @@ use crate::{
     },
 };
 
-/// The error of a server without XA transactions, such as a node of Galera.
+/// The error of a server without XA transactions, such as a Galera node.
 const NOT_SUPPORTED: u16 = 1235;
 
 /// The errors of `ALLOW_TEMPORARY` on a server without that setting, and for a user who may not change it.
 const UNKNOWN_VARIABLE: u16 = 1193;
 const RIGHT_MISSING: u16 = 1227;
 
-/// Since 8.0.29, MySQL refuses temporary tables in an XA transaction while this setting is on. Its other effects concern
-/// only prepared transactions.
+/// Since 8.0.29, MySQL rejects temporary tables in an XA transaction while this setting is on. Its other effects
+/// concern only prepared transactions.
 const ALLOW_TEMPORARY: &str =
     "set @tower_idempotency_detach = @@session.xa_detach_on_prepare, session xa_detach_on_prepare = off";
 
 /// Undoes `ALLOW_TEMPORARY` once the transaction has ended.
 const RESTORE_DETACH: &str = "set session xa_detach_on_prepare = @tower_idempotency_detach";
 
-/// Whether a session of each pool has refused `ALLOW_TEMPORARY`.
+/// For each pool, whether one of its sessions has rejected `ALLOW_TEMPORARY`.
 static REFUSES_SETTING: Pools<MySql, AtomicBool> = Pools::new();
 
 /// Begins and ends one transaction.
@@ -86,7 +86,7 @@ impl OfPool {
         begin(&self.pool, self.isolation, &probe, &start).await
     }
 
-    /// Returns the statements that end the XA transaction with this one, and undo the setting for it.
+    /// Returns the statements that finish the XA transaction with `ending`, and then undo `ALLOW_TEMPORARY`.
     fn end_xa(&self, ending: String) -> Vec<String> {
         let restore = self.has_setting.load(Relaxed).then(|| RESTORE_DETACH.to_owned());
         [format!("xa end {}", self.xid), ending].into_iter().chain(restore).collect()
@@ -109,7 +109,8 @@ impl Sessions<MySql> for OfPool {
         if !self.has_xa.load(Relaxed) {
             return undo(transaction, ROLLBACK, &[]).await;
         }
-        // The server has refused the driver's attempt to end the transaction, so only the driver shows it.
+        // If the driver has tried to end the transaction, the server rejected that, so only the driver's state shows
+        // it.
         let is_intact = transaction.is_in_transaction();
         let statements = self.end_xa(format!("xa rollback {}", self.xid));
         undo(transaction, &statements.join("; "), &statements).await?;

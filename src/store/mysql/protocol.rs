@@ -17,18 +17,18 @@ use crate::fingerprint::hex;
 pub(super) enum Value<'a> {
     Bytes(&'a [u8]),
     Number(i64),
-    /// A value for each record, which is chosen by its token. Each pair is a token and its value.
+    /// A value that depends on the record's fencing token. Each pair is a token and its value.
     ByToken(&'a [[Value<'a>; 2]]),
 }
 
-/// Statements that travel together.
+/// Statements that are sent together in one round trip.
 #[derive(Clone, Default)]
 pub(super) struct Message {
     /// The quoted name of the table.
     table: Arc<str>,
     text: String,
     statements: usize,
-    /// The bytes of all values, if they must stay out of the text. They are then sent ahead, in a variable.
+    /// The bytes of all values, if they must stay out of the text. They are then sent first, into a session variable.
     hidden: Option<Vec<u8>>,
     has_settings: bool,
 }
@@ -57,7 +57,7 @@ impl Message {
         self
     }
 
-    /// Only templates are searched, never what was written, because the name of a database may contain any character.
+    /// Only templates are parsed, never the output, because a database name may contain any character.
     fn expand<'a>(&mut self, mut template: &str, values: &mut impl Iterator<Item = Value<'a>>) {
         while let Some(at) = template.bytes().position(|byte| byte == b'?' || byte == b'{') {
             self.text.push_str(&template[..at]);

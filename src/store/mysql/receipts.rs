@@ -1,6 +1,7 @@
-//! Receipts in MySQL and MariaDB.
+//! Writes and reads receipts in MySQL and MariaDB.
 //!
-//! A locking read is the fence. It sees the latest token at any isolation level, and a takeover waits for its commit.
+//! A locking read rejects the receipts of a superseded run. That read sees the latest fencing token at any isolation
+//! level, and a takeover waits until the reading transaction has committed.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -35,13 +36,13 @@ const NO_LIMIT: &str = "limit 18446744073709551615";
 const NO_SUCH_COLUMN: u16 = 1054;
 const COLUMN_DENIED: u16 = 1143;
 
-/// What happens when the store reads its table of receipts.
+/// The result of reading the receipts table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Access {
     Readable,
     /// There is no such table, or it belongs to another application.
     Missing,
-    /// The server says this whether or not the table exists.
+    /// The server denies access whether or not the table exists.
     Denied,
 }
 
@@ -50,8 +51,8 @@ impl Table {
     /// error in every mode and without foreign keys. The fields of the parameter are hexadecimal, so the character set
     /// of the session does not matter.
     ///
-    /// MySQL silently cuts the parameter at 64 KiB without the cast, which MariaDB skips. The token is the last field, so
-    /// a parameter that is cut all the same finds no record.
+    /// Without the cast, MySQL silently truncates the parameter at 64 KiB. MariaDB skips the cast. The token is the
+    /// last field, so a parameter that is truncated anyway matches no record.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -69,7 +70,7 @@ impl Table {
         ];
         let [scope, key, name_hash, receipt, token] = [1, 2, 3, 4, 5]
             .map(|field| format!("coalesce(unhex(substring_index(substring_index(m.p, ',', {field}), ',', -1)), x'')"));
-        // Snapshot isolation would refuse a record that was renewed after the transaction's first read.
+        // Snapshot isolation would reject a record that was renewed after the transaction's first read.
         let has_snapshots =
             self.last_resolved().is_some_and(|resolved| resolved.limits == Some(LIMITS_WITHOUT_SNAPSHOT));
         let settings = if has_snapshots { "set statement innodb_snapshot_isolation = off for " } else { "" };
@@ -112,7 +113,7 @@ impl Table {
         )
     }
 
-    /// Fails if the records say that there are receipts, and the server hides their table from this user.
+    /// Fails if the records table's comment says that a receipts table exists, but the server hides it from this user.
     pub(super) async fn check_receipts_right(&self) -> Result<(), StoreError> {
         if self.access().await? == Access::Denied && self.is_marked().await? {
             return Err(unreadable(&self.receipts_name()));
@@ -120,7 +121,8 @@ impl Table {
         Ok(())
     }
 
-    /// Returns whether the store would see a receipt if there was one. Asks until it does, because rights can be granted.
+    /// Returns whether the store would see any receipt that exists. Checks on every call until it would, because
+    /// privileges can be granted at any time.
     pub(super) async fn sees_receipts(self: &Arc<Self>) -> Result<bool, StoreError> {
         if self.resolve().await?.sees_receipts.load(Relaxed) {
             return Ok(true);
@@ -149,8 +151,9 @@ impl Table {
 impl ReceiptTable for Arc<Table> {
     type Row = MySqlRow;
 
-    /// A user without any right on the table cannot find out whether it exists. It counts as missing then, so rights on
-    /// the records are enough for applications without receipts, and each release asks the foreign key.
+    /// A user without any privilege on the receipts table cannot find out whether it exists. The table then counts as
+    /// missing, so applications without receipts only need privileges on the records. Each release then relies on the
+    /// foreign key to detect receipts.
     async fn find_receipts(&self) -> Result<bool, StoreError> {
         let access = self.access().await?;
         if access == Access::Readable {
@@ -173,11 +176,11 @@ impl ReceiptTable for Arc<Table> {
         }
     }
 
-    /// Reads at read committed, because the level of the session might show a receipt before its commit, or wait for it.
+    /// Reads at read committed, because the session's level might show an uncommitted receipt, or wait for its commit.
     async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<MySqlRow>, StoreError> {
         let mut session = self.acquire_untested(Purpose::General).await?;
         let receipts = self.receipts_name();
-        // A join with a list of calls would read all receipts of a record for each of them.
+        // A join with a list of calls would read all of a record's receipts for each call.
         let select = |message: Message, (number, Wanted { id, names: [first, last], .. }): (i64, &Wanted)| {
             let ((scope, key), name) = (identity(id), if first == last { "and r.name_hash = ?" } else { "" });
             message

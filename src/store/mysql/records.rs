@@ -1,4 +1,4 @@
-//! Sends the statements about records, and turns the server's replies into results.
+//! Sends the statements that read and write records, and converts the replies into results.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -61,13 +61,13 @@ impl Records for MySqlDialect {
         let mut outcomes = Vec::with_capacity(calls.len());
         for (at, call) in calls.iter().enumerate() {
             let is_applied = if is_shared {
-                // A lower count does not say which ones failed, so each is then looked up.
+                // A lower count does not say which calls failed, so each record is then looked up.
                 replies.first().is_some_and(|reply| reply.affected == calls.len() as u64)
             } else {
                 replies.get(at).is_some_and(|reply| reply.affected > 0)
             };
             outcomes.push(match &call.write {
-                // This call may have completed the record before.
+                // An earlier try of this call may already have completed the record.
                 Write::Complete(token, ..) if !is_applied => {
                     table.is_completed(session, &call.id, *token).await.map(Written::fenced)
                 }
@@ -81,7 +81,7 @@ impl Records for MySqlDialect {
         table.read(&mut table.acquire().await?, id).await?.map_or(Ok(None), |row| live_record(&row, 2))
     }
 
-    /// A deadlock with another purge ends only one of them, so this retries for as long as one statement may take.
+    /// A deadlock between two purges aborts only one of them, so this retries for up to the statement time.
     async fn purge(table: &Table, rows: usize) -> Result<Option<usize>, StoreError> {
         let start = Instant::now();
         loop {
@@ -139,8 +139,8 @@ impl Records for MySqlDialect {
 }
 
 impl Table {
-    /// Releases a record for a store that cannot tell whether there is a table of receipts. This waits for a transaction
-    /// with a receipt, so it is not batched.
+    /// Releases a record for a store that cannot tell whether a receipts table exists. This may have to wait for a
+    /// transaction with a receipt, so it is not batched.
     pub(super) async fn release_unless_receipt(
         self: &Arc<Self>,
         id: &RecordId,
@@ -149,7 +149,8 @@ impl Table {
         when_unlocked(self.home(), || Arc::clone(self).try_to_release(id.clone(), token)).await
     }
 
-    /// Removing a record removes its receipts, but changing its key fails if it has any. That needs no right on them.
+    /// Deleting a record would delete its receipts, but changing its key fails if it has any. So this renames the
+    /// record first, which needs no privilege on the receipts table.
     async fn try_to_release(self: Arc<Self>, id: RecordId, token: Token) -> Result<Fenced, StoreError> {
         let mut session = self.acquire().await?;
         let ((scope, key), renamed) = (identity(&id), spare_key(token));
@@ -213,7 +214,8 @@ impl Table {
     }
 }
 
-/// Returns a key that a record has only within a transaction. It is free, because no client can send a key with a NUL.
+/// Returns a temporary key for use within a transaction. It cannot collide, because no client can send a key with a
+/// NUL.
 fn spare_key(token: Token) -> String {
     format!("\0{}", hex(token.as_uuid().as_bytes()))
 }

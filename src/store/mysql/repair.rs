@@ -1,7 +1,7 @@
-//! Adds what the tables lack, without holding up writes.
+//! Adds missing indexes and constraints to the tables, without blocking writes.
 //!
-//! Writes queue behind a request for a metadata lock. So MariaDB mostly does not wait for one at all, and MySQL waits for its
-//! minimum of a second.
+//! Writes queue behind a request for a metadata lock. So on MariaDB, a migration usually does not wait for that lock at
+//! all. On MySQL, it waits for one second, which is the server's minimum.
 
 use std::time::Duration;
 
@@ -26,16 +26,16 @@ use crate::store::{
 
 const TOKEN_COMMENT: &str = "the run that owns the record";
 
-/// Ends the comment of the column `token` if there is a table of receipts. The server hides that table from a user without
-/// rights on it.
+/// Appended to the comment of the column `token` if a receipts table exists. The server hides that table from a user
+/// who has no privileges on it.
 const HAS_RECEIPTS: &str = ", and may add receipts";
 
 pub(super) const TABLE_DENIED: u16 = 1142;
 
-/// The errors for a name of a constraint that is taken.
+/// The errors for a constraint name that is already taken.
 const NAME_TAKEN: [u16; 5] = [1005, 1022, 1061, 1823, 1826];
 
-/// This is more than a migration ever needs. It keeps a change without effect from being repeated forever.
+/// More changes than a migration ever needs. The limit prevents an ineffective change from being repeated forever.
 const MAX_CHANGES: u32 = 32;
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -59,7 +59,7 @@ impl Table {
             .map_or(Ok(()), |flaw| Err(flaw.error(&self.name())))
     }
 
-    /// Returns whether the records say that there is a table of receipts.
+    /// Returns whether the records table's comment says that a receipts table exists.
     pub(super) async fn is_marked(&self) -> Result<bool, StoreError> {
         Ok(matches!(self.definition(&self.name()).await?, Definition::Text(text) if text.contains(HAS_RECEIPTS)))
     }
@@ -77,14 +77,14 @@ impl Table {
         let (mut first_try, mut changes, mut tries, mut suffix) = (Instant::now(), 0, 0, 0);
         while let Some(change) = self.next_change(with_receipts, suffix).await? {
             tries += 1;
-            // MariaDB waits now and then, because a busy table may never be free. It also waits for the lock at the end
-            // of an index build, which would otherwise be lost.
+            // On MariaDB, every 20th try waits for the lock, because a busy table may never be unlocked. An index build
+            // always waits, because it needs the lock at its end, and its work would otherwise be lost.
             let waits = !is_mariadb || tries % 20 == 0 || change.1.ends_with("lock = none");
             let last_try = Instant::now();
             let outcome = if changes < MAX_CHANGES {
                 self.alter(&change.1, waits).await
             } else {
-                Err(StoreError::unavailable("it has no effect"))
+                Err(StoreError::unavailable("the change has no effect"))
             };
             let Err(error) = outcome else {
                 (first_try, changes) = (Instant::now(), changes + 1);
@@ -108,10 +108,11 @@ impl Table {
         Ok(())
     }
 
-    /// Without `foreign_key_checks`, a foreign key is added without copying the table, and receipts without a record stay.
+    /// Without `foreign_key_checks`, a foreign key is added without copying the table, and receipts without a record
+    /// stay.
     async fn alter(&self, statement: &str, waits: bool) -> Result<(), StoreError> {
         let (mut session, seconds) = (self.acquire().await?, i64::from(waits));
-        // The lock has a time limit, and the statement has none.
+        // The lock wait has a timeout, but the statement has none.
         let settings = SETTINGS.replacen('?', &seconds.to_string(), 1).replace('?', "0");
         let text = format!(
             "set session foreign_key_checks = 0, session innodb_lock_wait_timeout = {seconds}; {TAG}{statement}"
@@ -120,8 +121,8 @@ impl Table {
         self.send(&mut session, BUILD_TIMEOUT, message).await.map(drop)
     }
 
-    /// Returns the most urgent change. `suffix` ends the name of a new foreign key, because a table that was renamed keeps
-    /// the usual one.
+    /// Returns the most urgent change. `suffix` is appended to the name of a new foreign key, because a renamed table
+    /// may still hold the usual name.
     async fn next_change(&self, with_receipts: bool, suffix: u32) -> Result<Option<Change>, StoreError> {
         self.resolve().await?;
         let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);

@@ -32,7 +32,7 @@ const OLDEST_MARIADB: (u32, u32) = (10, 6);
 const OLDEST_MYSQL: (u32, u32) = (8, 0);
 
 impl Table {
-    /// Returns the statement that creates the table. It can be repeated.
+    /// Returns the statement that creates the table. It is safe to run repeatedly.
     ///
     /// Scope and key are bytes, because every collation that MySQL and MariaDB share treats some different texts as
     /// equal, for example texts that differ only in trailing spaces.
@@ -63,7 +63,7 @@ impl Table {
     /// Creates the table. A table that has a newer format or belongs to another application is not changed.
     pub(super) async fn migrate(&self) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
-        // Even with `if not exists`, the statement asks for a lock.
+        // Even with `if not exists`, the statement requests a lock.
         if self.find(&mut session).await.is_ok() {
             return Ok(());
         }
@@ -76,7 +76,7 @@ impl Table {
         self.find(&mut self.connections.acquire().await.map_err(|error| self.failed(error))?).await
     }
 
-    /// Checks the table, and that each kind of write works. The server's error names a missing right.
+    /// Checks the table, and that each kind of write works. The server's error names a missing privilege.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
         self.look_up().await?;
         self.resolve().await?.receipts.doubt();
@@ -102,15 +102,15 @@ impl Table {
         Ok(())
     }
 
-    /// Looks for the table, and remembers it. A table that was copied or restored without its comment is recognized by its
-    /// columns.
+    /// Looks up the table, and caches the result. A table that was copied or restored without its comment is recognized
+    /// by its columns.
     async fn find(&self, session: &mut Session) -> Result<Arc<Resolved>, StoreError> {
         let connected_to = self.connections.application.connect_options().get_database().map(str::to_owned);
         // A literal has no collation of its own that could conflict.
         let literal = |schema: String| format!("_utf8mb4 0x{}", hex(schema.as_bytes()));
         let schema = self.database(connected_to.as_deref()).map_or("database()".to_owned(), literal);
         let place = format!("where table_schema = {schema} and table_name = '{}'", self.table);
-        // Sent in its own transaction, which also ends in a session without `autocommit`.
+        // Sent in an explicit transaction, so that none stays open in a session without `autocommit`.
         let ask = format!(
             "{BEGIN}; {TAG}select version(), @@max_allowed_packet, {schema}, \
              (select engine from information_schema.tables {place}), \

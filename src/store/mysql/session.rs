@@ -1,4 +1,4 @@
-//! Connections to the database: how statements are sent, and what errors mean.
+//! Sends statements on a MySQL connection, and classifies their errors.
 
 use std::{
     sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
@@ -31,7 +31,7 @@ const RESOLVED: &str = "a connection is taken after the table was resolved";
 pub(super) type Table = server::Table<MySqlDialect>;
 pub(super) type Session = connections::Session<MySql>;
 
-/// What only a store on MySQL or MariaDB has to remember.
+/// The state that is specific to a MySQL or MariaDB store.
 #[derive(Clone, Default)]
 pub(super) struct MySqlDialect {
     /// What the first call found out about the table.
@@ -51,7 +51,7 @@ pub(super) struct Resolved {
     /// The maximum size of one message in bytes.
     pub(super) max_packet: usize,
     pub(super) receipts: Receipts,
-    /// Whether the store is known to have the right to read receipts, if there are any.
+    /// Whether the store is known to have the privilege to read any receipts that exist.
     pub(super) sees_receipts: AtomicBool,
 }
 
@@ -121,7 +121,7 @@ impl Table {
         format!("`{}`.`{}`", database.replace('`', "``"), self.table)
     }
 
-    /// Returns the database of the table, unless that is left to the first session. It moves with the connect options.
+    /// Returns the table's database, or `None` if the first session decides. It follows changes of the connect options.
     pub(super) fn database(&self, connected_to: Option<&str>) -> Option<String> {
         self.schema.clone().or_else(|| match self.last_resolved()? {
             resolved if resolved.connected_to.as_deref() == connected_to => Some(resolved.schema.clone()),
@@ -138,12 +138,12 @@ impl Table {
         self.dialect.resolved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Starts a message for a session of this table. It hides its values if the text of that session may be logged.
+    /// Starts a message for a session of this table. The message hides its values if the session's text may be logged.
     pub(super) fn message(&self, session: &Session) -> Message {
         Message::new(&self.last_resolved().expect(RESOLVED).name, session.is_logged())
     }
 
-    /// Returns the time limit for statements, which is longer for long responses.
+    /// Returns the timeout for statements, which is longer for large responses.
     pub(super) fn time_limit(&self, bytes: usize) -> Duration {
         self.statement_time.saturating_add(Duration::from_secs(bytes as u64 >> 20))
     }
@@ -203,8 +203,8 @@ impl Table {
     }
 }
 
-/// Fills in the limits of `SETTINGS` or `LIMITS`. The server's limits are a little longer than the store's, so the store
-/// decides when to give up.
+/// Fills in the timeouts of `SETTINGS` or `LIMITS`. The server's timeouts are a little longer than the store's, so the
+/// store times out first.
 pub(super) fn with_limits(settings: &str, time_limit: Duration) -> String {
     settings.replace('?', &time_limit.as_secs().saturating_add(2).min(MAX_SETTING_SECONDS).to_string())
 }

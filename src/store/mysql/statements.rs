@@ -1,8 +1,8 @@
 //! The SQL statements, each with the invariant that it keeps.
 //!
-//! In these templates, `?` stands for a value, `{table}` for the table, and any other word in braces for a [`fragment`].
-//! Durations are in microseconds. Times are in UTC, whatever the time zone of the session. A time from the year 9000 on
-//! means forever.
+//! In these templates, `?` stands for a value, `{table}` for the table, and any other word in braces for a
+//! [`fragment`]. Durations are in microseconds. Times are in UTC, whatever the time zone of the session. A time from
+//! the year 9000 on means forever.
 
 use std::sync::LazyLock;
 
@@ -32,34 +32,34 @@ pub(super) const TAG: &str = "/* tower-idempotency */ ";
 pub(super) const BEGUN: usize = 2;
 pub(super) const BEGIN: &str = "start transaction";
 
-/// Begins a handler's transaction. With `read write`, a read-only server refuses this statement, and not only the
-/// handler's first write.
+/// Begins a handler's transaction. With `read write`, a read-only server already rejects this statement, instead of
+/// only the handler's first write.
 pub(super) const START: &str = "start transaction read write";
 
 /// `completion_type` changes what a plain `commit` or `rollback` does, so these are explicit. `RESTORE` follows them.
 pub(super) const COMMIT: &str = "commit and no chain no release";
 pub(super) const ROLLBACK: &str = "rollback and no chain no release";
 
-/// On MariaDB, precedes a statement that travels without others, and its commit. The settings apply only to the statement
-/// that follows. With fewer statements, the server also sends fewer replies, each of which the client has to wake up for.
+/// On MariaDB, precedes a statement that is sent alone, and also its commit. The settings apply only to the statement
+/// that follows. This needs fewer statements than `SETTINGS`, so the server sends fewer replies that wake the client.
 pub(super) const LIMITS: &str = "set statement foreign_key_checks = 1, innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
 
-/// The same for a server with snapshot isolation. It would refuse the completion in a handler's transaction, because the
-/// renewal of the lease changed the record after the transaction's first read.
+/// `LIMITS` for a server with snapshot isolation. Snapshot isolation would reject the completion in a handler's
+/// transaction, because a lease renewal has changed the record after the transaction's first read.
 pub(super) const LIMITS_WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_isolation = off, foreign_key_checks = 1, \
     innodb_lock_wait_timeout = 1, lock_wait_timeout = ?, max_statement_time = ? for ";
 
 /// Begins a transaction that locks no gaps, and reads only what is committed.
 pub(super) const BEGIN_READ_COMMITTED: &str = "set transaction isolation level read committed; start transaction";
 
-/// Precedes the statements of every other message, and `RESTORE` follows them. Sets how long the server waits for the
-/// next statement, for a row, and in total, and saves the settings of the session. The value is the time limit in
-/// seconds, given twice.
+/// Precedes the statements of every other message, and `RESTORE` follows them. Saves the session's settings, and sets
+/// how long the server waits for the next statement, for a row lock, and in total. The value is the timeout in seconds,
+/// given twice.
 ///
-/// A locked row must not delay the other calls of its batch. The last two limits end statements that the store has
-/// given up on. Otherwise, while a backup locks all tables, for example, each call would leave a thread on the server,
-/// up to `max_connections`. MySQL has no `max_statement_time`, and skips these comments. Foreign keys remove
-/// the receipts of a record.
+/// The row lock timeout is short, because a locked row must not delay the other calls of its batch. The last two
+/// timeouts end statements that the store no longer waits for. Otherwise, while a backup locks all tables, for example,
+/// each call would leave a thread on the server, up to `max_connections`. MySQL has no `max_statement_time`, and skips
+/// the comments that set it. Foreign key checks are turned on, because the foreign key deletes a record's receipts.
 pub(super) const SETTINGS: &str = "/* tower-idempotency */ set @tower_idempotency_pause = @@session.wait_timeout, \
     @tower_idempotency_row = @@session.innodb_lock_wait_timeout, @tower_idempotency_lock = @@session.lock_wait_timeout, \
     @tower_idempotency_keys = @@session.foreign_key_checks, session foreign_key_checks = 1, \
@@ -78,7 +78,7 @@ pub(super) const RESTORE: &str = "set session wait_timeout = @tower_idempotency_
 /// The rows follow this text.
 pub(super) const INSERT_IGNORE: &str = "insert ignore {into}";
 
-/// The same without `ignore`, so the server says why it refuses a row.
+/// The same without `ignore`, so that the server reports why it rejects a row.
 pub(super) const INSERT: &str = "insert {into}";
 
 /// One such row: scope, key, token, hash, and three durations.
@@ -90,16 +90,16 @@ pub(super) const SELECT: &str = "select {record} from {table} where ";
 /// Finds a record to lock it. Its identity follows this text.
 pub(super) const LOCK: &str = "select 1 from {table} where ";
 
-/// Reads the records after a position by the primary key, so a page costs the same wherever it begins. First come
-/// the remaining records of the scope, and then those of later scopes, because neither server searches an index for
+/// Reads the records after a position by the primary key, so a page costs the same wherever it begins. The condition
+/// names the rest of the current scope and the later scopes separately, because neither server uses an index to compare
 /// a pair.
 ///
 /// Values: scope, key, scope, limit.
 pub(super) const LIST: &str = "select {listed} from {table} force index (primary) \
     where scope = ? and idempotency_key > ? or scope > ? order by scope, idempotency_key limit ?";
 
-/// Values: scope, key, limit. This is a separate statement, because with a last scope as another condition of
-/// `LIST`, MariaDB would read the whole index.
+/// Lists one scope. Values: scope, key, limit. This is a separate statement, because MariaDB would read the whole index
+/// if `LIST` also had an upper bound for the scope.
 pub(super) const LIST_IN_SCOPE: &str = "select {listed} from {table} force index (primary) \
     where scope = ? and idempotency_key > ? order by scope, idempotency_key limit ?";
 
@@ -122,8 +122,8 @@ pub(super) const REPLACE_TOKEN: &str = "update {table} set token = ?, request_ha
     expires_at = {at}, purge_at = least(purge_at, {at}), updated_at = utc_timestamp(6) \
     where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
 
-/// The expiry of the record moves by the same time as the lease. Steps never replace newer ones. `purge_at` changes
-/// only if it would be too late, or if the record has yet to be marked for the search.
+/// Renews a lease, and moves the record's expiry by the same amount. Steps never replace newer ones. `purge_at` changes
+/// only if it would be too late, or if the record has yet to be marked for the recovery scan.
 ///
 /// Values: term, lifetime, three times the time until `purge_at`, twice the start of the new steps, the new steps or
 /// nothing, scope, key, token.
@@ -147,16 +147,17 @@ pub(super) const COMPLETE: &str = "update {table} force index (primary) set stat
 /// The condition for one record of `COMPLETE`. Values: scope, key, token.
 pub(super) const OWNED: &str = "scope = ? and idempotency_key = ? and token = ?";
 
-/// Waits for a transaction that is about to commit a completion, so a release that is applied proves that there is
-/// none.
+/// Waits for any transaction that is about to commit a completion, so a successful release proves that the record was
+/// not completed.
 ///
 /// Values: scope, key, token.
 pub(super) const RELEASE: &str = "delete from {table} \
     where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and expires_at > utc_timestamp(6)";
 
-/// Begins to erase a record, which has to be locked before: copies it with another response, under a spare key.
-/// `REMOVE_COMPLETED` then removes the original, so the foreign key removes its receipts, which the user may not delete.
-/// `RENAME_COPY` ends it. One `replace` would not do, because from MySQL 9.6 on it leaves the receipts.
+/// The first of three statements that erase a response. The record must already be locked. This statement copies the
+/// record with another response, under a temporary key. `REMOVE_COMPLETED` then deletes the original, so that the
+/// foreign key deletes its receipts, which the user may not delete directly. Finally, `RENAME_COPY` gives the copy the
+/// original key. A single `replace` would not work, because it leaves the receipts behind in MySQL 9.6 and newer.
 ///
 /// Values: spare key, response, scope, key, token.
 pub(super) const COPY: &str = "insert into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
@@ -181,7 +182,7 @@ pub(super) const KEEP: &str = "update {table} set expires_at = lease_until + int
 pub(super) const FORGET: &str = "delete from {table} \
     where scope = ? and idempotency_key = ? and token = ? and status = 'COMPLETED' and expires_at > utc_timestamp(6)";
 
-/// Changes the key of a record that is about to be released. The foreign key refuses that if the record has a receipt.
+/// Changes the key of a record that is about to be released. The foreign key rejects that if the record has a receipt.
 ///
 /// Values: new key, scope, key, token.
 pub(super) const RENAME: &str = "update {table} set idempotency_key = ? \

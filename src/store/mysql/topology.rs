@@ -1,4 +1,4 @@
-//! Recognizes servers that speak MySQL's protocol, and whose locks do not hold for all writers.
+//! Warns about MySQL-compatible servers and clusters whose locks do not cover all writers.
 
 use super::{
     protocol::Message,
@@ -10,17 +10,17 @@ use crate::store::{
     sql::{rows::Columns, server::MAINTENANCE_TIMEOUT},
 };
 
-/// Leaves out the variables that a server does not have.
+/// The result omits the variables that a server does not have.
 const SETTINGS: &str = "show variables where variable_name in \
     ('wsrep_on', 'group_replication_single_primary_mode')";
 
-/// The names that these servers have in their version.
+/// The names by which unsupported servers identify themselves in their version string.
 const UNSUPPORTED: [&str; 3] = ["PlanetScale", "TiDB", "Vitess"];
 
 impl Table {
     pub(super) async fn warn_of_topology(&self) -> Result<(), StoreError> {
         let mut session = self.acquire().await?;
-        // Sent in its own transaction, which also ends in a session without `autocommit`.
+        // Sent in an explicit transaction, so that none stays open in a session without `autocommit`.
         let ask = Message::plain(format!("{BEGIN}; {TAG}select 'version', version(); {SETTINGS}; {COMMIT}"));
         let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, ask).await?;
         for row in replies.iter().flat_map(|reply| &reply.rows) {
@@ -39,13 +39,13 @@ fn warning(setting: &str, value: &str) -> Option<String> {
         ("group_replication_single_primary_mode", "OFF") => "Group Replication with several primaries",
         ("version", _) => {
             let name = UNSUPPORTED.iter().find(|name| value.contains(**name))?;
-            return Some(format!("the server is {name}, which is not supported, so a retry may run twice"));
+            return Some(format!("the server is {name}, which is not supported, so a request may run twice"));
         }
         _ => return None,
     };
     Some(format!(
-        "the server uses {cluster}, whose locks do not reach other nodes. If instances write to several nodes, a retry can \
-         run twice. Send all connections of all instances to one node"
+        "the server uses {cluster}, whose locks apply only to one node, so a request can run twice if instances write \
+         to different nodes. Connect all instances to the same node"
     ))
 }
 

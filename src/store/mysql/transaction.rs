@@ -1,4 +1,4 @@
-//! Begins and ends the transactions of handlers.
+//! Begins and ends handlers' transactions on MySQL and MariaDB.
 
 use std::sync::Arc;
 
@@ -32,34 +32,35 @@ use crate::{
 /// Exists for as long as the transaction does.
 const SAVEPOINT: &str = "savepoint tower_idempotency";
 
-/// Fails if this is not the transaction that was begun.
+/// Fails unless the original transaction is still open.
 pub(super) const RELEASE: &str = "release savepoint tower_idempotency";
 
-/// Keeps later writes from committing after the server has rolled the handler's transaction back. Later transactions are
-/// read-only, except for the first one after a deadlock on MariaDB. That one does not commit by itself.
+/// Prevents later writes from committing after the server has rolled the handler's transaction back. Later transactions
+/// are read-only, except for the first one after a deadlock on MariaDB. With `autocommit` off, that transaction does
+/// not commit either.
 const REFUSE_LATER_WRITES: &str = "set session transaction read only; \
     set @tower_idempotency_autocommit = @@session.autocommit, session autocommit = 0";
 
-/// Restores the session. It could write before, because the claim of the run was written with the same settings. This
-/// commits an open transaction, so it follows the commit or the rollback.
+/// Restores the session. The session was writable before, because the run's claim was written with the same settings.
+/// These statements commit an open transaction, so they must follow the commit or the rollback.
 pub(super) const ALLOW_WRITES: &str =
     "set session transaction read write; set session autocommit = @tower_idempotency_autocommit";
 
-/// Counts the statements of the session that write, including those within routines. It needs no right.
+/// Counts the session's write statements, including those within routines. It needs no privilege.
 const COUNT_WRITES: &str = "show session status where variable_name regexp '^Com_(insert|update|delete|replace|load)'";
 
 /// The size of the longest statement without its response, in bytes.
 const STATEMENT_OVERHEAD: usize = 8192;
 
-/// Ends the completion. The layer may give up on a commit that takes too long, and end its lease. Nothing of
-/// the run may be committed after that.
+/// Appended to the completion. If a commit times out, the layer may end the lease, and nothing of the run may commit
+/// after that.
 const UNLESS_ABANDONED: &str = " and lease_until > updated_at";
 
-/// Follows the completion. Fails unless it completed its record, so the server does not go on to the commit. If the
-/// connection has broken in the meantime, `row_count()` is -1.
+/// Follows the completion. Fails unless the completion has updated its record, so that the server skips the commit. If
+/// the connection has broken in the meantime, `row_count()` is -1.
 const UNLESS_LOST: &str = "set @tower_idempotency_lost = exp(1000 * (row_count() <> 1))";
 
-/// Ends the session, so its pool closes the connection. It needs no right.
+/// Terminates the session, so that its pool closes the connection. It needs no privilege.
 const KILL: &str = "kill connection_id()";
 
 /// The error of `UNLESS_LOST`.
@@ -106,7 +107,7 @@ impl Transact<MySql> for Table {
             .map_or(usize::MAX, |resolved| resolved.max_packet.saturating_sub(STATEMENT_OVERHEAD) / 2);
         if bytes > most {
             return Err(StoreError::rejected(format!(
-                "the response takes {bytes} bytes, and max_allowed_packet has room for {most} only"
+                "the response has {bytes} bytes, but max_allowed_packet allows only {most}"
             )));
         }
         Ok(())
@@ -167,7 +168,8 @@ pub(super) async fn begin(
     }
 }
 
-/// Begins on one connection after another, and ends each that is read-only, until it has tried more than the pool had.
+/// Tries to begin on one connection after another, and terminates each read-only session. Fails once it has tried more
+/// connections than the pool had.
 ///
 /// Closing the idle connections is not enough, because a saturated pool has none. And a connection whose `begin` fails
 /// goes straight back to its pool, so these statements follow a `begin` that a read-only server accepts.
@@ -186,7 +188,8 @@ async fn leave_old_primary(pool: &MySqlPool, statements: &str) -> Result<Transac
     }
 }
 
-/// Ends a transaction with the statements `rollback`. If it had ended early, each of `clean_up` is tried in their place.
+/// Ends a transaction with the statements `rollback`. If it had ended early, each statement of `clean_up` is tried
+/// instead.
 pub(super) async fn undo(
     mut transaction: Transaction<'static, MySql>,
     rollback: &str,
@@ -206,7 +209,7 @@ pub(super) async fn undo(
     Err(explain(error))
 }
 
-/// Says so if an error means that the transaction had ended early.
+/// Converts an error that shows that the transaction had ended early.
 pub(super) fn explain(error: Error) -> Error {
     if mysql_number(&error) == Some(NO_SUCH_SAVEPOINT) { ended_early() } else { error }
 }

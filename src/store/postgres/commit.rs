@@ -1,10 +1,13 @@
 //! Begins and ends the transactions of `Attempt::commit`.
 //!
 //! sqlx loses count of its savepoints if a nested `begin` fails or is dropped, and then sends `COMMIT` for a nested
-//! transaction. At read committed, a cursor makes every such commit fail. At the higher levels, the cursor would fix the
-//! snapshot before the closure has taken its locks, so a [`Spare`] level takes its place. The server lacks the savepoint
-//! of that level. So sqlx cannot leave it without an error, which aborts the transaction, and a `COMMIT` after that rolls
-//! back. A `commit` statement of the closure is not prevented, only noticed.
+//! transaction. Two mechanisms prevent that stray commit:
+//!
+//! * At read committed, a cursor makes every such commit fail.
+//! * At higher levels, the cursor would take the snapshot before the closure has taken its locks, so a [`Spare`] level
+//!   is used instead. That level's savepoint is removed on the server. When sqlx leaves the level, it therefore causes
+//!   an error, which aborts the transaction, and a later `COMMIT` rolls back. If the closure itself sends a `commit`
+//!   statement, that commit is detected, but not prevented.
 
 use std::sync::{
     Arc, OnceLock,
@@ -45,17 +48,18 @@ const NO_SUCH_CURSOR: &str = "34000";
 
 static POOLS: Pools<Postgres, Known> = Pools::new();
 
-/// What is known about the sessions of a pool.
+/// What is known about a pool's sessions.
 #[derive(Default)]
 struct Known {
-    /// The statement that lets a session write again, or `None` if a pooler shares it. It is unknown before the first
-    /// transaction.
+    /// The statement that lets a session write again, or `None` if a pooler shares the sessions. It is unknown before
+    /// the first transaction.
     restore: OnceLock<Option<&'static str>>,
-    /// Whether they could take another role.
+    /// Whether the sessions can switch to another role.
     takes_roles: AtomicBool,
-    /// Whether the last one kept one snapshot by default. This is only a guess for the next one.
+    /// Whether the last session defaulted to repeatable read or serializable. For the next session, this is only a
+    /// guess.
     has_snapshots: AtomicBool,
-    /// Whether one of them could not call the function for receipts.
+    /// Whether a session has failed to call the receipt function.
     lacks_function: AtomicBool,
     switchover: Switchover,
 }
@@ -103,7 +107,8 @@ impl OfPool {
         self.known.takes_roles.load(Relaxed).then_some(KEEP_FIRST_ROLE)
     }
 
-    /// Takes one round trip. If the session turns out to keep one snapshot, this fails before it changes the session.
+    /// Takes one round trip. If the isolation level turns out to be above read committed, this fails before it changes
+    /// the session.
     async fn begin_with_cursor(&self) -> Result<Transaction<'static, Postgres>, Error> {
         let (begin, check) = (begin(self.isolation, None), self.isolation.is_none().then(unless_snapshot));
         let refuse_writes = self.restore().map(|_| REFUSE_LATER_WRITES);
@@ -113,7 +118,7 @@ impl OfPool {
         Ok(open)
     }
 
-    /// Rolls back within the spare level, and lets sqlx leave it. Fails if the transaction had ended before.
+    /// Rolls back within the spare level, and lets sqlx leave that level. Fails if the transaction had already ended.
     async fn undo_within_spare(&self, open: &mut PgConnection) -> Result<(), Error> {
         if let Err(error) = undo(open, self.restore(), &self.known.switchover).await {
             if open.is_in_transaction() {
@@ -122,14 +127,14 @@ impl OfPool {
             }
             return Err(error);
         }
-        // The closure may have committed and begun again, and then a refusal would not be true.
+        // The closure may have committed and begun again. Reporting a rollback would then be wrong.
         let rows = raw_sql(AssertSqlSafe(format!("{IF_UNCOMMITTED}; {RESTORE_SPARE}"))).fetch_all(open).await?;
         if rows.is_empty() { Err(ended_early()) } else { Ok(()) }
     }
 
-    /// Learns from the error of a commit, and says so if the transaction had ended early.
+    /// Updates what is known about the pool from a commit's error, and converts an error that shows an early end.
     fn failed(&self, error: Error) -> Error {
-        // The right to take a role may have been granted since the first transaction.
+        // The privilege to switch roles may have been granted since the first transaction.
         self.known.takes_roles.fetch_or(is_forbidden(&error), Relaxed);
         if code(&error).as_deref() == Some(NO_SUCH_CURSOR) || mentions(&error, ENDED) { ended_early() } else { error }
     }
@@ -148,7 +153,7 @@ impl OfPool {
             return send(format!("{before}; {}", as_text())).await;
         };
         match send(format!("{before}; {BEFORE_CALL}; {call}; {after}")).await {
-            // If the commit has failed in this way, there is no savepoint left.
+            // If this error came from the commit, the savepoint is gone, so the rollback fails.
             Err(error) if is_unusable(&error) => {
                 send(UNDO_CALL.to_owned()).await.map_err(|_| error)?;
                 self.known.lacks_function.store(true, Relaxed);
@@ -194,7 +199,8 @@ impl Sessions<Postgres> for OfPool {
 
 #[async_trait]
 impl WithReceipt<Postgres> for OfPool {
-    /// Takes one round trip if the receipt can be sent as text. An empty transaction stays open, and the driver ends it.
+    /// Takes one round trip if the receipt can be sent as text. An empty transaction stays open, and the driver ends
+    /// it.
     async fn commit(&self, mut open: Transaction<'static, Postgres>, receipt: ReceiptStatement) -> Result<(), Error> {
         let Err(error) = self.send(&mut open, &receipt).await else { return Ok(()) };
         // If this fails, the connection is broken, and the pool closes it.
@@ -236,7 +242,8 @@ impl Spare<Postgres> for OfPool {
         Err(self.failed(error))
     }
 
-    /// The first poll sends the statements, unless a reply is outstanding. Without them, the server logs one more error.
+    /// The first poll sends the statements, unless a reply is outstanding. If they are not sent, the server only logs
+    /// one more error.
     fn abandon(&self, open: &mut PgConnection) {
         if open.is_in_transaction() {
             drop(raw_sql(AssertSqlSafe(format!("rollback and chain; {RESTORE_SPARE}"))).execute(open).now_or_never());

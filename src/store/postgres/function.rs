@@ -1,11 +1,14 @@
-//! The functions that let a completion or a receipt travel in one message with its commit. That matters because each
-//! round trip holds a connection of the application.
+//! Server-side functions that send a completion or a receipt in one message with its commit.
 //!
-//! Each raises an error unless it has written its row, so the server skips the `commit` behind it. They hold no data, run
-//! with the rights of their caller, and a store that does not find them sends statements instead.
+//! Saving a round trip matters, because each round trip holds one of the application's connections.
 //!
-//! The same statement as text would be planned each time. `prepare` would need state in the session, which poolers do not
-//! keep. With a procedure, `pg_stat_statements` would keep an entry for each `call`, with its values.
+//! Each function raises an error unless it has written its row, so the server skips the `commit` that follows it. The
+//! functions hold no data, and run with their caller's privileges. A store that does not find them sends plain
+//! statements instead.
+//!
+//! The alternatives are worse. The same statement as text would be planned each time. `prepare` needs session state,
+//! which poolers do not keep. With a procedure, `pg_stat_statements` would keep an entry for each `call`, including its
+//! values.
 
 use sqlx::{AssertSqlSafe, Connection, Error, PgConnection};
 
@@ -22,34 +25,34 @@ pub(super) const LOST: &str = "TI001";
 /// The SQLSTATE if the handler has ended its transaction.
 pub(super) const ENDED: &str = "TI002";
 
-/// The SQLSTATE if the handler has taken a role, and the store has not switched back.
+/// The SQLSTATE if the handler has switched roles, and the store has not switched back.
 pub(super) const UNEXPECTED_ROLE: &str = "TI003";
 
 /// Does what `DURABLE` does.
 const WAIT_FOR_DISK: &str = "elsif current_setting('synchronous_commit') = 'off' then
         set local synchronous_commit = on;";
 
-/// A function beside a table of records.
+/// A function that belongs to a records table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Function {
     /// Does what `Statements::complete_in_transaction` does. It takes the scope, the key, the token, the response, its
     /// status, the retention, and the handler's role if the store has switched to its own.
     Complete,
-    /// Does what the statement of a receipt does. It takes the scope, the key, the token, the hash of the name, and the
-    /// receipt. Bytes do not depend on the encoding of the client.
+    /// Does what the receipt statement does. It takes the scope, the key, the token, the hash of the name, and the
+    /// receipt. Texts are passed as bytes, so that they do not depend on the client's encoding.
     Receipt,
 }
 
 impl Function {
-    /// Returns the statement that calls it with these literals.
+    /// Returns the statement that calls the function with these literals.
     pub(super) fn call(self, table: &str, literals: impl Iterator<Item = String>) -> String {
         // With exact types, no other function of this name can be chosen.
         let typed = literals.zip(self.parameters().split(", ")).map(|(literal, kind)| format!("{literal}::{kind}"));
         format!("{TAG} select {}({})", self.name(table), Vec::from_iter(typed).join(", "))
     }
 
-    /// Returns whether the session may call it. One with another owner than the table or another body, as after a schema
-    /// was renamed, does not count.
+    /// Returns whether the session may call the function. A function is ignored if its owner differs from the table's
+    /// owner, or if its body differs, as happens after a schema was renamed.
     pub(super) async fn find(self, connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
         let find = format!(
             "{TAG} select 1 from pg_proc p join pg_class c on c.relowner = p.proowner \
@@ -62,7 +65,8 @@ impl Function {
         Ok(sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await?.is_some())
     }
 
-    /// Creates it if the session owns the table and the server allows it. Returns what [`find`](Self::find) does.
+    /// Creates the function if the session owns the table and the server allows it. Returns the result of
+    /// [`find`](Self::find).
     pub(super) async fn create(self, connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
         let is_owner = format!(
             "{TAG} select 1 from pg_class where oid = to_regclass({}) and pg_get_userbyid(relowner) = current_user",
@@ -71,7 +75,8 @@ impl Function {
         if sqlx::raw_sql(AssertSqlSafe(is_owner)).fetch_optional(&mut *connection).await?.is_none() {
             return Ok(false);
         }
-        // The lock timeout ends with the call, so the commit checks deferred constraints under that of the handler.
+        // The function's lock timeout ends with the call, so the commit checks deferred constraints under the
+        // handler's.
         let settings = if self == Self::Complete { "set lock_timeout = '2s'" } else { "" };
         let create = format!(
             "create or replace function {}({}) returns void language plpgsql {settings} as {}",
@@ -87,7 +92,7 @@ impl Function {
         self.find(connection, table).await
     }
 
-    /// Another body needs another number, because instances of two releases may share the database.
+    /// A changed body needs a new number, because instances of two versions may share the database.
     fn name(self, table: &str) -> String {
         let own = match self {
             Self::Complete => "complete_1",
@@ -142,7 +147,7 @@ end"
     )
 }
 
-/// Unlike the statement, it sets no limit for idling, because the commit is in the same message.
+/// Unlike the receipt statement, this function sets no idle timeout, because the commit is in the same message.
 fn add_receipt(table: &str) -> String {
     let receipts = receipts_of(table);
     format!(

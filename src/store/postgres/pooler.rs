@@ -1,7 +1,7 @@
-//! Recognizes a pooler that shares sessions and does not track prepared statements.
+//! Detects a connection pooler that shares sessions without tracking prepared statements.
 //!
-//! The store could also run a prepared statement after the pooler has switched sessions, and see whether it fails. That
-//! is unsafe, because its name might belong to a statement of another client.
+//! The store could instead run a prepared statement after the pooler has switched sessions, and see whether it fails.
+//! That would be unsafe, because the statement's name might belong to another client's statement.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::store::{
     sql::{code, server::MAINTENANCE_TIMEOUT},
 };
 
-pub(super) const CURE: &str = "a pooler shares the sessions of the server and does not keep prepared statements. Set \
-    `max_prepared_statements` in PgBouncer 1.21 or newer and keep sqlx's statement cache, or connect in session mode, or \
-    give the store a pool of its own and call `without_prepared_statements`";
+pub(super) const CURE: &str = "a connection pooler shares server sessions and loses prepared statements. Either set \
+    `max_prepared_statements` in PgBouncer 1.21 or newer and keep sqlx's statement cache, or use session mode, or give \
+    the store a dedicated pool and call `without_prepared_statements`";
 
 /// sqlx sends this setting when it logs in, and a pooler logs in without it.
 pub(super) const IS_DIRECT: &str = "select from pg_settings where name = 'extra_float_digits' and source = 'client'";
@@ -25,7 +25,7 @@ pub(super) const IS_DIRECT: &str = "select from pg_settings where name = 'extra_
 const SECOND_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Table {
-    /// Returns whether a prepared statement may be missing, or be that of another client, when it is run.
+    /// Returns whether a prepared statement may be missing when it is executed, or may belong to another client.
     pub(super) async fn loses_statements(&self) -> Result<bool, StoreError> {
         let failed = |error| self.failed(error);
         let mut session = self.connections.acquire().await.map_err(failed)?;
@@ -34,8 +34,8 @@ impl Table {
             return Ok(false);
         }
         let shared = timeout(SECOND_TIMEOUT, async {
-            // A pooler that hands out its sessions in turn gives one client another each time, unless it has only one.
-            // Then it gives that one to a second client too, as does a pooler that prefers the last one used.
+            // A round-robin pooler gives a client a different session each time, unless it has only one session. In
+            // that case, or if it reuses the most recent session, it gives the same session to a second client.
             let (first, mut other) = (self.pid(&mut session).await?, None);
             for _ in 0..3 {
                 if self.pid(&mut session).await? != first || self.pid(&mut session).await? != first {
@@ -60,7 +60,7 @@ impl Table {
     }
 }
 
-/// A pooler that tracks statements prepares them under names of its own.
+/// A pooler that tracks prepared statements renames them.
 async fn is_direct_or_tracked(connection: &mut PgConnection) -> Result<bool, Error> {
     if sqlx::raw_sql(IS_DIRECT).fetch_optional(&mut *connection).await?.is_some() {
         return Ok(true);

@@ -20,7 +20,7 @@ pub(super) enum Protocol {
     Prepared,
     /// As text that includes all values, in one message. This leaves nothing on the connection.
     Text,
-    /// Prepared without a name, within a transaction, during which a pooler keeps its connection.
+    /// Prepared without a name. This needs a transaction, during which a pooler keeps the same server connection.
     Unnamed,
 }
 
@@ -31,7 +31,7 @@ impl Protocol {
     }
 }
 
-/// A parameter, with a value for each call of a batch. A statement that is not for batches takes the first value.
+/// A parameter, with a value for each call of a batch. A statement for a single call uses the first value.
 #[derive(Debug)]
 pub(super) enum Value<'a> {
     Texts(Vec<Cow<'a, str>>),
@@ -41,7 +41,7 @@ pub(super) enum Value<'a> {
     Integers(Vec<Option<i64>>),
 }
 
-/// A UUID that sqlx can bind through its stable API, without a feature of the driver's crate.
+/// A UUID that can be bound through sqlx's stable API, without enabling sqlx's `uuid` feature.
 #[derive(Debug)]
 pub(super) struct PgUuid(pub(super) Uuid);
 
@@ -93,7 +93,7 @@ pub(super) async fn execute(
             }
             let mut transaction = connection.begin().await?;
             let rows = query.fetch_all(&mut *transaction).await?;
-            // The commit carries the same comments, because it is what waits for a standby and may have to be ended.
+            // The commit has the same tags, because it is what waits for a standby and may have to be terminated.
             sqlx::raw_sql(AssertSqlSafe(format!("{} commit and chain", statement.tags)))
                 .execute(&mut *transaction)
                 .await?;
@@ -144,8 +144,8 @@ pub(super) fn literal(value: &Value<'_>) -> String {
     }
 }
 
-/// Returns one literal for all values. With `array[..]`, `pg_stat_statements` would keep an entry for each size of a batch,
-/// and for each order of short and long numbers or of ASCII and other texts in it.
+/// Returns one literal for all values. With `array[..]`, `pg_stat_statements` would keep an entry for each batch size,
+/// and for each sequence of short and long numbers, or of ASCII and other texts, within a batch.
 fn array_literal(value: &Value<'_>) -> String {
     fn array<T>(values: &[T], element: impl Fn(&T) -> String) -> String {
         format!("{{{}}}", Vec::from_iter(values.iter().map(element)).join(","))
@@ -164,7 +164,7 @@ fn integer_literal(integer: Option<i64>) -> String {
     integer.map_or("null".to_owned(), |integer| integer.to_string())
 }
 
-/// ASCII is the same in every encoding of a database, so it needs no conversion.
+/// ASCII is the same in every database encoding, so it needs no conversion.
 fn text_literal(text: &str) -> String {
     let digits = hex(text.as_bytes());
     if !text.is_ascii() {

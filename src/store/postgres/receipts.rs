@@ -1,8 +1,9 @@
-//! Receipts in PostgreSQL.
+//! Writes and reads receipts in PostgreSQL.
 //!
-//! A foreign key that includes the token is the fence. Its check locks the record `for key share` until the commit. A
-//! takeover changes the key, so it waits for that lock, and a transaction whose snapshot still shows the old token fails.
-//! A renewal changes no key, so it neither waits nor disturbs a transaction at any isolation level.
+//! A foreign key that includes the fencing token rejects the receipts of a superseded run. Its check locks the record
+//! `for key share` until the commit. A takeover changes the referenced key, so it waits for that lock, and a
+//! transaction whose snapshot still shows the old token fails. A renewal changes no key, so it neither waits for nor
+//! conflicts with a transaction at any isolation level.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -31,19 +32,20 @@ use crate::{
 
 const FIND_CITUS: &str = "select extname::text from pg_extension where extname = 'citus'";
 
-/// If a transaction has written to one worker only, Citus commits there first, and then on the coordinator. That
-/// second commit, which has the receipt, can fail.
+/// If a transaction has written to only one worker, Citus commits on that worker first, and then on the coordinator.
+/// The second commit contains the receipt, and can fail.
 const CITUS: &str = "the database uses Citus, which is not supported for commits and transactional mode. It can commit \
     your writes on a worker and then fail to commit their receipt or response, so a retry may repeat them";
 
 impl Table {
     /// Returns the statement that inserts a receipt. If the run does not own the record, the cast fails, which is how
-    /// plain SQL raises an error. The expiry is compared with the start of the transaction, because its snapshot may
-    /// show no later renewal. If the commit never arrives, the server ends the session, so a takeover can go on.
+    /// plain SQL raises an error. The expiry is compared with the start of the transaction, because the transaction's
+    /// snapshot may not show later renewals. If the commit never arrives, the server ends the session, so that a
+    /// takeover can proceed.
     ///
-    /// A session that acts as a replica checks no foreign keys, so it is refused. The parameter is ASCII, so the encoding
-    /// of the client does not matter. `now` is qualified, because tests of applications often put another one on the
-    /// search path.
+    /// A session that acts as a replica checks no foreign keys, so it is rejected. The parameter is ASCII, so the
+    /// client's encoding does not matter. `now` is schema-qualified, because application tests often put their own
+    /// `now` on the search path.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -106,7 +108,8 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
         )
     }
 
-    /// Fails if there is a table of receipts, and the sessions of the store would not remove them with their record.
+    /// Fails if the receipts table exists, but the store's sessions would not delete receipts together with their
+    /// record.
     pub(super) async fn check_foreign_keys(&self) -> Result<(), StoreError> {
         match self.describe_receipts().await? {
             Some(row) if row.number(2)? == Some(1) => Err(StoreError::unavailable(NO_FOREIGN_KEYS)),
@@ -124,7 +127,7 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
     async fn describe_receipts(&self) -> Result<Option<PgRow>, StoreError> {
         let mut session = self.acquire().await?;
         let names = [self.receipts_name(), self.name()].map(|name| Value::Texts(vec![name.into()]));
-        // This is sent as text, so a migration works behind any pooler, and `check` can say how to set the pooler up.
+        // Sent as text, so that a migration works behind any pooler, and `check` can say how to configure the pooler.
         let mut table = self.clone();
         table.dialect.protocol = Protocol::Text;
         Ok(table.fetch(&mut session, &self.statements().find_receipts, &names).await?.pop())
@@ -132,8 +135,8 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
 }
 
 impl ReceiptStatement {
-    /// Returns a call of the function that does the same, if there is one. The parameter must be one that can be sent as
-    /// text.
+    /// Returns an equivalent call of the receipt function, if that function exists. The parameter must be safe to
+    /// inline.
     pub(super) fn as_call(&self) -> Option<String> {
         // A wrapper of the store may have changed the statement.
         let table = self.table.as_deref().filter(|_| self.replaceable.as_ref() == Some(&self.sql))?;

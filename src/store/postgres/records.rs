@@ -1,4 +1,4 @@
-//! Sends the statements about records, and turns their rows into results.
+//! Sends the statements that read and write records, and converts their rows into results.
 
 use std::{collections::HashMap, iter, slice, sync::atomic::Ordering, time::Duration};
 
@@ -77,7 +77,7 @@ impl Records for PgDialect {
         rows.first().map_or(Ok(None), |row| live_record(row, 0))
     }
 
-    /// The server stops the statement after the purge time.
+    /// The server cancels the statement after the purge time.
     async fn purge(table: &Table, rows: usize) -> Result<Option<usize>, StoreError> {
         let begin = format!("{BEGIN_PURGE}; set local statement_timeout = {}", table.dialect.purge_time.as_millis());
         let time_limit = table.dialect.purge_time.saturating_add(table.statement_time);
@@ -147,7 +147,7 @@ impl Table {
                 _ => self.claim_one(session, call, claim, SPLIT_LOCK_TIMEOUT_MS).await,
             },
             (Write::Complete(token, ..), None) => {
-                // This call may have completed the record before.
+                // An earlier try of this call may already have completed the record.
                 let rows = self.fetch(session, &self.statements().lookup, &identities(iter::once(&call.id))).await?;
                 let is_applied = rows.first().map_or(Ok(false), |row| is_completed_by(*token, row, 0))?;
                 if is_applied {
@@ -159,7 +159,7 @@ impl Table {
         }
     }
 
-    /// Claims one record with its own statements, which also replace an expired or abandoned record.
+    /// Claims one record outside of a batch, with statements that also replace an expired or abandoned record.
     async fn claim_one(&self, session: &mut Session, call: &Call, claim: &Claim, lock_timeout: i64) -> WriteResult {
         let values = claim_parameters(call, claim, lock_timeout);
         for _ in 0..MAX_TRIES {
@@ -174,7 +174,7 @@ impl Table {
             let expired = [scope, key, Value::Integers(vec![Some(lock_timeout)])];
             self.fetch(session, &self.statements().remove_expired, &expired).await?;
         }
-        Err(StoreError::unavailable("the record kept appearing and disappearing during the claim"))
+        Err(StoreError::unavailable("other sessions kept inserting and deleting the record during the claim"))
     }
 
     /// Confirms a claim that finds its own record, because that counts as acquired.
@@ -234,8 +234,9 @@ pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
     values
 }
 
-/// Returns the time until the `purge_at` of a claim. A new record gets the one that its response will need instead of the
-/// mark, so the completion changes no index. If it comes to a step instead, the renewal marks it.
+/// Returns the time until a claim's `purge_at`. Instead of the recovery scan's mark, a new record gets the `purge_at`
+/// that its response will need, so that the completion changes no index. If the run reaches a step, that step's renewal
+/// sets the mark.
 fn first_purge_after(claim: &Claim) -> Duration {
     let unsettled = claim.lease.unsettled;
     match claim.likely_retention.filter(|_| claim.replaces.is_none() && unsettled >= UNTIL_FINISHED) {
@@ -248,7 +249,7 @@ fn first_purge_after(claim: &Claim) -> Duration {
 pub(super) fn claim_parameters<'a>(call: &'a Call, claim: &Claim, lock_timeout: i64) -> Vec<Value<'a>> {
     let mut values = parameters(slice::from_ref(call));
     values.push(Value::Integers(vec![Some(lock_timeout)]));
-    // No token is nil, so nil replaces nothing.
+    // No real token is nil, so nil replaces nothing.
     values.push(Value::Uuids(vec![PgUuid(claim.replaces.map_or(Uuid::nil(), |token| *token.as_uuid()))]));
     values
 }

@@ -1,4 +1,4 @@
-//! Adds what the tables lack, without holding up writes.
+//! Adds missing indexes and constraints to the tables, without blocking writes.
 //!
 //! Indexes and constraints are recognized by their definition, because their names stay with a table that was renamed.
 
@@ -29,8 +29,8 @@ const KEY: &str = "scope, idempotency_key";
 const TOKEN: &str = "scope, idempotency_key, token";
 const RECEIPT: &str = "scope, idempotency_key, created_at, name_hash";
 
-/// Whether the foreign key `c` has other columns, does not cascade, is not enforced, or has a disabled trigger, also in a
-/// partition. Only PostgreSQL 18 and newer have `conenforced`.
+/// Whether the foreign key `c` has other columns, does not cascade, is not enforced, or has a disabled trigger, also in
+/// a partition. Only PostgreSQL 18 and newer have `conenforced`.
 const IS_NO_FENCE: &str = r"
 confupdtype <> 'c' or confdeltype <> 'c' or to_jsonb(c) @> jsonb_build_object('conenforced', false)
 or 3 <> (
@@ -42,19 +42,20 @@ or exists (
     with recursive family (id) as (select c.oid union select k.oid from pg_constraint k join family on k.conparentid = id)
     select from pg_trigger join family on tgconstraint = id where tgenabled not in ('O', 'A'))";
 
-/// Writes queue behind a request for a lock, so it must end soon.
+/// Writes queue behind a lock request, so the request must time out quickly.
 const BRIEFLY: &str = "set local lock_timeout = '50ms'";
 
-/// Up to this size, an index is built under a lock. A concurrent build waits for all older transactions of the database.
+/// Up to this table size, an index is built under a lock, because a concurrent build waits for all older transactions
+/// in the database.
 const SMALL_BYTES: u32 = 1 << 20;
 
-/// This is more than a migration ever needs. It keeps a change without effect from being repeated forever.
+/// More changes than a migration ever needs. The limit prevents an ineffective change from being repeated forever.
 const MAX_CHANGES: u32 = 16;
 
 /// The next change of a migration.
 #[derive(Debug, PartialEq, Eq)]
 struct Change {
-    /// `None` if the store is only slower without it.
+    /// `None` if the change only affects performance.
     flaw: Option<Flaw>,
     statements: String,
     is_concurrent: bool,
@@ -69,10 +70,10 @@ impl Table {
             .map_or(Ok(()), |flaw| Err(flaw.error(&self.name())))
     }
 
-    /// Fails if there is a table of receipts. The caller has found that no foreign key ties one to the records.
+    /// Fails if a receipts table exists. The caller has found that no such table has a foreign key to the records.
     pub(super) async fn check_untied(&self) -> Result<(), StoreError> {
         let (records, receipts) = (quoted(&self.name()), quoted(&receipts_of(&self.name())));
-        // A migration may have tied it in the meantime.
+        // A migration may have added the foreign key in the meantime.
         let find = format!(
             "select attname::text from pg_attribute where attrelid = to_regclass({receipts}) and attname = 'name_hash' \
              and not exists (select from pg_constraint where conrelid = attrelid and confrelid = to_regclass({records}))"
@@ -80,8 +81,8 @@ impl Table {
         self.ask(&find).await?.map_or(Ok(()), |_| Err(Flaw::Untied.error(&self.name())))
     }
 
-    /// Fails if a crash of the server would empty the table of receipts. No migration changes that, because it would
-    /// block writes while it copies the table.
+    /// Fails if a server crash would empty the receipts table. A migration does not fix that, because it would block
+    /// writes while it rewrites the table.
     pub(super) async fn check_receipts_logged(&self) -> Result<(), StoreError> {
         let receipts = quoted(&receipts_of(&self.name()));
         let find = format!(
@@ -91,7 +92,8 @@ impl Table {
         );
         let Some(name) = self.ask(&find).await? else { return Ok(()) };
         Err(StoreError::unavailable(format!(
-            "the table {name} is unlogged, so a crash erases receipts of committed work; run `alter table {name} set logged`"
+            "the table {name} is unlogged, so a crash would erase the receipts of committed work; run \
+             `alter table {name} set logged`"
         )))
     }
 
@@ -116,7 +118,7 @@ impl Table {
             let outcome = if changes < MAX_CHANGES {
                 self.make(&change).await
             } else {
-                Err(StoreError::unavailable("it has no effect"))
+                Err(StoreError::unavailable("the change has no effect"))
             };
             match (outcome, change.flaw) {
                 (Ok(()), _) => (first_try, changes) = (Instant::now(), changes + 1),
@@ -136,11 +138,12 @@ impl Table {
         Ok(())
     }
 
-    /// Waits until no other instance changes the table, and the server builds no index for a migration that has
-    /// stopped.
+    /// Waits until no other instance is changing the table, and the server is not building an index for an interrupted
+    /// migration.
     ///
-    /// The lock belongs to an idle transaction, so it also holds behind a pooler. It is polled, because a concurrent build
-    /// waits for a statement that waits. A store that has only one connection goes on without it.
+    /// The lock belongs to an idle transaction, so it also works behind a pooler. The lock is polled, because a
+    /// concurrent index build would wait for any statement that is blocked on it. A store that has only one connection
+    /// proceeds without the lock.
     async fn take_turn(&self) -> Result<Option<Session>, StoreError> {
         let take = format!(
             "begin isolation level read committed; set local idle_in_transaction_session_timeout = 0; \
@@ -171,14 +174,15 @@ impl Table {
     async fn make(&self, change: &Change) -> Result<(), StoreError> {
         let mut session = self.acquire().await?;
         if !change.is_concurrent {
-            // One message is one transaction. No write waits for the first lock, and autovacuum gives way to it.
+            // One message is one transaction. The first lock blocks no writes, and autovacuum yields to it.
             let (name, statements) = (self.name(), &change.statements);
             let text = format!(
                 "set local lock_timeout = '2s'; lock table {name} in share update exclusive mode; {BRIEFLY}; {statements}"
             );
             return self.send(&mut session, &text).await.map(drop);
         }
-        // The limits of the application are not meant for a build. Behind a pooler, the session must stay as it is.
+        // The application's timeouts are not meant for an index build. Behind a pooler, the session must stay
+        // unchanged.
         let mut restore = None;
         if !self.send(&mut session, IS_DIRECT).await?.is_empty() {
             let lift = "select format('set statement_timeout = %L; set lock_timeout = %L', \
@@ -206,7 +210,7 @@ impl Table {
         rows.first().map_or(Ok(None), |row| row.try_get(0)).map_err(|error| self.failed(error))
     }
 
-    /// Returns the most urgent change. Creates the table of receipts only if `with_receipts` is set.
+    /// Returns the most urgent change. Creates the receipts table only if `with_receipts` is set.
     async fn next_change(&self, with_receipts: bool) -> Result<Option<Change>, StoreError> {
         self.resolve().await?;
         let (records, receipts) = (self.name(), receipts_of(&self.name()));
@@ -249,7 +253,7 @@ impl Table {
                  having bool_or(is_stale) is not false"
             );
             if let Some(drops) = self.ask(&drops).await? {
-                // Validation would read all receipts under the lock, and refuse those whose record is gone.
+                // Validation would read all receipts under the lock, and reject those whose record is gone.
                 return change(
                     Flaw::Untied,
                     format!(
@@ -262,8 +266,8 @@ impl Table {
         self.index(&records, "purge_at", "purge_at", None).await
     }
 
-    /// Returns the next step towards an index, which is unique if its absence is a flaw. A build that stopped half way
-    /// leaves an invalid index, which is dropped first.
+    /// Returns the next change that is needed to get an index. The index is unique if its absence is a flaw. An
+    /// interrupted build leaves an invalid index, which is dropped first.
     async fn index(
         &self,
         table: &str,

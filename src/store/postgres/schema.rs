@@ -27,20 +27,20 @@ use crate::store::{
 /// An advisory lock, so that only one instance migrates at a time.
 pub(super) const LOCK: i64 = 0x746f_7765_7269_6465;
 
-/// Lists the rights that the role lacks, because PostgreSQL's own error does not name them.
+/// Lists the privileges that the role lacks, because PostgreSQL's own error does not name them.
 const MISSING_RIGHTS: &str = r"
 select string_agg(needed, ', ') from unnest(array['SELECT', 'INSERT', 'UPDATE', 'DELETE']) needed
 where not has_table_privilege($1::text, needed)";
 
 impl Table {
-    /// Returns the statements that create the table. They can be repeated.
+    /// Returns the statements that create the table. They are safe to run repeatedly.
     ///
-    /// The primary key compares bytes (collation "C"), whatever the collation of the database. The fill factor makes
-    /// inserts leave room for responses in each page. A completion that finds room there needs no new index entries. With
-    /// more room, that would be true for more of them under load, but the table would be larger, and not faster.
+    /// The primary key compares bytes (collation "C"), regardless of the database's collation. The fill factor leaves
+    /// room for responses in each page, and a completion that finds room there needs no new index entries. With a lower
+    /// fill factor, more completions would find room under load, but the table would be larger and no faster.
     ///
-    /// There are no check constraints, because PostgreSQL prepares those anew for each statement. One alone takes as long
-    /// as a tenth of a claim, and a fifth of a completion.
+    /// There are no check constraints, because PostgreSQL prepares them again for each statement. A single constraint
+    /// costs a tenth of the time of a claim, and a fifth of the time of a completion.
     pub(super) fn ddl(&self) -> String {
         let schema = self.create_schema().unwrap_or_default();
         format!("{schema}{}", self.create_table())
@@ -84,8 +84,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         )
     }
 
-    /// Creates the table and these functions, one caller at a time. A table that has a newer format or belongs to another
-    /// application is not changed.
+    /// Creates the table and these functions, one caller at a time. A table that has a newer format or belongs to
+    /// another application is not changed.
     pub(super) async fn migrate(&self, functions: &[Function]) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
         let created = self.create(session.start()?, functions).await?;
@@ -102,8 +102,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
     async fn create(&self, connection: &mut PgConnection, functions: &[Function]) -> Result<Resolved, StoreError> {
         let failed = |error| self.failed(error);
-        // At this level each statement sees what others created while this one waited for the lock, whatever the
-        // default of the database.
+        // At read committed, each statement sees what others have created while this transaction waited for the lock.
+        // The database's default level might hide that.
         let begin = "begin isolation level read committed";
         let mut transaction = connection.begin_with(begin).await.map_err(failed)?;
         let lock = format!("select pg_advisory_xact_lock({LOCK})");
@@ -111,8 +111,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let resolved = match self.find(&mut transaction).await? {
             Some(resolved) => resolved,
             None => {
-                // Checked first, because even the owner of a schema may lack the right to create one, and PostgreSQL
-                // then refuses `if not exists` too.
+                // Checked first, because even a schema's owner may lack the privilege to create schemas, and PostgreSQL
+                // then rejects `if not exists` too.
                 if let Some(create) = self.create_schema() {
                     let missing = "select 1 where not exists (select from pg_namespace where nspname = $1)";
                     let missing = sqlx::query(missing).bind(&self.schema).persistent(false);
@@ -170,7 +170,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
             values.push(batch_settings(0));
             let rows = execute(&mut transaction, self.dialect.protocol, statement, &values).await;
             if rows.map_err(|error| refused(verb, error))?.is_empty() {
-                return Err(failed_trial(&name, verb, "a policy or a trigger hides the row"));
+                return Err(failed_trial(&name, verb, "a row-level security policy or a trigger hides the row"));
             }
         }
         let no_rows = [Value::Integers(vec![Some(0)]), Value::Integers(vec![Some(0)])];
@@ -180,8 +180,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         transaction.rollback().await.map_err(failed)
     }
 
-    /// Looks for the table, and refuses one of another format. A table that was copied or restored without its comment
-    /// is recognized by its columns.
+    /// Looks up the table, and rejects a table with another format. A table that was copied or restored without its
+    /// comment is recognized by its columns.
     async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
         let name = self.name();
         let find = format!(
@@ -197,7 +197,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         check_format(&name, text(2)?.as_deref(), text(3)?.as_deref())?;
         // Both names may contain any character.
         let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
-        // The role that the session has taken, or `none`.
+        // The role that the session has switched to, or `none`.
         let (role, failed) = (text(1)?.unwrap_or_default(), |error| self.failed(error));
         Ok(Some(Resolved {
             statements: Statements::new(&name, &role),

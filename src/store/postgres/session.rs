@@ -1,4 +1,4 @@
-//! Connections to the database: how statements are sent, and what errors mean.
+//! Sends statements on a PostgreSQL connection, and classifies their errors.
 
 use std::{
     mem,
@@ -32,27 +32,27 @@ use crate::store::{
 /// How long a call waits for a locked row, in milliseconds. After that it is retried outside of the batches.
 pub(super) const LOCK_TIMEOUT_MS: i64 = 50;
 
-/// The same limit for each call of a batch that met a locked row. It is shorter because all other calls wait.
+/// The lock timeout for each call of a batch that hit a locked row. It is shorter, because all other calls are waiting.
 pub(super) const SPLIT_LOCK_TIMEOUT_MS: i64 = 10;
 
 pub(super) type Table = server::Table<PgDialect>;
 pub(super) type Session = connections::Session<Postgres>;
 
-/// What only a store on PostgreSQL has to remember.
+/// The state that is specific to a PostgreSQL store.
 #[derive(Clone)]
 pub(super) struct PgDialect {
     pub(super) protocol: Protocol,
     pub(super) purge_time: Duration,
     /// What the first call found out about the table.
     pub(super) resolved: Arc<OnceCell<Arc<Resolved>>>,
-    /// When the store last gave up on a statement, which the server may still be running.
+    /// When a statement last timed out. The server may still be running that statement.
     timed_out: Arc<Mutex<Option<Instant>>>,
-    /// Whether the sessions of handlers could take another role. This is unknown before the first transaction.
+    /// Whether handlers' sessions can switch to another role. This is unknown before the first transaction.
     pub(super) takes_roles: Arc<Mutex<Option<bool>>>,
-    /// The statement that lets the session of a handler write again, or `None` if a pooler shares sessions, which must
-    /// then stay as they are. This is unknown before the first transaction.
+    /// The statement that lets a handler's session write again. It is `None` if a pooler shares the sessions, which
+    /// must then stay unchanged. This is unknown before the first transaction.
     pub(super) restore_writes: Arc<OnceLock<Option<&'static str>>>,
-    /// Whether their transactions keep one snapshot by default.
+    /// Whether handlers' transactions default to repeatable read or serializable.
     pub(super) has_snapshots: Arc<AtomicBool>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Resolved {
     pub(super) has_complete_function: AtomicBool,
     pub(super) has_receipt_function: AtomicBool,
     pub(super) receipts: Receipts,
-    /// Whether transactions are serializable by default. Known once the table of receipts is found.
+    /// Whether transactions are serializable by default. Known once the receipts table is found.
     pub(super) is_serializable: AtomicBool,
 }
 
@@ -120,14 +120,14 @@ impl Dialect for PgDialect {
         &resolved.receipts
     }
 
-    /// If the store gave up on a statement earlier, this ends it on the server.
+    /// If an earlier statement has timed out, this terminates that statement on the server.
     async fn prepare(table: &Table, session: &mut Session) -> Result<(), StoreError> {
         let timed_out = *table.dialect.timed_out.lock().unwrap_or_else(PoisonError::into_inner);
         if timed_out.is_some_and(|at| at.elapsed() / 2 < table.statement_time) {
             let age = [Value::Integers(vec![micros(table.statement_time)])];
             let end = execute(session.start()?, table.dialect.protocol, &table.statements().terminate_timed_out, &age);
             let ended = timeout(table.statement_time, end).await;
-            // Some roles may not do this, and then the statement just ends later.
+            // Some roles lack the privilege for this, in which case the statement just ends later.
             drop(session.finish(ended)?);
         }
         Ok(())
@@ -146,7 +146,7 @@ impl Dialect for PgDialect {
             (_, "42P01" | "3F000") => table.missing(Some(error)),
             (_, "55P03") => StoreError::unavailable(error).with(Retry::RowLocked),
             (_, "40001" | "40P01") => StoreError::unavailable(error).with(Retry::Conflict),
-            // Insufficient resources, operator intervention, a damaged server, or missing objects or rights. These
+            // Insufficient resources, operator intervention, a damaged server, or missing objects or privileges. These
             // affect every call.
             ("53" | "57" | "58" | "XX" | "42" | "3F" | "3D" | "28", _) => StoreError::unavailable(error),
             // Errors about a value.
@@ -156,11 +156,12 @@ impl Dialect for PgDialect {
         }
     }
 
-    /// Returns whether a value has no form in the encoding of the database, is too long, or violates a check or an index.
+    /// Returns whether a value cannot be represented in the database's encoding, is too long, or violates a check or an
+    /// index.
     fn is_about_values(error: &Error) -> bool {
         match code(error).as_deref() {
             Some("22P05" | "22021" | "22001") => true,
-            // Without a constraint, a partition is missing or the server has run out of transaction numbers.
+            // If the error names no constraint, a partition is missing or the server has run out of transaction IDs.
             Some("23514" | "23505" | "54000") => {
                 error.as_database_error().is_some_and(|error| error.constraint().is_some())
             }
@@ -174,12 +175,12 @@ impl Table {
         StoreError::unavailable(missing("PostgresStore", &self.name(), source))
     }
 
-    /// Returns the statements. The caller must have a connection of this table.
+    /// Returns the statements. The caller must already have acquired a connection through this table.
     pub(super) fn statements(&self) -> &Statements {
         &self.dialect.resolved.get().expect("a connection is taken after the table was resolved").statements
     }
 
-    /// Sends a statement in a transaction of its own, which `begin` starts. The inner error is that of the database.
+    /// Sends a statement in its own transaction, which `begin` starts. The inner error is the database's error.
     pub(super) async fn fetch_in_transaction(
         &self,
         begin: String,
@@ -200,7 +201,7 @@ impl Table {
         session.finish(fetched)
     }
 
-    /// Sends a statement within the time limit, and retries it after a conflict. Closes a connection that is late or
+    /// Sends a statement with a timeout, and retries it after a conflict. Closes the connection if it times out or is
     /// unusable.
     pub(super) async fn fetch(
         &self,
@@ -228,7 +229,7 @@ impl Table {
         outcome.map_err(|error| self.failed(error))
     }
 
-    /// Returns the time limit for a statement, which is longer for long responses.
+    /// Returns the timeout for a statement, which is longer for large responses.
     fn time_limit(&self, values: &[Value<'_>]) -> Duration {
         let bytes = |value: &Value<'_>| match value {
             Value::Blobs(blobs) => blobs.iter().map(|blob| blob.len() as u64).sum(),
@@ -243,8 +244,8 @@ fn is_conflict(error: &Error) -> bool {
     code(error).is_some_and(|code| ["40001", "40P01"].contains(&&*code))
 }
 
-/// A statement that the server has not responded to yet. If this is dropped, the store has given up on the statement,
-/// and the next connection ends it on the server.
+/// A statement that the server has not responded to yet. If this is dropped, the statement counts as timed out, and the
+/// next connection terminates it on the server.
 struct InProgress<'a>(&'a Table);
 
 impl Drop for InProgress<'_> {

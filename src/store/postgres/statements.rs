@@ -1,4 +1,4 @@
-//! The SQL statements: the parts that they share, and how they are put together for a table.
+//! The shared SQL fragments, and how the statements are assembled for a table.
 //!
 //! The statements themselves are in [`records`], [`handlers`] and [`commits`], each with the invariant that it keeps.
 
@@ -17,8 +17,8 @@ pub(super) use records::{BEGIN_LIST, BEGIN_PURGE};
 /// belongs to.
 pub(super) const TAG: &str = "/* tower-idempotency */";
 
-/// Ends statements of this store that run longer than the store waits for them. Otherwise they would go on for as long
-/// as the table is locked or a synchronous standby is away, and in the end use up all connections of the server.
+/// Terminates this store's statements that have exceeded the store's timeout. Otherwise they would run for as long as
+/// the table is locked or a synchronous standby is down, and eventually use up all of the server's connections.
 const TERMINATE_TIMED_OUT: &str = r"
 select count(pg_terminate_backend(pid)) from pg_stat_activity
 where datname = current_database() and usename = session_user and pid <> pg_backend_pid() and state = 'active'
@@ -35,12 +35,12 @@ const RECORD: &str = r"(t.expires_at <= clock_timestamp())::int4,
 pub(super) const DURABLE: &str = "case when current_setting('synchronous_commit') = 'off' \
     then set_config('synchronous_commit', 'on', true) end";
 
-/// True in a session that checks no foreign keys, and the error for it.
+/// True in a session that checks no foreign keys. `NO_FOREIGN_KEYS` is the error for such a session.
 pub(super) const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replica')";
 pub(super) const NO_FOREIGN_KEYS: &str =
     "receipts need foreign keys, which session_replication_role = replica turns off";
 
-/// The error for a receipt whose record does not have its token.
+/// The error for a receipt whose record no longer has the run's fencing token.
 pub(super) const NOT_OWNER: &str = "the run has lost its key, or its store is in another database";
 
 /// The text of a statement, and how it takes its parameters.
@@ -68,7 +68,7 @@ pub(super) struct Statements {
     pub(super) complete_one: Statement,
     pub(super) switch_role: Statement,
     pub(super) complete_in_transaction: Statement,
-    /// Returns a row while the marked transaction is open. It tells whether the handler has taken a role.
+    /// Returns a row while the marked transaction is open. The row says whether the handler has switched roles.
     pub(super) is_open: Statement,
     pub(super) release: Statement,
     pub(super) erase: Statement,
@@ -87,7 +87,7 @@ pub(super) struct Statements {
 impl Statements {
     /// Creates the statements for a table and the role of its store.
     pub(super) fn new(table: &str, role: &str) -> Self {
-        // Marks the statements that this store may end: those with the statement time as their limit.
+        // Tags the statements that this store may terminate, which are those whose timeout is the statement time.
         let own = format!("{TAG} /* {} */", Token::random().as_uuid().simple());
         let (role, receipts) = (format!("'{}'", role.replace('\'', "''")), receipts_of(table));
         let names = [("table", table), ("receipts", &receipts), ("role", &role)];
@@ -132,8 +132,8 @@ impl Statements {
     }
 }
 
-/// Appends a template to a text, replaces what stands in braces, and notes where the parameters are. Names may contain any
-/// character, so they are never read again.
+/// Appends a template to a text, expands the placeholders in braces, and records where the parameters are. Names may
+/// contain any character, so an inserted name is never parsed again.
 fn expand(mut template: &str, names: &[(&str, &str)], text: &mut String, parameters: &mut Vec<usize>) {
     loop {
         let (plain, rest) = template.split_once('{').unwrap_or((template, ""));
@@ -167,7 +167,7 @@ fn expression(word: &str) -> String {
     }
 }
 
-/// Returns the quoted name of the table of receipts, from that of the records.
+/// Returns the quoted name of the receipts table, given the quoted name of the records table.
 pub(super) fn receipts_of(table: &str) -> String {
     format!("{}_receipts\"", table.trim_end_matches('"'))
 }

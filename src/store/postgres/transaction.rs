@@ -1,4 +1,4 @@
-//! Begins and ends the transactions of handlers.
+//! Begins and ends handlers' transactions on PostgreSQL.
 
 use std::{
     slice,
@@ -68,7 +68,7 @@ impl Table {
                 return Err(new_role());
             }
             Some(NO_SUCH_FUNCTION) => resolved.has_complete_function.store(false, Relaxed),
-            // The right was revoked, or the handler has taken a role without it.
+            // The privilege was revoked, or the handler has switched to a role that lacks it.
             _ if is_forbidden(&error) => {
                 resolved.has_complete_function.store(false, Relaxed);
                 self.remember_that_roles_are_taken();
@@ -78,7 +78,8 @@ impl Table {
         Err(self.failed(error))
     }
 
-    /// Completes without the function. `has_switched` says whether the session was given the store's role.
+    /// Completes the record without the function. `has_switched` is set if the session has switched to the store's
+    /// role.
     async fn complete(
         &self,
         connection: &mut PgConnection,
@@ -128,7 +129,7 @@ impl Table {
         *self.dialect.takes_roles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The right to take a role may have been granted since the first transaction.
+    /// The privilege to switch roles may have been granted since the first transaction.
     fn remember_that_roles_are_taken(&self) {
         *self.dialect.takes_roles.lock().unwrap_or_else(PoisonError::into_inner) = Some(true);
     }
@@ -169,13 +170,13 @@ impl Transact<Postgres> for Table {
         if has_snapshot { Hold::Snapshot } else { Hold::Nothing }
     }
 
-    /// A new transaction is not asked, because after a query the handler could no longer choose the isolation level.
+    /// A new transaction is not queried, because after a query the handler could no longer choose the isolation level.
     async fn count_writes(&self, connection: &mut PgConnection, is_new: bool) -> Result<i64, Error> {
         if is_new { Ok(0) } else { sqlx::raw_sql(COUNT_WRITES).fetch_one(connection).await?.try_get(0) }
     }
 
-    /// Behind a pooler, the next statement may reach any session. So this ends the connection. `begin_with` queues its
-    /// statement in the first poll, and nothing else does that without waiting.
+    /// Behind a pooler, the next statement may reach any session, so this terminates the connection. It uses
+    /// `begin_with`, because only that method queues its statement in the first poll, without waiting.
     fn refuse_statements(&self, connection: &mut PgConnection) {
         if self.restore_writes().is_none() {
             drop(connection.begin_with(TERMINATE).now_or_never());
@@ -209,7 +210,7 @@ impl Transact<Postgres> for Table {
         self.complete(connection, &values, has_switched).await.map(Completion::Uncommitted)
     }
 
-    /// Keeps the connection until the outcome is known, because a commit that fails also undoes the restoring.
+    /// Holds the connection until the result is known, because a failed commit also undoes the session's restoration.
     async fn commit(&self, mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
         let Some(restore) = self.restore_writes() else { return transaction.commit().await };
         let commit = sqlx::raw_sql(AssertSqlSafe(format!("{restore} COMMIT and chain")));
@@ -237,8 +238,8 @@ pub(super) fn begin(isolation: Option<&str>, restore: Option<&str>) -> String {
     if restore.is_some() { format!("{begin}; {REFUSE_LATER_WRITES}") } else { begin }
 }
 
-/// Begins with these statements. After a switchover, it first ends each read-only session that the pool hands out, up to as
-/// many as the pool has. Otherwise each of them would fail one transaction.
+/// Begins a transaction with these statements. After a switchover, it first terminates each read-only session that the
+/// pool hands out, up to the pool's size. Otherwise each of those sessions would fail one transaction.
 pub(super) async fn begin_on_primary(
     pool: &PgPool,
     switchover: &Switchover,
@@ -254,7 +255,7 @@ pub(super) async fn begin_on_primary(
     for _ in 0..pool.size() {
         match pool.begin_with(AssertSqlSafe(tested.as_str())).await {
             Err(error) if is_broken(&error) => {}
-            // The user may not end its sessions.
+            // The user lacks the privilege to terminate its sessions.
             Err(error) if is_forbidden(&error) => break,
             begun => return begun,
         }
@@ -262,8 +263,8 @@ pub(super) async fn begin_on_primary(
     pool.begin_with(AssertSqlSafe(statements)).await
 }
 
-/// Takes one round trip. An empty transaction stays open, and the driver ends it. If the session has become read-only,
-/// this ends it, because the pool would otherwise hand it to the next handler.
+/// Rolls back in one round trip. An empty transaction stays open, and the driver ends it. If the session has become
+/// read-only, this terminates the session, because the pool would otherwise hand it to the next handler.
 pub(super) async fn undo(
     transaction: &mut PgConnection,
     restore: Option<&str>,
@@ -288,5 +289,5 @@ pub(super) async fn undo(
 }
 
 fn new_role() -> StoreError {
-    StoreError::unavailable("the handler has taken a role that was granted only recently")
+    StoreError::unavailable("the handler switched to a role that was granted only recently; retry the request")
 }

@@ -1,8 +1,11 @@
-//! The transaction of `Attempt::commit`: that of transactional mode, on any pool, with a receipt in place of the completion.
+//! The transaction behind `Attempt::commit`, which ends by inserting a receipt.
 //!
-//! On PostgreSQL and MySQL, only these transactions make a stray commit fail. Transactional mode has no such guard,
-//! because existing handlers may choose their isolation level after `begin`, or send statements that an XA transaction
-//! rejects.
+//! It works like the transaction of transactional mode, but runs on any pool, and inserts a receipt instead of
+//! completing the record.
+//!
+//! On PostgreSQL and MySQL, only this kind of transaction makes a stray commit fail. Transactional mode has no such
+//! guard, because existing handlers may choose their isolation level after `begin`, or send statements that an XA
+//! transaction rejects.
 
 use std::sync::Arc;
 
@@ -15,46 +18,48 @@ use crate::{
     task::sync::to_end,
 };
 
-/// A database that has a store.
+/// A database for which this crate has a store.
 #[diagnostic::on_unimplemented(
-    message = "`commit` has no support for a pool of `{Self}`",
-    note = "turn on the feature `postgres`, `mysql` or `sqlite` of tower-idempotency",
+    message = "`commit` does not support a pool of `{Self}`",
+    note = "enable the feature `postgres`, `mysql` or `sqlite` of tower-idempotency",
     note = "for another driver or another version of sqlx, use `commit_once`"
 )]
 pub(crate) trait Supported: Database {
     /// Returns a transaction on this pool, which has not begun yet.
-    // Each database creates the trait object itself, so the code behind it is compiled in this crate and not the user's.
+    // Each database creates the trait object itself, so the code behind it is compiled in this crate and not the
+    // user's.
     fn transaction(pool: &Pool<Self>, settings: SqlSettings) -> Box<dyn Commit<Self>>;
 }
 
-/// One transaction. If it is dropped while it is open, it is rolled back in the background.
+/// One transaction. If it is dropped while open, it is rolled back in the background.
 #[async_trait]
 pub(crate) trait Commit<DB: Database>: Send {
-    /// Begins, and returns the level on which the closure runs.
+    /// Begins the transaction, and returns the nesting level in which the closure runs.
     async fn begin<'a>(&'a mut self) -> Result<Level<'a, DB>, Error>;
 
-    /// Does what [`Level::end`] has left to do. After an error, the transaction may have committed all the same. A rollback
-    /// fails if the transaction had ended before.
+    /// Performs the commit or rollback that [`Level::end`] has deferred. After an error, the transaction may still have
+    /// committed. A rollback fails if the transaction had already ended.
     async fn finish(self: Box<Self>, ending: Ending) -> Result<(), Error>;
 }
 
-/// What each database implements for a transaction with a receipt. Its `begin` also keeps sqlx from committing.
+/// What each database implements for a transaction with a receipt. Its `begin` also prevents sqlx from committing.
 #[async_trait]
 pub(crate) trait WithReceipt<DB: Database>: Sessions<DB> {
-    /// Adds the receipt if this is still the transaction that was begun, and commits, or else rolls back. Restores the
+    /// Inserts the receipt and commits, if the original transaction is still open. Otherwise rolls back. Restores the
     /// session in either case.
     async fn commit(&self, transaction: Transaction<'static, DB>, receipt: ReceiptStatement) -> Result<(), Error>;
 
-    /// Returns the spare level, if the transaction that was begun needs one. It then takes the place of `commit`.
+    /// Returns the spare level, if the open transaction needs one. [`Spare::end`] is then called instead of `commit`.
     fn spare(self: Arc<Self>) -> Option<Arc<dyn Spare<DB>>> {
         None
     }
 }
 
-/// A nested transaction of sqlx between the transaction and its closure, which keeps sqlx from committing.
+/// An extra nested sqlx transaction around the closure, which prevents sqlx from committing the outer transaction.
 ///
-/// The stable API of sqlx has no other way to change its count of levels than to hold a nested transaction. That borrows
-/// the outer one, so these calls cannot move to the background. If one is dropped, the outer transaction is undone.
+/// In sqlx's stable API, holding a nested transaction is the only way to raise the nesting depth. The nested
+/// transaction borrows the outer one, so these calls cannot run in the background. If a call is cancelled, the outer
+/// transaction is rolled back.
 #[async_trait]
 pub(crate) trait Spare<DB: Database>: Send + Sync {
     async fn enter<'a>(&self, open: &'a mut DB::Connection) -> Result<Transaction<'a, DB>, Error>;
@@ -62,7 +67,7 @@ pub(crate) trait Spare<DB: Database>: Send + Sync {
     /// Commits with the receipt, or rolls back without one, and restores the session. Both levels are dropped next.
     async fn end(&self, open: &mut DB::Connection, receipt: Option<ReceiptStatement>) -> Result<(), Error>;
 
-    /// Prepares for the drop of a level that has not ended.
+    /// Prepares the connection before a level that has not ended is dropped.
     fn abandon(&self, open: &mut DB::Connection);
 }
 
@@ -79,7 +84,7 @@ struct Guarded<DB: Database> {
 #[async_trait]
 impl<DB: Database> Commit<DB> for Guarded<DB> {
     async fn begin<'a>(&'a mut self) -> Result<Level<'a, DB>, Error> {
-        // Otherwise a connection could return to its pool with an open transaction, or with the settings for one.
+        // Not cancellable, or a connection could return to its pool with an open transaction or changed settings.
         let open = to_end(Open::begin(Arc::clone(&self.sessions))).await?;
         let connection = self.open.insert(open).connection_mut();
         Ok(match Arc::clone(&self.sessions).spare() {
@@ -101,7 +106,7 @@ impl<DB: Database> Commit<DB> for Guarded<DB> {
             Ending::Ended(ended) => ended,
         };
         drop(open.into_parts());
-        // If sqlx has lost count, leaving the spare level has taken its last one.
+        // If sqlx has lost track of its nesting depth, leaving the spare level has reduced that depth to zero.
         if is_intact { ended } else { Err(ended_early()) }
     }
 }
@@ -128,7 +133,8 @@ impl<DB: Database> Level<'_, DB> {
         }
     }
 
-    /// Commits with this receipt, or rolls back without one, as far as that has to happen within the level.
+    /// Commits with this receipt, or rolls back if there is none. Only a spare level does so here. The outer level
+    /// defers the work to [`Commit::finish`].
     pub(crate) async fn end(mut self, receipt: Option<ReceiptStatement>) -> Ending {
         let Self::Spare { nested, spare, has_ended } = &mut self else {
             return receipt.map_or(Ending::RollBack, Ending::Commit);
@@ -152,7 +158,7 @@ impl ReceiptStatement {
     /// A longer parameter is bound, because parsing it as text costs more than a round trip.
     const MAX_TEXT_BYTES: usize = 8 << 10;
 
-    /// Returns the SQL before and after its placeholder of this length, if the parameter can be sent between them.
+    /// Returns the SQL before and after the placeholder, whose length is given, if the parameter can be inlined there.
     pub(crate) fn around_parameter(&self, length: usize) -> Option<(&str, &str)> {
         // A wrapper of the store may have changed the SQL.
         let (at, _) = self.settings?.placeholder.filter(|(_, whole)| *whole == self.sql.len())?;

@@ -1,15 +1,15 @@
-//! The connections of the stores on a database server.
+//! The connections that the PostgreSQL and MySQL stores open for themselves.
 //!
-//! They have the settings of the application's pool, but are not in it. Otherwise handlers could hold all of them, for
-//! example while a table is locked, and lose their leases. Six rules apply:
+//! These connections use the settings of the application's pool, but are not part of that pool. Otherwise handlers
+//! could exhaust the pool, for example while a table is locked, and lose their leases. Six rules apply:
 //!
-//! 1. The stores on one pool share a fixed number of connections, and only renewals may use the last one.
-//! 2. Connections are replaced together, as a [`Generation`]: when one of them breaks or does not respond, and when the
-//!    pool gets new connect options.
-//! 3. A call that gets none of them soon borrows one from the pool.
-//! 4. They close with the pool, or with the last store.
-//! 5. If the stores [move](crate::store::home) to their thread, the connections are opened there.
-//! 6. After a write, a connection is [`kept`] for a moment, so the next write needs no ping.
+//! 1. The stores on one pool share a fixed number of connections, and the last one is reserved for renewals.
+//! 2. All connections are replaced together, as a [`Generation`]. That happens when one of them breaks or does not
+//!    respond, and when the pool gets new connect options.
+//! 3. A call that cannot get one of these connections quickly borrows a connection from the pool.
+//! 4. The connections close with the pool, or with the last store.
+//! 5. If the stores [move](crate::store::home) to their dedicated thread, the connections are opened there.
+//! 6. After a write, a connection is [`kept`] out of its pool briefly, which saves a ping.
 
 use std::{
     any::Any,
@@ -42,27 +42,27 @@ pub(crate) use generation::close_idle;
 use generation::{Generation, PING_TIMEOUT, tested};
 pub(crate) use session::Session;
 
-/// The default limit of connections. Two or three are usually in use.
+/// The default connection limit. Usually only two or three connections are in use.
 pub(crate) const DEFAULT_LIMIT: u32 = 5;
 
 /// The highest limit. A pool reserves memory for each connection that it may have.
 const MAX_LIMIT: u32 = 1000;
 
-/// How long a call waits for the source of connections that it prefers, before it also tries the other one.
+/// How long a call waits for its preferred source of connections before it also tries the other source.
 const FALLBACK_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a call of stores that have moved waits before it borrows a connection. A borrowed connection may belong to
-/// a runtime that is blocked or has ended, and a ping does not always show it.
+/// How long a call waits before it borrows a connection, once the stores have moved to their thread. A borrowed
+/// connection may belong to a runtime that is blocked or has shut down, and a ping does not always detect that.
 const MOVED_BORROW_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a call waits for a connection of the application before the store looks for the cause.
+/// How long a call waits for a connection from the application's pool before the store diagnoses the cause.
 const DIAGNOSIS_DELAY: Duration = Duration::from_secs(1);
 
 /// All [`Connections`], by the address of their pool and their limit.
 ///
-/// Stores that were created separately have only their pool in common. A pool of sqlx has no ID, cannot be compared, and
-/// cannot carry data of ours, so the address of its options is the only thing that identifies it. A live entry holds a
-/// clone of its pool, so no other pool can get that address.
+/// Stores that were created separately have only their pool in common. A sqlx pool has no ID, cannot be compared, and
+/// cannot carry extra data, so only the address of its options identifies it. A live entry holds a clone of its pool,
+/// so no other pool can get that address.
 static SHARED: Mutex<BTreeMap<(usize, u32), Weak<dyn Any + Send + Sync>>> = Mutex::new(BTreeMap::new());
 
 /// The connections that the stores on one pool share.
@@ -70,10 +70,10 @@ pub(crate) struct Connections<DB: Database> {
     pub(crate) application: Pool<DB>,
     limit: u32,
     pub(crate) home: Home,
-    /// The first permits are used until the stores move to their thread. They then use the second ones, because a
-    /// blocked runtime may still hold the first.
+    /// The first set of permits is used until the stores move to their thread. The stores then use the second set,
+    /// because a blocked runtime may still hold permits of the first.
     permits: [Permits; 2],
-    /// It is created on first use, because a pool needs a runtime.
+    /// Created on first use, because a pool needs a runtime.
     generation: Mutex<Option<Arc<Generation<DB>>>>,
     diagnosis: Diagnosis,
 }
@@ -81,11 +81,11 @@ pub(crate) struct Connections<DB: Database> {
 struct Permits {
     /// One permit for each connection but the last.
     general: Arc<Semaphore>,
-    /// The permit for the last one.
+    /// The permit for the connection that is reserved for renewals.
     reserved: Arc<Semaphore>,
 }
 
-/// What a connection is taken for.
+/// What a connection is acquired for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     General,
@@ -93,7 +93,7 @@ pub(crate) enum Purpose {
 }
 
 impl<DB: Database> Connections<DB> {
-    /// Returns the connections of all stores with this pool and limit. Opens none.
+    /// Returns the connections that all stores with this pool and limit share. Does not open any.
     #[track_caller]
     pub(crate) fn shared(application: &Pool<DB>, limit: u32) -> Arc<Self> {
         assert!(limit <= MAX_LIMIT, "the number of connections must be from 0 to {MAX_LIMIT}, not {limit}");
@@ -118,7 +118,7 @@ impl<DB: Database> Connections<DB> {
         connections
     }
 
-    /// Takes a connection that works.
+    /// Acquires a connection, and checks that it responds.
     pub(crate) async fn acquire(&self) -> Result<Session<DB>, Error> {
         for _ in 1..MAX_TRIES {
             let mut session = self.acquire_untested(Purpose::General).await?;
@@ -129,8 +129,8 @@ impl<DB: Database> Connections<DB> {
         self.acquire_untested(Purpose::General).await
     }
 
-    /// Takes a connection that may have broken while it was idle. This saves a round trip, and batches that meet a broken
-    /// connection are sent again. The time limit and the error are those of the application's pool.
+    /// Acquires a connection without a ping, so it may have broken while idle. Skipping the ping saves a round trip,
+    /// and a batch that hits a broken connection is resent. The timeout and the error come from the application's pool.
     pub(crate) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session<DB>, Error> {
         if self.application.is_closed() {
             return Err(Error::PoolClosed);
@@ -155,7 +155,7 @@ impl<DB: Database> Connections<DB> {
         first(own, borrowed).await
     }
 
-    /// Takes an idle connection of the stores, untested. Never borrows one.
+    /// Acquires one of the stores' own idle connections, without a ping. Never borrows a connection.
     pub(crate) async fn acquire_idle(&self) -> Option<Session<DB>> {
         if self.application.is_closed() || self.permits().general.available_permits() == 0 || !self.current().has_idle()
         {
@@ -165,12 +165,12 @@ impl<DB: Database> Connections<DB> {
         timeout(FALLBACK_DELAY, self.own(Purpose::General)).await.ok()
     }
 
-    /// Returns whether a session may serve another batch. Other calls may be waiting for it.
+    /// Returns whether a session may be reused for the next batch, which is not allowed if other calls may be waiting.
     pub(crate) fn may_keep(&self, session: &Session<DB>) -> bool {
         !session.is_borrowed() && session.is_current() && self.permits().general.available_permits() > 0
     }
 
-    /// Returns whether sqlx logs the statements on connections of the application.
+    /// Returns whether sqlx logs the statements on the application's connections.
     pub(crate) fn is_application_logged(&self) -> bool {
         self.current().is_application_logged
     }
@@ -193,7 +193,7 @@ impl<DB: Database> Connections<DB> {
         Arc::clone(current.get_or_insert_with(new))
     }
 
-    /// Tries until it has a connection of the stores.
+    /// Retries until it has acquired one of the stores' own connections.
     async fn own(&self, purpose: Purpose) -> Session<DB> {
         let permit = match purpose {
             Purpose::General => permit(&self.permits().general).await,
@@ -205,7 +205,7 @@ impl<DB: Database> Connections<DB> {
             if let Some(taken) = generation.take_kept() {
                 return Session::new(taken, generation, Some(permit));
             }
-            // sqlx keeps trying to log in at the server's limit, even if a connection has become idle.
+            // At the server's connection limit, sqlx keeps trying to connect even if a connection has become idle.
             let reconsider = async {
                 loop {
                     sleep(FALLBACK_DELAY).await;
@@ -228,7 +228,7 @@ impl<DB: Database> Connections<DB> {
         }
     }
 
-    /// Takes a connection of the application that works.
+    /// Borrows a working connection from the application's pool.
     async fn borrow(&self) -> Result<Session<DB>, Error> {
         let diagnose = async {
             loop {
@@ -241,10 +241,10 @@ impl<DB: Database> Connections<DB> {
 
     async fn borrow_working(&self) -> Result<Session<DB>, Error> {
         loop {
-            // Runs to its end, because sqlx closes a connection whose login or ping is dropped.
+            // Not cancellable, because sqlx closes a connection whose login or ping is cancelled.
             let acquired = match to_end(timeout(PING_TIMEOUT, self.application.acquire())).await {
                 Ok(acquired) => acquired?,
-                // The pool is busy, or its connections are silent.
+                // The pool is busy, or its connections are unresponsive.
                 Err(_) => {
                     self.current().test_application();
                     self.application.acquire().await?

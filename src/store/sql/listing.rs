@@ -1,4 +1,4 @@
-//! Lists the records of a SQL store: in the order of their keys, or by the index on `purge_at`.
+//! Lists a SQL store's records, either in key order or by the `purge_at` index.
 
 use std::{ops::Range, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::store::{
 /// The column that follows those of [`rows::page`] in a list by `purge_at`.
 const PURGE_AT: usize = 9;
 
-/// A random place is chosen among so many neighbours, because many records may have the same `purge_at`.
+/// A random position is chosen among this many neighbouring records, because many records may share a `purge_at`.
 const NEIGHBOURS: usize = 1000;
 
 /// The two statements with which a store lists its records.
@@ -26,7 +26,7 @@ pub(crate) trait Listing {
         limit: i64,
     ) -> impl Future<Output = Result<Vec<Self::Row>, StoreError>> + Send;
 
-    /// Reads the records of a window in the order of `purge_at`, and adds that as a column, in microseconds since 1970.
+    /// Reads the records of a window, ordered by `purge_at`. Adds `purge_at` as a column, in microseconds since 1970.
     fn by_purge_at(
         &self,
         window: Window,
@@ -34,12 +34,12 @@ pub(crate) trait Listing {
     ) -> impl Future<Output = Result<Vec<Self::Row>, StoreError>> + Send;
 }
 
-/// The bounds of `purge_at`, which are included.
+/// An inclusive range of `purge_at`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     /// In microseconds from now.
     pub(crate) start: i64,
-    /// The same, or `None` if there is no end.
+    /// In microseconds from now, or `None` if there is no end.
     pub(crate) end: Option<i64>,
     /// Where the page begins, in microseconds since 1970.
     pub(crate) reached: i64,
@@ -52,7 +52,7 @@ impl Window {
     }
 }
 
-/// Does what [`Inspect::list`](crate::store::Inspect::list) says.
+/// Implements [`Inspect::list`](crate::store::Inspect::list).
 pub(crate) async fn list(
     store: &impl Listing,
     filter: &Filter,
@@ -70,8 +70,9 @@ pub(crate) async fn list(
     Ok(Page { has_marks: true, ..rows::page(filter, limit, &rows)? })
 }
 
-/// The next page begins with the last `purge_at` of this one, because the index has no order among equal values. If one
-/// value fills a page, the rest of its records is left to the list of all.
+/// Lists records by `purge_at`. The next page begins at this page's last `purge_at`, because the index does not order
+/// equal values. If one value fills a whole page, its remaining records are skipped, and only a full listing finds
+/// them.
 async fn purged_in(
     store: &impl Listing,
     filter: &Filter,
@@ -88,7 +89,7 @@ async fn purged_in(
     Ok(page)
 }
 
-/// Returns the place just before a record. Keys are printable ASCII, and are ordered by their bytes.
+/// Returns the position just before a record. Keys are printable ASCII, and are ordered by their bytes.
 fn before(scope: &str, key: &str) -> Cursor {
     let mut earlier = key.to_owned();
     let last = earlier.pop().map_or(b' ', |last| last as u8);
@@ -96,7 +97,8 @@ fn before(scope: &str, key: &str) -> Cursor {
     Position::cursor(&rows::stored_scope(scope), &earlier)
 }
 
-/// Returns the place of a random record. Nothing tells how the keys are spread, but records come in over time.
+/// Returns the position of a random record. It picks a random time instead of a random key, because the distribution of
+/// keys is unknown, whereas records arrive spread over time.
 async fn anywhere(store: &impl Listing, random: u64, retention: Duration) -> Result<Option<Cursor>, StoreError> {
     let start = retention.min(MARKED.start).mul_f64(f64::from((random >> 32) as u32) / f64::from(u32::MAX));
     let rows = store.by_purge_at(Window::new(&(start..Duration::MAX), 0), NEIGHBOURS as i64).await?;

@@ -1,8 +1,9 @@
-//! Keeps one message out of the log of sqlx, on a connection of the application.
+//! Keeps one message out of sqlx's statement log on an application's connection.
 //!
-//! Several statements can only be sent as text, which then contains keys and responses. sqlx logs that text, by default
-//! as a warning if it is slow, and has no switch for an open connection. So the message is sent under a subscriber that
-//! discards everything. That is impossible with the `log` crate, whose logger is global.
+//! A message with several statements can only be sent as text, which then contains keys and responses. sqlx logs that
+//! text, by default as a warning if it is slow, and logging cannot be turned off on an open connection. So the message
+//! is sent under a `tracing` subscriber that discards everything. That does not work for the `log` crate, whose logger
+//! is global.
 
 use std::{future::poll_fn, pin::Pin, sync::LazyLock};
 
@@ -24,7 +25,7 @@ pub(crate) async fn muted<F: Future>(future: F) -> F::Output {
     poll_fn(|cx| mute(|| muted.0.as_mut().expect("it is there until the drop").as_mut().poll(cx))).await
 }
 
-/// Mutes the drop of a future too, because sqlx also logs a statement that is dropped half way.
+/// Also mutes the future's drop, because sqlx logs a cancelled statement too.
 struct Muted<F>(Option<Pin<Box<F>>>);
 
 impl<F> Drop for Muted<F> {
@@ -43,7 +44,7 @@ pub(crate) fn mute<T>(work: impl FnOnce() -> T) -> T {
     dispatcher::with_default(&DISCARD, work)
 }
 
-/// Unlike `NoSubscriber`, this does not raise the highest level of the process.
+/// Unlike `NoSubscriber`, this subscriber does not raise the process's maximum log level.
 struct Discard;
 
 impl Subscriber for Discard {

@@ -1,4 +1,4 @@
-//! Remembers what is known about the pools of the application.
+//! Caches a value for each of the application's connection pools.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -6,7 +6,7 @@ use sqlx::{Connection, Database, Pool};
 
 type Entry<DB, T> = (Weak<<<DB as Database>::Connection as Connection>::Options>, Arc<T>);
 
-/// A value for each pool. A pool of sqlx cannot carry data of ours, so the options of its connections identify it.
+/// A value for each pool. A sqlx pool cannot carry extra data, so it is identified by its connect options.
 pub(crate) struct Pools<DB: Database, T>(Mutex<Vec<Entry<DB, T>>>);
 
 impl<DB: Database, T: Default> Pools<DB, T> {
@@ -14,7 +14,7 @@ impl<DB: Database, T: Default> Pools<DB, T> {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// Returns the value of this pool. It is new if the pool or its options are.
+    /// Returns this pool's value. A new pool, or a pool with new connect options, gets the default value.
     pub(crate) fn of(&self, pool: &Pool<DB>) -> Arc<T> {
         let options = Arc::downgrade(&pool.connect_options());
         let mut pools = self.0.lock().unwrap_or_else(PoisonError::into_inner);

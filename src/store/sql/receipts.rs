@@ -1,11 +1,12 @@
-//! What the SQL stores share about receipts: whether their table exists, and reads in batches.
+//! Detects the receipts table of a SQL store, and reads receipts in batches.
 //!
-//! Receipts have a table of their own, which renewals do not touch. The database removes them together with their record,
-//! also for a release of this crate that does not know them. So a claim removes an expired record before it creates the
-//! new one. Earlier releases reuse its row, so a receipt belongs to a record only if both have the same `created_at`.
+//! Receipts have their own table, which renewals do not touch. The database deletes them together with their record,
+//! even under a version of this crate that predates receipts. To get rid of old receipts, a claim therefore deletes an
+//! expired record before it inserts the new one. Earlier versions reuse the expired row, so a receipt belongs to a
+//! record only if both have the same `created_at`.
 //!
-//! A completion hides receipts, but does not remove them. A transaction with an old snapshot cannot see the completion,
-//! so only the receipt keeps it from committing the same name again.
+//! Completing a record hides its receipts, but does not delete them. A transaction with an old snapshot cannot see the
+//! completion, so only the receipt prevents it from committing under the same name again.
 
 use std::{
     mem,
@@ -27,12 +28,12 @@ use crate::{
 /// The maximum number of calls in one read.
 const MAX_BATCH: usize = 256;
 
-pub(crate) const GONE: &str = "the table of receipts is missing. Bring it back if you can, because retries of interrupted \
-    runs would repeat what those have committed. Otherwise settle those runs, and run `migrate_receipts`";
+pub(crate) const GONE: &str = "the receipts table is missing. Restore it if you can, because without it, retries of \
+    interrupted runs would repeat their commits. Otherwise settle those runs' keys, and then run `migrate_receipts`";
 
 pub(crate) type Found = Result<Option<Vec<StoredResponse>>, StoreError>;
 
-/// Reads that wait for their turn. It is empty once they are being sent.
+/// The reads that wait for the next batch. The list is emptied when that batch is sent.
 type Batch = Mutex<Vec<(Wanted, oneshot::Sender<Found>)>>;
 
 /// The receipts that one call reads.
@@ -40,7 +41,8 @@ type Batch = Mutex<Vec<(Wanted, oneshot::Sender<Found>)>>;
 pub(crate) struct Wanted {
     pub(crate) id: RecordId,
     token: Token,
-    /// The first and the last `name_hash`. A range lets one statement read one receipt or all by the primary key.
+    /// The first and the last `name_hash`. With a range, the same statement can read one receipt or all of them by the
+    /// primary key.
     pub(crate) names: [[u8; 16]; 2],
 }
 
@@ -48,11 +50,12 @@ pub(crate) struct Wanted {
 pub(crate) trait ReceiptTable: Clone + Send + Sync + 'static {
     type Row: Columns + Send;
 
-    /// Returns whether the table of receipts exists. Fails if it exists and the store cannot rely on it.
+    /// Returns whether the receipts table exists. Fails if it exists but the store cannot rely on it.
     fn find_receipts(&self) -> impl Future<Output = Result<bool, StoreError>> + Send;
 
-    /// Reads those of the records that are in flight or abandoned. Each row has the number of its call, starting at 1,
-    /// the token and one committed receipt. A call that finds no receipt has a row with null.
+    /// Reads the receipts of those records that are in flight or abandoned. Each row has the number of its call
+    /// (starting at 1), the fencing token and one committed receipt. A call that finds no receipt gets a row with a
+    /// null receipt.
     fn read_receipts(&self, wanted: &[Wanted]) -> impl Future<Output = Result<Vec<Self::Row>, StoreError>> + Send;
 }
 
@@ -74,7 +77,7 @@ struct Queue {
 }
 
 impl Receipts {
-    /// Returns whether the table exists. Looks for it until it does, because a migration may run at any time.
+    /// Returns whether the table exists. Checks on every call until it does, because a migration may run at any time.
     pub(crate) async fn has_table(
         &self,
         look: impl Future<Output = Result<bool, StoreError>>,
@@ -96,8 +99,8 @@ impl Receipts {
         self.has_table.store(false, Ordering::Relaxed);
     }
 
-    /// Reads one or all receipts of a record with the next batch. It cannot join a batch that is under way, because
-    /// that may have read before the commit.
+    /// Reads one or all receipts of a record in the next batch. The read cannot join a batch that is in progress,
+    /// because that batch may have been read before the caller's commit.
     pub(crate) async fn read(
         &self,
         table: &impl ReceiptTable,
@@ -158,12 +161,12 @@ async fn send(table: &impl ReceiptTable, batch: &Batch) {
     }
 }
 
-/// Returns the encoded receipts for each call whose record has its token.
+/// Returns the encoded receipts for each call whose record still has the call's fencing token.
 fn by_call(wanted: &[Wanted], rows: &[impl Columns]) -> Result<Vec<Option<Vec<Vec<u8>>>>, StoreError> {
     let mut found = vec![None; wanted.len()];
     for row in rows {
         let at = row.number(0)?.and_then(|number| usize::try_from(number - 1).ok()).filter(|at| *at < wanted.len());
-        let at = at.ok_or_else(|| StoreError::unavailable("the database returned a receipt that nobody asked for"))?;
+        let at = at.ok_or_else(|| StoreError::unavailable("the database returned a receipt that was not requested"))?;
         if rows::token(row, 1)? == wanted[at].token {
             found[at].get_or_insert_with(Vec::new).extend(row.bytes(2)?);
         }
@@ -176,12 +179,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Checks the outcome of a migration, which leaves another table of the same name as it is.
+/// Checks the result of a migration, which does not touch an unrelated table with the same name.
 pub(crate) fn check_migrated(has_table: bool, name: &str) -> Result<(), StoreError> {
-    if has_table { Ok(()) } else { Err(StoreError::unavailable(super::refused(name, None, "it cannot keep receipts"))) }
+    if has_table {
+        Ok(())
+    } else {
+        Err(StoreError::unavailable(super::refused(name, None, "it cannot store receipts")))
+    }
 }
 
-/// Checks that receipts can be read if their table exists, because every rerun reads them, even if it has none.
+/// Checks that the receipts table is readable, if it exists. Every rerun reads that table, even if it has no receipts.
 pub(crate) async fn try_reading(store: &impl Store) -> Result<(), StoreError> {
     if store.keeps_receipts().await? {
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("check").expect("this is a valid key"));
@@ -190,8 +197,8 @@ pub(crate) async fn try_reading(store: &impl Store) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Returns the error for a store that may not read its table of receipts.
+/// Returns the error for a store that lacks the privilege to read its receipts table.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn unreadable(name: &str) -> StoreError {
-    StoreError::unavailable(format!("the store lacks SELECT on {name}; let it read all rows of that table"))
+    StoreError::unavailable(format!("the store lacks the SELECT privilege on {name}; grant it for all rows"))
 }

@@ -1,4 +1,4 @@
-//! When, and how often, a statement is sent to a database server again.
+//! Decides when, and how often, a statement is resent to a database server.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use super::code;
 #[cfg(feature = "mysql")]
 use super::mysql_number;
 
-/// How often a statement is tried if it meets serialization failures, deadlocks, or rows that appear and disappear.
+/// The maximum number of tries after serialization failures, deadlocks, or concurrent inserts and deletes of a row.
 pub(crate) const MAX_TRIES: u32 = 5;
 
-/// The pause before the second try. Each further pause is longer by this amount.
+/// The delay before the second try. Each further delay is longer by this amount.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Returns whether the connection broke or was ended by the server. A new connection may work.
@@ -30,7 +30,7 @@ pub(crate) fn is_broken(error: &Error) -> bool {
     }
 }
 
-/// Returns whether a write was refused because the server or the session is read-only.
+/// Returns whether a write was rejected because the server or the session is read-only.
 pub(crate) fn is_read_only(error: &Error) -> bool {
     #[cfg(feature = "mysql")]
     if let Some(number) = mysql_number(error) {

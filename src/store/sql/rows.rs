@@ -1,4 +1,4 @@
-//! Conversion between records and rows: how SQL stores save scopes and durations, and how they read records and pages.
+//! Converts between records and SQL rows, including scopes, durations and pages.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -69,8 +69,8 @@ pub(crate) fn micros(duration: Duration) -> Option<i64> {
     i64::try_from(duration.as_nanos().div_ceil(1000)).ok()
 }
 
-/// Returns the condition under which the steps `new` are older than the steps `stored`. `literal` turns hexadecimal digits
-/// into bytes.
+/// Returns the SQL condition that is true if the steps `new` are older than the steps `stored`. `literal` turns
+/// hexadecimal digits into a SQL expression for those bytes.
 pub(crate) fn is_late(new: &str, stored: &str, literal: impl Fn(&str) -> String) -> String {
     let (mark, start) = (literal(&hex(version::MARK)), version::START + 1);
     let has_version = |steps| format!("substr({steps}, {start}, {}) = {mark}", version::MARK.len());
@@ -137,7 +137,7 @@ pub(crate) fn live_record(row: &impl Columns, at: usize) -> Result<Option<Record
     if row.number(at)? == Some(0) { record(row, at + 1).map(Some) } else { Ok(None) }
 }
 
-/// Returns whether the record is completed under this token, which is the case if a completion is repeated.
+/// Returns whether the record was completed with this fencing token, as it is when a completion is repeated.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn is_completed_by(own: Token, row: &impl Columns, at: usize) -> Result<bool, StoreError> {
     Ok(row.number(at)? == Some(0) && token(row, at + 1)? == own && row.text(at + 4)? == "COMPLETED")
@@ -158,7 +158,8 @@ pub(crate) fn token(row: &impl Columns, at: usize) -> Result<Token, StoreError> 
 /// The maximum number of rows in one statement.
 pub(crate) const MAX_ROWS: usize = 5000;
 
-/// The position where a page begins: the stored scope and key of the record before it. All records are ordered by them.
+/// The position where a page begins: the stored scope and key of the preceding record. Records are ordered by that
+/// pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Position {
     pub(crate) scope: String,
@@ -177,7 +178,7 @@ impl Position {
         };
         let (scope, key) = read(cursor).ok_or_else(|| StoreError::rejected("the cursor belongs to another store"))?;
         if wanted.is_some_and(|wanted| wanted != scope) {
-            return Err(StoreError::rejected("the cursor belongs to a list of another scope"));
+            return Err(StoreError::rejected("the cursor belongs to another scope's list"));
         }
         Ok(Self { scope: scope.to_owned(), key: key.to_owned(), last })
     }

@@ -1,7 +1,7 @@
-//! What the stores on database servers share.
+//! Code that the PostgreSQL and MySQL stores share.
 //!
-//! [`ServerStore`] is the body of both stores, and each supplies its SQL through [`Dialect`] and [`Records`]. This file has
-//! the isolation levels, the waits for locks, and the checks of the table.
+//! [`ServerStore`] implements both stores, and each store supplies its SQL through [`Dialect`] and [`Records`]. This
+//! file has the isolation levels, the lock waits and the table checks.
 
 use std::{fmt, time::Duration};
 
@@ -28,7 +28,9 @@ mod table;
 pub(crate) use store::{Records, ServerStore};
 pub(crate) use table::{Dialect, Table};
 
-/// An isolation level that PostgreSQL, MySQL and MariaDB all support.
+/// A transaction isolation level that PostgreSQL, MySQL and MariaDB all support.
+///
+/// Pass it to the store's `isolation` setter to choose the level of your handlers' transactions.
 ///
 /// ```
 /// # #[cfg(feature = "postgres")] {
@@ -41,11 +43,12 @@ pub(crate) use table::{Dialect, Table};
 /// }
 /// # }
 /// ```
+#[doc(alias = "IsolationLevel")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolation {
-    /// Each statement sees everything that was committed before it.
+    /// Each statement sees everything that was committed before that statement began.
     ReadCommitted,
-    /// All statements see what was committed before the first one.
+    /// All statements see a snapshot of what was committed before the transaction's first statement.
     RepeatableRead,
     /// Transactions behave as if they ran one after the other.
     Serializable,
@@ -62,17 +65,18 @@ impl Isolation {
     }
 }
 
-/// The longest pause between two tries of a write whose record is locked.
+/// The longest backoff between two tries of a write whose record is locked.
 const MAX_LOCK_PAUSE: Duration = Duration::from_millis(200);
 
-/// The time limit for work that no request waits for, such as a check. The caller may have a shorter one.
+/// The timeout for work that no request waits for, such as a check. The caller may have a shorter timeout.
 pub(crate) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns how long a batch may take before it is sent again on a new connection.
+/// Returns how long a batch may take before it is resent on a new connection.
 ///
-/// A renewal starts after a third of its lease. If it waits for another eighth, a silent connection costs less than
-/// half a lease. The second try gets the whole statement time, because the server may only be slow. Renewals that save
-/// steps or end a lease also get the whole time, because a first try that arrived late could undo a later write.
+/// A renewal starts after a third of the lease. If it then waits for another eighth, an unresponsive connection uses up
+/// less than half of the lease. The second try gets the whole statement time, because the server may only be slow. A
+/// renewal that saves steps or ends a lease is not resent early either, because a first try that arrived late could
+/// undo a later write.
 fn resend_after(calls: &[Call]) -> Duration {
     let (mut shortest, at_least) = (Duration::MAX, Duration::from_millis(500));
     for call in calls {
@@ -86,7 +90,7 @@ fn resend_after(calls: &[Call]) -> Duration {
     shortest.max(at_least)
 }
 
-/// Returns the writes with which `check` takes a new record through its life, each with its verb.
+/// Returns the writes with which `check` claims, renews and completes a trial record, each with a verb for errors.
 pub(crate) fn trial_writes() -> [(&'static str, Call); 3] {
     let (token, term) = (Token::random(), Duration::from_secs(3600));
     let key = IdempotencyKey::new(&token.as_uuid().to_string()).expect("a UUID is a valid key");
@@ -99,15 +103,16 @@ pub(crate) fn trial_writes() -> [(&'static str, Call); 3] {
     .map(|(verb, write)| (verb, Call::new(&id, write)))
 }
 
-/// Explains which statement of `check` failed. Its cause is part of the text, because it quotes no data of clients.
+/// Explains which statement of `check` failed. The text includes the cause, because a trial contains no client data.
 pub(crate) fn failed_trial(table: &str, verb: &str, cause: impl fmt::Display) -> StoreError {
     StoreError::unavailable(format!("the store cannot {verb} records in the table {table}: {cause}"))
 }
 
 /// Sends statements that end a handler's transaction and are safe to repeat.
 ///
-/// sqlx reports the failure of a statement that nobody has awaited, such as the rollback of a dropped savepoint, in place
-/// of sending the next one. So after an error, this reads all such failures and tries once more.
+/// If a statement that was never awaited has failed, such as the rollback of a dropped savepoint, sqlx reports that
+/// failure instead of sending the next statement. So after an error, this function drains all such failures and tries
+/// once more.
 pub(crate) async fn send_ending<DB: Database>(connection: &mut DB::Connection, statements: &str) -> Result<(), Error>
 where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
@@ -132,8 +137,8 @@ pub(crate) async fn open_pool<DB: Database>(
     Ok(Pool::connect_lazy_with(options))
 }
 
-/// Reads in a task of its own. A caller that is not polled for a while would otherwise hold a connection, and the store could
-/// not renew leases.
+/// Runs a read in its own task. Otherwise a caller that is not polled for a while would hold a connection, and the
+/// store could not renew leases.
 pub(crate) async fn read<T: Send + 'static>(
     home: &Home,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
@@ -141,8 +146,8 @@ pub(crate) async fn read<T: Send + 'static>(
     home.spawn(work).await.map_err(StoreError::unavailable)?
 }
 
-/// Repeats a write that does not wait for locks until its record is unlocked. It holds no connection in between, so any
-/// number of such calls delay no others.
+/// Retries a write that does not wait for locks, with exponential backoff, until its record is unlocked. No connection
+/// is held between tries, so these calls never delay others, however many there are.
 pub(crate) async fn when_unlocked<T, F>(home: &Home, write: impl Fn() -> F) -> Result<T, StoreError>
 where
     T: Send + 'static,
@@ -161,10 +166,10 @@ where
     }
 }
 
-/// The start of a table's comment. The format follows it.
+/// The start of a table's comment. The format version follows it.
 pub(crate) const MARK: &str = "tower-idempotency table format ";
 
-/// Refuses a table of another format. A table that was copied or restored without its comment is recognized by its
+/// Rejects a table with another format. A table that was copied or restored without its comment is recognized by its
 /// columns.
 pub(crate) fn check_format(table: &str, comment: Option<&str>, columns: Option<&str>) -> Result<(), StoreError> {
     let format = comment.and_then(|comment| comment.strip_prefix(MARK)?.parse().ok());

@@ -1,8 +1,8 @@
-//! Remembers that a connection has reached a read-only server.
+//! Tracks when a connection last reached a read-only server, as after a switchover.
 //!
-//! After a switchover, the application's pool keeps its connections to the old primary, because reads still work there. A
-//! saturated pool has no idle ones that could be closed together. So for a while, each connection is tested before it is
-//! used for a write, and closed if it is read-only.
+//! After a switchover, the application's pool keeps its connections to the old primary, because reads still work there.
+//! Closing all idle connections is not enough, because a saturated pool has none. So for a while, each connection is
+//! tested before it is used for a write, and is closed if it is read-only.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -11,7 +11,7 @@ use std::{
 
 use tokio::time::Instant;
 
-/// For so long, connections are tested. If an old one is left after that, it fails one write, and the tests begin again.
+/// How long connections are tested. If an old connection is left after that, it fails one write, and testing restarts.
 const TESTING: Duration = Duration::from_secs(60);
 
 /// When a connection was last found to be read-only.

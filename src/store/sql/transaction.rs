@@ -1,4 +1,4 @@
-//! The transaction of one run. It begins when the handler first uses it, and the layer ends it.
+//! A run's transaction, which begins on first use and is ended by the layer.
 
 use std::{
     fmt, io, mem,
@@ -29,32 +29,33 @@ mod run;
 pub(crate) use database::{Completion, Open, Sessions, Transact, ended_early};
 pub(crate) use run::prepare;
 
-/// How often a `begin` that waits for a guard asks whether the work waits for anything else.
+/// How often a `begin` that waits for a guard checks for a deadlock, in which the work waits for nothing else.
 const DEADLOCK_CHECK: Duration = Duration::from_secs(2);
 
-/// How long it waits at most for a guard that is not used.
+/// How long `begin` waits at most for a guard that is not being used.
 const LONGEST_IDLE: Duration = Duration::from_secs(30);
 
-/// The transaction of a guarded run. It commits together with the response for the key, or not at all.
+/// A handler's transaction in transactional mode, which commits together with the stored response or not at all.
 ///
-/// **The response decides, not the code path of the handler.** A successful response commits everything written so far,
-/// even after an early `return Ok(..)`. An error response rolls it back. This differs from sqlx alone, which rolls back
-/// a transaction that is not committed.
+/// **The handler's response decides whether the transaction commits.** A successful response commits everything written
+/// so far, even after an early `return Ok(..)`, where an ordinary sqlx transaction would roll back. An error response
+/// rolls the transaction back. See [What commits](crate::guide::transactions#what-commits) for the details.
 ///
-/// If the server or the driver ends the transaction, as MySQL does after a deadlock, nothing more commits and the run
-/// is interrupted, whether or not the handler notices.
+/// If the server or the driver ends the transaction early, as MySQL does after a deadlock, nothing more commits and the
+/// run is interrupted, even if the handler ignores the error.
 ///
-/// With [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional), the handler gets it from its
-/// [`Attempt`](crate::Attempt::transaction). With the feature `axum` it is also an extractor. Clones are the same
-/// transaction. It uses no connection before [`begin`](Self::begin). Each store has an alias for its own type, such as
-/// `PostgresTransaction`.
+/// Enable the mode with [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional). The handler then
+/// gets the transaction from [`Attempt::transaction`](crate::Attempt::transaction), or as an extractor with the feature
+/// `axum`. Each store has a type alias for its transaction, such as `PostgresTransaction`.
+///
+/// Clones refer to the same transaction. The transaction holds no connection until you call [`begin`](Self::begin).
 ///
 /// ```
 /// # #[cfg(feature = "sqlite")] {
 /// use sqlx::{Database, Sqlite};
 /// use tower_idempotency::{SqlTransaction, TransactionError};
 ///
-/// /// Writes in the transaction of the run, no matter which function began it.
+/// /// Writes in the run's transaction, no matter which function began it.
 /// async fn add_comment(
 ///     transaction: &SqlTransaction<Sqlite>,
 ///     text: &str,
@@ -80,9 +81,10 @@ struct Shared<DB: Database> {
     database: Arc<dyn Transact<DB>>,
     id: RecordId,
     token: Token,
-    /// Set before the layer ends the transaction. Anything that begins or is returned later is rolled back.
+    /// Set before the layer ends the transaction. A transaction that begins or is handed back later is rolled back.
     ended: AtomicBool,
-    /// Set if the server or the driver has ended the transaction. The run then begins no other, and commits nothing.
+    /// Set if the server or the driver has ended the transaction. The run then cannot begin another, and commits
+    /// nothing.
     lost: AtomicBool,
     /// Whether the engine may ask if the transaction has written.
     counts_writes: bool,
@@ -104,7 +106,7 @@ impl<DB: Database> Shared<DB> {
         self.monitor.set_failed(true);
     }
 
-    /// Notices if the driver has ended the transaction. It does that if a nested `begin` fails or is dropped.
+    /// Detects whether the driver has ended the transaction, as it does if a nested `begin` fails or is dropped.
     fn watch(&self, connection: &mut DB::Connection) {
         if !connection.is_in_transaction() && !self.is_lost() {
             self.set_lost();
@@ -112,14 +114,14 @@ impl<DB: Database> Shared<DB> {
         }
     }
 
-    /// Rolls back. This fails if the transaction had ended, whatever the handler has made of that.
+    /// Rolls back. Fails if the transaction had already ended, even if the handler has ignored that.
     async fn roll_back(self: Arc<Self>, transaction: Open<DB>) -> Result<(), sqlx::Error> {
         self.monitor.activity().hold = Hold::Nothing;
         self.monitor.activity().is_open = false;
         transaction.undo().await.inspect_err(|_| self.set_lost())
     }
 
-    /// Waits for the guard that exists, unless it will never be dropped.
+    /// Waits until the existing guard is dropped. Fails if that will never happen.
     async fn lock(&self) -> Result<OwnedMutexGuard<Option<Open<DB>>>, sqlx::Error> {
         let (mut uses, mut used_at) = (self.monitor.activity().uses, Instant::now());
         loop {
@@ -148,21 +150,27 @@ impl<DB: Database> Shared<DB> {
 }
 
 impl<DB: Database> SqlTransaction<DB> {
-    /// Returns the transaction, and begins it on first use. If another task or branch has a guard, this waits for it.
+    /// Returns a guard through which you run queries, and begins the transaction on first use.
     ///
-    /// Never commit it yourself, because the layer commits it if the response is successful. **An early `return Ok(..)`
-    /// commits too**, while sqlx alone would roll back. To undo the writes, return an error or call
-    /// [`rollback`](TransactionGuard::rollback). If you begin a transaction on the guard (`sqlx::Connection::begin`),
-    /// it is a savepoint.
+    /// Only one guard exists at a time. If another task or concurrent future holds a guard, this call waits until that
+    /// guard is dropped.
+    ///
+    /// Never commit the transaction yourself, because the layer commits it if the response is successful. **An early
+    /// `return Ok(..)` commits too**, where an ordinary sqlx transaction would roll back. To undo the writes, return an
+    /// error or call [`rollback`](TransactionGuard::rollback). Calling `sqlx::Connection::begin` on the guard creates a
+    /// savepoint.
     ///
     /// # Errors
     ///
-    /// Fails if no connection is available, if the run has ended, or if the server or the driver is known to have ended
-    /// its transaction. Fails after 2 seconds if the calling code itself still has a guard, and after 30 seconds if any
-    /// other guard is neither used nor dropped.
+    /// Fails in these cases:
     ///
-    /// It also fails inside a receipt or a nested run, and after such a call it keeps failing. A rollback would undo
-    /// their writes, but a retry would skip them.
+    /// * No connection is available, or the run has ended.
+    /// * The server or the driver is known to have ended the transaction.
+    /// * The calling code itself still holds a guard. The call then fails after 2 seconds.
+    /// * Other code holds a guard, and neither uses nor drops it for 30 seconds.
+    /// * The call is made inside a commit (`Attempt::commit` or `commit_once`) or a nested run. This is not allowed,
+    ///   because a rollback would undo the writes made there, but a retry would skip that commit or nested run. After
+    ///   such a call, every further `begin` of the run fails too.
     ///
     /// # Cancel safety
     ///
@@ -170,7 +178,9 @@ impl<DB: Database> SqlTransaction<DB> {
     pub async fn begin(&self) -> Result<TransactionGuard<DB>, TransactionError> {
         let mut slot = self.run.lock().await?;
         if self.run.has_ended() {
-            return Err(sqlx::Error::Io(io::Error::other("the run of this transaction has ended")).into());
+            return Err(
+                sqlx::Error::Io(io::Error::other("the transaction cannot be used, because its run has ended")).into()
+            );
         }
         if self.run.is_lost() {
             return Err(ended_early().into());
@@ -180,7 +190,7 @@ impl<DB: Database> SqlTransaction<DB> {
             return Err(sqlx::Error::InvalidArgument(TransactionMonitor::MISUSE.to_owned()).into());
         }
         if slot.is_none() {
-            // Otherwise a connection could return to its pool with an open transaction, or with the settings for one.
+            // Not cancellable, or a connection could return to its pool with an open transaction or changed settings.
             let begun = to_end(Open::begin_counting(Arc::clone(&self.run.database), self.run.counts_writes)).await;
             self.run.monitor.set_failed(begun.is_err());
             *slot = Some(begun?);
@@ -198,15 +208,17 @@ impl<DB: Database> fmt::Debug for SqlTransaction<DB> {
     }
 }
 
-/// The transaction in use. Pass `&mut *guard` to queries as the connection. When it is dropped, the run gets the
-/// transaction back.
+/// Exclusive access to a run's transaction, as returned by [`SqlTransaction::begin`].
+///
+/// Pass `&mut *guard` to queries as the connection. Dropping the guard neither commits nor rolls back: the transaction
+/// stays open for the next `begin`, until the layer ends it.
 ///
 /// ```
 /// # #[cfg(feature = "sqlite")] {
 /// use sqlx::{Connection, Sqlite};
 /// use tower_idempotency::{TransactionError, TransactionGuard};
 ///
-/// /// Writes a part that may fail on its own.
+/// /// Uses a savepoint, so that a failed insert does not abort the transaction.
 /// async fn add_bonus(tx: &mut TransactionGuard<Sqlite>) -> Result<(), TransactionError> {
 ///     let mut savepoint = tx.begin().await?;
 ///     let insert = sqlx::query("insert into bonuses (points) values (10)");
@@ -227,11 +239,11 @@ pub struct TransactionGuard<DB: Database> {
 const TAKEN: &str = "the transaction is there until the guard is dropped";
 
 impl<DB: Database> TransactionGuard<DB> {
-    /// Rolls back what the run has written so far. The response is still stored, and retries get it.
+    /// Rolls back the run's writes so far. The response is still stored and replayed to retries.
     ///
-    /// Call this before a successful response that should not write anything. Otherwise every successful response
-    /// commits the handler's writes, even after an early `return`. Writes after another
-    /// [`begin`](SqlTransaction::begin) count again.
+    /// Call this before you return a successful response that should not write anything. Otherwise every successful
+    /// response commits the handler's writes, even after an early `return`. If you call
+    /// [`begin`](SqlTransaction::begin) again, it starts a new transaction, which commits with the response as usual.
     ///
     /// ```
     /// # #[cfg(feature = "sqlite")] {
@@ -254,8 +266,8 @@ impl<DB: Database> TransactionGuard<DB> {
     ///
     /// # Errors
     ///
-    /// Fails if the connection breaks, or if the server or the driver has ended the transaction before. The writes are
-    /// rolled back in these cases too, but the run is interrupted and cannot begin again.
+    /// Fails if the connection breaks, or if the server or the driver has already ended the transaction. The writes are
+    /// rolled back in these cases too, but the run is interrupted and cannot begin another transaction.
     ///
     /// # Cancel safety
     ///
@@ -265,11 +277,11 @@ impl<DB: Database> TransactionGuard<DB> {
         Ok(to_end(Arc::clone(&self.run).roll_back(transaction)).await?)
     }
 
-    /// Does nothing: the layer commits the transaction together with the response.
+    /// Does nothing, because the layer commits the transaction together with the response.
     ///
     /// # Errors
     ///
-    /// Never fails. It has the return type of the sqlx method with this name.
+    /// Never fails. The return type only matches sqlx's method of the same name.
     #[deprecated(
         note = "remove this call; the layer commits the transaction together with a successful response. To undo the \
                 writes, call `rollback` or return an error"

@@ -1,4 +1,4 @@
-//! The lane under the interleavings of shuttle: each call is executed once, and gets its own result.
+//! Tests under shuttle's interleavings that each call runs once and gets its own result.
 
 use std::{
     future::poll_fn,
@@ -43,7 +43,7 @@ fn check(case: fn(&Arc<Lane<Echo>>)) {
 struct Echo {
     /// The numbers of the executed calls.
     done: std::sync::Mutex<Vec<u32>>,
-    /// The sum of the statements under way: 2 for one with a single call, and 3 for a batch of several.
+    /// The total weight of the statements in progress: 2 for a single call, and 3 for a batch of several.
     running: AtomicU32,
     fails_to_connect: AtomicBool,
     /// Whether the record `k-0` is locked.
@@ -77,7 +77,7 @@ impl Backend for Echo {
             return Err(StoreError::unavailable("the row is locked").with(Retry::RowLocked));
         }
         let _under_way = (!is_fallback).then(|| {
-            // A call that travels alone may be under way beside a batch.
+            // An inline call may be in progress at the same time as a batch.
             let weight = if calls.len() > 1 { 3 } else { 2 };
             assert!(self.running.fetch_add(weight, SeqCst) + weight <= 5, "two batches of a lane are under way");
             UnderWay(&self.running, weight)
@@ -183,7 +183,7 @@ fn without_a_connection_every_caller_is_told() {
     });
 }
 
-/// A panic of the driver drops it like this, and so does the end of its runtime.
+/// A dispatcher is dropped like this if the driver panics, or if its runtime shuts down.
 #[test]
 fn a_runner_that_is_dropped_tells_those_who_wait_and_the_next_call_starts_anew() {
     check(|lane| {

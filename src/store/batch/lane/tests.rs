@@ -1,4 +1,4 @@
-//! The size of batches, and that no call is forgotten.
+//! Tests the size of batches, and that no call is lost.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -119,7 +119,7 @@ async fn a_call_never_gets_the_error_of_a_connection_that_was_opened_before_it()
     }
 }
 
-/// A store whose first connection takes until there is a permit.
+/// A store whose first connection hangs until there is a permit.
 struct Hanging {
     connections: AtomicUsize,
     permit: Semaphore,

@@ -2,16 +2,18 @@
 
 use super::{handlers::OPEN, quoted};
 
-/// Makes a commit fail, such as one that sqlx sends after it has lost count of its savepoints. A cursor `with hold` is read
-/// to its end by the commit, and this one raises an error. It takes a snapshot, so it suits only read committed.
+/// Makes a commit fail, such as one that sqlx sends after it has lost count of its savepoints. A commit reads a cursor
+/// `with hold` to its end, and this cursor raises an error when it is read. Declaring it takes a snapshot, so it is
+/// only suitable for read committed.
 pub(crate) const REFUSE_COMMIT: &str = "declare tower_idempotency no scroll cursor with hold for select \
     ('tower-idempotency: only `Attempt::commit` may commit this transaction' || left(pg_backend_pid()::text, 0))::int4";
 
-/// Undoes `REFUSE_COMMIT`. Fails unless this is the transaction that was begun.
+/// Undoes `REFUSE_COMMIT`. Fails unless the original transaction is still open.
 pub(crate) const ALLOW_COMMIT: &str = "close tower_idempotency";
 
-/// These keep the closure's writes if the function for receipts cannot be called, so its statement can follow.
-/// A check before the transaction would leave a gap in which the function could be dropped or its privilege revoked.
+/// This savepoint preserves the closure's writes if the receipt function cannot be called, so that the plain receipt
+/// statement can be sent instead. A check before the transaction would leave a gap in which the function could be
+/// dropped or its privilege revoked.
 pub(crate) const BEFORE_CALL: &str = "savepoint tower_idempotency_receipt";
 pub(crate) const UNDO_CALL: &str = "rollback to savepoint tower_idempotency_receipt";
 
@@ -27,46 +29,47 @@ pub(crate) const SHOW_LEVEL: &str = "show transaction_isolation";
 /// Returns what `now()` will be in a transaction that a later statement of the same message begins, in microseconds.
 pub(crate) const NEXT_BEGINS_AT: &str = "select (extract(epoch from statement_timestamp()) * 1000000)::int8";
 
-/// The first of these is committed before the closure's transaction, and the second is sent within it. Their text is
-/// constant, because `pg_stat_statements` keeps an entry for each text of a `set`.
+/// The first of these statements is committed before the closure's transaction, and the second is sent within it. Their
+/// text is constant, because `pg_stat_statements` keeps an entry for each distinct `set` statement.
 pub(crate) const NOTE_UNCOMMITTED: &str = "set tower_idempotency.committed = off";
 pub(crate) const NOTE_COMMITTED: &str = "set tower_idempotency.committed = on";
 
-/// After a rollback, returns a row unless the closure's transaction had committed before.
+/// After a rollback, returns a row unless the closure's transaction had already committed.
 pub(crate) const IF_UNCOMMITTED: &str = "select where current_setting('tower_idempotency.committed', true) = 'off'";
 
-/// These enclose the savepoint that sqlx creates for the spare level, so they remove it whatever its name is.
+/// These statements enclose the savepoint that sqlx creates for the spare level, so they remove it whatever its name.
 pub(crate) const BEFORE_SPARE: &str = "savepoint tower_idempotency";
 pub(crate) const REMOVE_SPARE: &str = "release savepoint tower_idempotency";
 
-/// Creates the savepoint to which sqlx rolls back when it leaves the spare level, after the transaction has ended. If sqlx
-/// uses another name, that rollback fails, and the pool replaces the connection.
+/// Creates the savepoint to which sqlx rolls back when it leaves the spare level, after the transaction has ended. If
+/// sqlx uses another name, that rollback fails, and the pool replaces the connection.
 pub(crate) const RESTORE_SPARE: &str = "savepoint _sqlx_savepoint_1";
 
-/// Remembers the user and the role that the session has before the closure runs. This outlasts a `commit and chain`.
+/// Saves the session's user and role before the closure runs. The saved values survive a `commit and chain`.
 pub(crate) const KEEP_FIRST_ROLE: &str = "select set_config('tower_idempotency.first_user', session_user, false), \
     set_config('tower_idempotency.first_role', current_setting('role'), false)";
 
-/// Remembers those that the closure has left.
+/// Saves the user and role that the closure has left the session with.
 const KEEP_LAST_ROLE: &str = "set_config('tower_idempotency.last_user', session_user, true), \
     set_config('tower_idempotency.last_role', current_setting('role'), true)";
 
-/// Returns a statement that fails if the transaction keeps its first snapshot.
+/// Returns a statement that fails if the isolation level is repeatable read or serializable.
 pub(crate) fn unless_snapshot() -> String {
     fail_unless("current_setting('transaction_isolation') not in ('repeatable read', 'serializable')", KEEPS_SNAPSHOT)
 }
 
-/// Returns a statement that fails unless the marked transaction is open. `reset all` removes the mark, so the time at which
-/// the transaction began counts too.
+/// Returns a statement that fails unless the marked transaction is open. `reset all` removes the mark, so a transaction
+/// with the expected start time is accepted too.
 pub(crate) fn unless_ended(begun_at: i64) -> String {
     fail_unless(&format!("{OPEN} or (extract(epoch from now()) * 1000000)::int8 = {begun_at}"), ENDED)
 }
 
-/// Returns the statement that precedes a receipt. It takes the first role, because one for row-level security may not have
-/// access to the store's tables. If the first role may not insert into this table of receipts, the closure's role stays.
+/// Returns the statement that precedes a receipt. It switches back to the session's original role, because a role for
+/// row-level security may not have access to the store's tables. If the original role may not insert into the receipts
+/// table, the closure's role is kept.
 pub(crate) fn take_first_role(receipts: &str) -> String {
     let (receipts, first, last) = (quoted(receipts), take("first"), take("last"));
-    // Without the right to use the schema, the question about the table would be an error.
+    // Without the `usage` privilege on the schema, checking the table's privilege would raise an error.
     format!(
         "select {KEEP_LAST_ROLE}, {first}, case \
          when not has_schema_privilege((parse_ident({receipts}))[1], 'usage') then concat({last}) \
@@ -79,8 +82,8 @@ pub(crate) fn take_last_role() -> String {
     format!("select {}", take("last"))
 }
 
-/// Returns two expressions that take a remembered user and role until the transaction ends. The user comes first, because
-/// a change of it resets the role. After `reset all`, nothing is remembered, and nothing changes.
+/// Returns two expressions that switch to a saved user and role until the transaction ends. The user comes first,
+/// because changing the user resets the role. After `reset all`, the saved values are gone, and nothing changes.
 fn take(which: &str) -> String {
     let take = |setting: &str, name: &str| {
         let kept = format!("current_setting('tower_idempotency.{which}_{name}', true)");

@@ -1,8 +1,8 @@
-//! The statements about records and receipts, each with the invariant that it keeps.
+//! The statements for records and receipts, each with the invariant that it keeps.
 //!
 //! In the statements for batches, every parameter is an array, so one statement serves batches of any size. Their rows
-//! come in any order, so the first column is the number of the call, starting at 1. A call that travels alone has a
-//! plain statement, which takes the server a third less time. Durations are in microseconds, and null means forever. The
+//! come in any order, so the first column is the number of the call, starting at 1. A single call uses a plain
+//! statement, which takes the server a third less time. Durations are in microseconds, and null means forever. The
 //! statements use `clock_timestamp()`, because `now()` does not advance within a transaction.
 
 /// Claims each record that is absent, and reads each one that exists. Of concurrent claims, the primary key accepts
@@ -11,9 +11,9 @@
 /// It returns the number of the call, the attempt if the record was acquired, and otherwise the record. A row with
 /// neither means that the record appeared or disappeared during the claim.
 ///
-/// The `limit`, here and below, only makes the planner expect few calls. So it keeps one plan for all batches, even if
-/// the table was small at first. Planning each batch anew would take half as long as running it. `offset 0` keeps the
-/// lateral look-up out of the join, so it uses the index.
+/// The `limit`, here and below, only makes the planner expect few calls. The planner then keeps one plan for all
+/// batches, even if the table was small at first. Planning each batch again would take half as long as running it.
+/// `offset 0` keeps the lateral lookup out of the join, so that the lookup uses the index.
 pub(super) const CLAIM: &str = r"
 with inserted as (
     insert into {table}
@@ -46,8 +46,8 @@ from {settings $8::int8}
 on conflict (scope, idempotency_key) do nothing
 returning 1::int8, attempt";
 
-/// Takes over an abandoned record with the token that the claim names, and returns the same columns as a batch of claims.
-/// Of concurrent claims, only one still finds the old token.
+/// Takes over an abandoned record with the token that the claim names, and returns the same columns as a batch of
+/// claims. Of concurrent claims, only one still finds the old token.
 pub(super) const REPLACE: &str = r"
 with taken as (
     update {table} t set
@@ -61,13 +61,13 @@ with taken as (
 select 1::int8, (select attempt from taken), {record}
 from {table} t where t.scope = $1::text and t.idempotency_key = $2::text";
 
-/// Makes room for a claim. Reusing the row would keep the receipts of the expired record.
+/// Deletes an expired record before a claim. Reusing the row would keep the expired record's receipts.
 pub(super) const REMOVE_EXPIRED: &str = r"
 delete from {table} t using {settings $3::int8}
 where t.scope = $1::text and t.idempotency_key = $2::text and t.expires_at <= clock_timestamp()";
 
-/// Gives a record a new token, unless it is locked. A record that has the new token is written unchanged, as in `CONFIRM`.
-/// Returns 1 if it has written the record, 0 if the record is locked, and no row if the run has lost it.
+/// Gives a record a new token, unless it is locked. A record that has the new token is written unchanged, as in
+/// `CONFIRM`. Returns 1 if it has written the record, 0 if the record is locked, and no row if the run has lost it.
 pub(super) const REPLACE_TOKEN: &str = r"
 with owned as (
     select from {table} t
@@ -92,16 +92,17 @@ with owned as (
 )
 select (select count(*) from replaced) from owned";
 
-/// Renews each lease whose record still has its token and is not completed. The expiry of the record moves by the same
-/// time. The body is empty if there are no new steps, and it never replaces newer ones. A lease of zero ends no later
-/// than `updated_at`, for `UNLESS_ABANDONED`.
+/// Renews each lease whose record still has its token and is not completed. The record's expiry moves by the same
+/// amount. The body is empty if there are no new steps, and it never replaces newer steps. A lease of zero ends no
+/// later than `updated_at`, which `UNLESS_ABANDONED` relies on.
 ///
-/// `purge_at` changes only if it would be too late, or if the record has yet to be marked for the search.
+/// `purge_at` changes only if it would be too late, or if the record has yet to be marked for the recovery scan.
 ///
 /// The condition on `ord`, here and below, is always true, and makes the planner expect one call even if it knows the
-/// arrays. It prices a look-up as one in every partition, so for several calls it would read all partitions instead.
+/// arrays. The planner estimates that each lookup visits every partition, so for several calls it would scan all
+/// partitions instead.
 ///
-/// `is true` keeps the token out of the index condition. The planner charges twice for a lookup that an index decides
+/// `is true` keeps the token out of the index condition. The planner doubles the cost of a lookup that an index decides
 /// alone, so on a new table it would choose a sequential scan, and keep that plan while the table grows.
 pub(super) const RENEW: &str = r"
 update {table} t set
@@ -154,8 +155,8 @@ where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
     and t.status = 'STARTED' and t.expires_at > clock_timestamp()
 returning 1::int8";
 
-/// Removes each record that still has its token and is not completed. Waits for a transaction that is about to commit a
-/// completion, so a release that is applied proves that there is none.
+/// Removes each record that still has its token and is not completed. Waits for any transaction that is about to commit
+/// a completion, so a successful release proves that the record was not completed.
 pub(super) const RELEASE: &str = r"
 delete from {table} t
 using (
@@ -168,14 +169,14 @@ where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is
     and t.status = 'STARTED' and t.expires_at > clock_timestamp()
 returning m.ord";
 
-/// Writes a record with this token again, unchanged. A write whose session ended while it waited for a synchronous standby
-/// is visible, but only on the primary. This one waits until the standby has both.
+/// Rewrites a record with this token, unchanged. If a write's session ended while it waited for a synchronous standby,
+/// that write is visible, but only on the primary. This statement waits until the standby has both writes.
 pub(super) const CONFIRM: &str = r"
 update {table} t set updated_at = t.updated_at from {settings $4::int8}
 where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid";
 
-/// Removes the record and inserts it again, so the foreign key removes its receipts, which the role may not delete. A
-/// concurrent claim waits for the commit, and then finds the new row.
+/// Deletes the record and inserts it again, so that the foreign key deletes its receipts, which the role may not delete
+/// directly. A concurrent claim waits for the commit, and then finds the new row.
 pub(super) const ERASE: &str = r"
 with removed as (
     delete from {table} t using {settings $4::int8}
@@ -228,8 +229,8 @@ left join lateral (
     offset 0
 ) r on true";
 
-/// Finds the table of receipts by its foreign key, because without that nothing is fenced. Row security without a policy
-/// for the role would hide all receipts, so it counts as a missing right.
+/// Finds the receipts table by its foreign key, because without that key a superseded run could insert receipts.
+/// Row-level security without a policy for the role would hide all receipts, so it counts as a missing privilege.
 pub(super) const FIND_RECEIPTS: &str = r"
 select (has_table_privilege(conrelid, 'select') and (not row_security_active(conrelid) or exists (
         select from pg_policy, unnest(polroles) as grantee
@@ -265,9 +266,9 @@ order by t.purge_at limit $4::int8";
 /// Begins the transaction of a list. The planner would otherwise read and sort a whole scope if it expects few records.
 pub(crate) const BEGIN_LIST: &str = "begin; set local enable_sort = off; set local plan_cache_mode = force_custom_plan";
 
-/// Removes expired records by the index on `purge_at`, and skips those that others are removing. Uses `now()` instead
-/// of `clock_timestamp()`, because an index cannot be searched for the latter. A locked row keeps its place, so it is
-/// deleted by that, and not looked up again in the primary key. Its scope and key let the server choose the partition.
+/// Removes expired records by the index on `purge_at`, and skips those that others are removing. Uses `now()`, because
+/// `clock_timestamp()` cannot be an index condition. A locked row keeps its `ctid`, so it is deleted by its `ctid`
+/// without another primary key lookup. Its scope and key let the server choose the partition.
 ///
 /// Each batch begins where the last one ended. While another session has an old snapshot open, the index keeps the
 /// entries of removed records, and each batch would otherwise read all of them again.

@@ -1,4 +1,4 @@
-//! Tells the operator what is wrong with the way to the database.
+//! Logs why the store cannot connect, and warns about its connection settings.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -14,7 +14,7 @@ use crate::{
     store::url::{UrlOptions, certificate_advice, plain_text_warning},
 };
 
-/// How long a login may take that looks for the cause of an outage, and the shortest time between two of them.
+/// The timeout for a login that diagnoses an outage, and also the minimum interval between two such logins.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the stores on one pool have found out and logged.
@@ -22,12 +22,12 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Diagnosis {
     logged_in_at: Mutex<Option<Instant>>,
     warnings: Throttle,
-    /// The warnings about the set-up, each of which is logged once.
+    /// The configuration warnings that were already logged.
     logged: Mutex<Vec<String>>,
 }
 
 impl<DB: Database> Connections<DB> {
-    /// Logs a warning about the set-up, unless a store on this pool has done so. A health probe may repeat `check`.
+    /// Logs a configuration warning once for all stores on this pool, because a health probe may repeat `check`.
     pub(crate) fn warn_once(&self, warning: &str) {
         let mut logged = self.diagnosis.logged.lock().unwrap_or_else(PoisonError::into_inner);
         if !logged.iter().any(|earlier| earlier == warning) {
@@ -46,7 +46,7 @@ impl<DB: Database> Connections<DB> {
         }
     }
 
-    /// Logs why no connection opens. A pool hides that while it keeps trying, so calls only see their time limit.
+    /// Logs why no connection can be opened. A pool hides the cause while it retries, so callers see only a timeout.
     pub(super) fn diagnose(&self) {
         let mut logged_in_at = self.diagnosis.logged_in_at.lock().unwrap_or_else(PoisonError::into_inner);
         if self.current().has_connected() || logged_in_at.is_some_and(|at| at.elapsed() < LOGIN_TIMEOUT) {
@@ -55,7 +55,7 @@ impl<DB: Database> Connections<DB> {
         *logged_in_at = Some(Instant::now());
         let (options, warnings) = (self.application.connect_options(), self.diagnosis.warnings.clone());
         self.home.spawn(async move {
-            // The error of a login quotes no key.
+            // A login error never contains an idempotency key, so it is safe to log.
             let cause = match timeout(LOGIN_TIMEOUT, options.connect()).await {
                 Ok(Ok(connection)) => return drop(timeout(LOGIN_TIMEOUT, connection.close()).await),
                 Ok(Err(error)) => with_advice(error).to_string(),
@@ -66,7 +66,7 @@ impl<DB: Database> Connections<DB> {
     }
 }
 
-/// Adds the way out to the error of a login, if there is a known one.
+/// Adds advice to a login error, if the error has a known fix.
 pub(crate) fn with_advice(error: Error) -> Error {
     match (certificate_advice(&error), error) {
         (Some(advice), Error::Io(cause)) => Error::Tls(format!("{cause}. {advice}").into()),

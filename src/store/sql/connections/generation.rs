@@ -22,34 +22,34 @@ use tokio::{
 use super::kept::{Kept, Taken};
 use crate::{store::home::StoreThread, task::to_end};
 
-/// How long a connection may take to open, and how long it is remembered that one did not.
+/// The timeout for opening a connection, and also how long a failure to open one is remembered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a ping may take before its connection counts as silent.
+/// How long a ping may take before its connection counts as unresponsive.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A pool beside that of the application.
+/// The stores' own pool, separate from the application's pool.
 ///
-/// It is replaced and not emptied, because sqlx pings each connection that comes back, without a time limit. A silent
-/// connection would keep its place in the pool.
+/// After a failure, the pool is replaced instead of emptied. sqlx pings each returned connection without a timeout, so
+/// an unresponsive connection would keep its slot in the pool.
 pub(super) struct Generation<DB: Database> {
     /// `None` once it is retired.
     pool: Arc<Mutex<Option<Pool<DB>>>>,
-    /// Those of its connections that wait for the next write.
+    /// The connections that are kept out of the pool for the next write.
     pub(super) kept: Arc<Kept<DB>>,
     pub(super) application: Pool<DB>,
     options: Arc<<DB::Connection as Connection>::Options>,
     /// Whether `options` let sqlx log statements.
     pub(super) is_application_logged: bool,
-    /// Whether its connections are opened on the thread of the stores.
+    /// Whether the connections are opened on the stores' dedicated thread.
     pub(super) has_moved: bool,
-    /// How often a connection was handed out.
+    /// How many times a connection was acquired.
     acquired: AtomicUsize,
-    /// Whether a call has got a connection, of this pool or that of the application.
+    /// Whether any call has acquired a connection, from this pool or from the application's pool.
     has_connected: AtomicBool,
-    /// When a connection last failed to open soon, as at the server's limit.
+    /// When a connection last failed to open quickly, as happens at the server's connection limit.
     exhausted_at: Mutex<Option<Instant>>,
-    /// Closes the pool together with that of the application.
+    /// Closes this pool when the application's pool closes.
     _closing: JoinSet<()>,
 }
 
@@ -61,11 +61,11 @@ impl<DB: Database> Generation<DB> {
         let options = application.connect_options();
         // Statements that are sent as text contain keys and responses.
         let quiet = (*options).clone().disable_statement_logging();
-        // sqlx keeps the log settings of connect options private, with no getter and no `PartialEq`, so only `Debug` shows
-        // them. If disabling the log changes nothing, it was off.
+        // sqlx keeps the log settings of connect options private, with no getter and no `PartialEq`, so only `Debug`
+        // shows them. If disabling the log changes nothing, it was off.
         let is_application_logged = format!("{options:?}") != format!("{quiet:?}");
-        // The pools of `#[sqlx::test]` share the 20 connections of a parent. Stores would take them from handlers, and a
-        // parent can only be replaced, not removed. This one never connects.
+        // The pools of `#[sqlx::test]` share the 20 connections of a parent pool, so the stores would compete with
+        // handlers. A parent can only be replaced, not removed, so this replacement never connects.
         let parent = PoolOptions::new().max_connections(limit).connect_lazy_with(quiet.clone());
         let pool = application.options().clone().parent(parent).min_connections(0).max_connections(limit);
         let pool = pool.acquire_timeout(CONNECT_TIMEOUT).test_before_acquire(false).connect_lazy_with(quiet);
@@ -90,7 +90,7 @@ impl<DB: Database> Generation<DB> {
         }
     }
 
-    /// Takes a connection. If this is dropped, it continues, so there is a connection for the next call.
+    /// Acquires a connection. If the future is dropped, the work continues, so the next call finds a connection.
     pub(super) async fn acquire(self: &Arc<Self>) -> Result<PoolConnection<DB>, Error> {
         let this = Arc::clone(self);
         let acquire = async move {
@@ -98,7 +98,7 @@ impl<DB: Database> Generation<DB> {
             let acquired = this.pool().ok_or(Error::PoolClosed)?.acquire().await;
             match acquired {
                 Ok(_) => _ = this.acquired.fetch_add(1, Ordering::Relaxed),
-                // Nobody got one in all that time, so silent connections may fill the pool.
+                // No call got a connection during the whole timeout, so the pool may be full of unresponsive ones.
                 Err(Error::PoolTimedOut) if this.acquired.load(Ordering::Relaxed) == before => this.retire(),
                 Err(_) => {}
             }
@@ -134,7 +134,7 @@ impl<DB: Database> Generation<DB> {
         !self.kept.is_empty() || self.pool().is_some_and(|pool| pool.num_idle() > 0)
     }
 
-    /// Returns whether a call would need a new connection, and is unlikely to get it.
+    /// Returns whether a call would need a new connection, and is unlikely to get one.
     pub(super) fn is_exhausted(&self) -> bool {
         let at = *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner);
         !self.has_idle() && at.is_some_and(|at| at.elapsed() < CONNECT_TIMEOUT)
@@ -144,13 +144,13 @@ impl<DB: Database> Generation<DB> {
         *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Closes the idle connections now, and the others when they come back.
+    /// Closes the idle connections now, and the others when they are returned.
     pub(super) fn retire(&self) {
         close(&self.pool, &self.kept);
     }
 
-    /// Closes the idle connections of the application that do not respond. Otherwise each would hold up the transaction of
-    /// a handler for the whole time limit of the pool.
+    /// Closes the application's idle connections that do not respond. Otherwise each of them would delay a handler's
+    /// transaction for the pool's whole timeout.
     pub(super) fn test_application(&self) {
         let Ok(runtime) = Handle::try_current() else { return };
         for connection in take_idle(&self.application) {
@@ -159,7 +159,7 @@ impl<DB: Database> Generation<DB> {
     }
 }
 
-/// Returns the connection if it responds, and closes it otherwise. This must not be dropped half way.
+/// Returns the connection if it responds, and closes it otherwise. This must not be cancelled.
 pub(super) async fn tested<DB: Database>(mut connection: PoolConnection<DB>) -> Option<PoolConnection<DB>> {
     if let Ok(Ok(())) = timeout(PING_TIMEOUT, connection.ping()).await {
         return Some(connection);
@@ -176,12 +176,12 @@ pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
     }
 }
 
-/// Closes the pool and drops it, because sqlx keeps a connection that was already on its way back.
+/// Closes the pool and also drops it, because sqlx keeps a connection that was already being returned.
 fn close<DB: Database>(pool: &Mutex<Option<Pool<DB>>>, kept: &Kept<DB>) {
     kept.close();
     let Some(pool) = pool.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
     close_idle(&pool);
-    // The call marks the pool as closed. Its future would wait for silent connections.
+    // The call itself marks the pool as closed. Awaiting its future would wait for unresponsive connections.
     drop(pool.close());
 }
 

@@ -1,7 +1,8 @@
-//! Connections of the stores that stay out of their pool for a moment after a write.
+//! Briefly keeps a connection out of its pool after a write, to save a ping.
 //!
-//! sqlx pings each connection that comes back, which would double the messages of a store. A connection still comes back
-//! after a moment, so the hooks and the lifetime of the pool apply to it.
+//! sqlx pings each connection that is returned to a pool, which would double the number of messages that a store sends.
+//! Reusing the connection directly saves one ping message for each write. The connection is still returned soon, so the
+//! pool's hooks and maximum lifetime apply to it.
 
 use std::{
     mem,
@@ -15,22 +16,22 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// For so long after it has left its pool, a connection may be kept. It then waits at most as long again.
+/// A connection may be kept if it left its pool less than this long ago. It then stays idle for at most this long.
 const MOMENT: Duration = Duration::from_millis(250);
 
-/// A connection, and the time at which it has left its pool.
+/// A connection, and the time at which it left its pool.
 pub(super) type Taken<DB> = (PoolConnection<DB>, Instant);
 
 pub(super) struct Kept<DB: Database>(Mutex<State<DB>>);
 
 struct State<DB: Database> {
     connections: Vec<Taken<DB>>,
-    /// Whether a task is about to return them.
+    /// Whether a task is scheduled to return the connections to their pool.
     has_timer: bool,
     is_closed: bool,
 }
 
-/// Returns the connections when it is dropped, which also happens if its runtime ends.
+/// Returns the connections to their pool when it is dropped, which also happens if its runtime shuts down.
 struct Timer<DB: Database>(Arc<Kept<DB>>);
 
 impl<DB: Database> Kept<DB> {
@@ -38,7 +39,7 @@ impl<DB: Database> Kept<DB> {
         Arc::new(Self(Mutex::new(State { connections: Vec::new(), has_timer: false, is_closed: false })))
     }
 
-    /// Keeps a connection that has nothing open, or lets it go back to its pool.
+    /// Keeps a connection that has no open statement or transaction, or returns it to its pool.
     pub(super) fn add(self: &Arc<Self>, taken: Taken<DB>) {
         let (Ok(runtime), mut state) = (Handle::try_current(), self.state()) else { return };
         if state.is_closed || taken.1.elapsed() >= MOMENT {
@@ -77,7 +78,7 @@ impl<DB: Database> Kept<DB> {
         }
     }
 
-    // A panic cannot leave it in an inconsistent state.
+    // A panic cannot leave the state inconsistent.
     fn state(&self) -> MutexGuard<'_, State<DB>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! A connection while a store uses it.
+//! A connection that a store has acquired, and the rules for discarding it.
 
 use std::{io, sync::Arc};
 
@@ -16,17 +16,17 @@ use crate::store::{StoreError, error::Retry, sql::retries::is_broken};
 
 /// A connection that is discarded if it is dropped while it is busy.
 ///
-/// The server then rolls back the open transaction. If the connection went back to the pool instead, it would keep that
-/// transaction and the settings of the store.
+/// The server then rolls back the open transaction. If the connection were returned to the pool instead, it would keep
+/// that transaction and the store's settings.
 pub(crate) struct Session<DB: Database> {
     connection: Option<PoolConnection<DB>>,
     /// Whether the server may still have an open statement or transaction of this session.
     is_busy: bool,
-    /// When the connection has left its pool.
+    /// When the connection left its pool.
     taken_at: Instant,
-    /// Whether its last statements were a write that succeeded, so it needs no ping.
+    /// Whether the last statements were a successful write, in which case the connection needs no ping.
     has_written: bool,
-    /// Whether the text of statements must contain no values, because the server may show it.
+    /// Whether the statement text must contain no values, because the server may show that text.
     hides_values: bool,
     generation: Arc<Generation<DB>>,
     /// `None` if the connection belongs to the application.
@@ -63,7 +63,7 @@ impl<DB: Database> Session<DB> {
         self.connection.as_deref_mut().ok_or_else(|| StoreError::unavailable(failed()).with(Retry::Resend))
     }
 
-    /// Takes the outcome of the statements, and discards a connection that is late or unusable.
+    /// Takes the result of the statements, and discards the connection if it has timed out or is unusable.
     pub(crate) fn finish<T>(
         &mut self,
         outcome: Result<Result<T, Error>, Elapsed>,
@@ -80,7 +80,7 @@ impl<DB: Database> Session<DB> {
         Ok(outcome)
     }
 
-    /// Ends statements whose errors the caller has dealt with, and which have left nothing open.
+    /// Marks the session as idle after statements that left nothing open, and whose errors the caller has handled.
     #[cfg(feature = "postgres")]
     pub(crate) fn succeed(&mut self) {
         self.is_busy = false;
@@ -96,7 +96,7 @@ impl<DB: Database> Session<DB> {
         self.has_written = true;
     }
 
-    /// Gives up on the statements.
+    /// Discards the connection after a timeout, and returns the error for that timeout.
     pub(crate) fn time_out(&mut self) -> StoreError {
         self.discard();
         StoreError::unavailable(io::Error::new(io::ErrorKind::TimedOut, "the database did not respond in time"))
@@ -111,7 +111,7 @@ impl<DB: Database> Session<DB> {
         }
     }
 
-    /// Returns whether sqlx or the server may log the text of statements, so it must contain no values.
+    /// Returns whether sqlx or the server may log the statement text, in which case the text must contain no values.
     pub(crate) fn is_logged(&self) -> bool {
         self.hides_values || self.is_borrowed() && self.generation.is_application_logged
     }

@@ -1,4 +1,4 @@
-//! The body of `PostgresStore` and `MySqlStore`: which calls are batched, where the others run, and how they are repeated.
+//! The shared implementation of `PostgresStore` and `MySqlStore`: batching, tasks and retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,10 +39,10 @@ pub(crate) trait Records: Dialect {
 
     fn lookup(table: &Table<Self>, id: &RecordId) -> impl Future<Output = Result<Option<Record>, StoreError>> + Send;
 
-    /// Removes expired records in one transaction. Returns `None` if that took too long, and nothing was removed.
+    /// Removes expired records in one transaction. Returns `None` if that timed out, in which case nothing was removed.
     fn purge(table: &Table<Self>, rows: usize) -> impl Future<Output = Result<Option<usize>, StoreError>> + Send;
 
-    /// Gives a record to a claim. Fails with [`Retry::RowLocked`] instead of waiting for a lock.
+    /// Gives a record the claim's fencing token. Fails with [`Retry::RowLocked`] instead of waiting for a lock.
     fn replace_token(
         table: &Table<Self>,
         id: &RecordId,
@@ -80,13 +80,13 @@ impl<D: Records> ServerStore<D> {
         Self { writes: Arc::new(Batcher::new(Arc::clone(&table))), table }
     }
 
-    /// Changes a setting that batches do not use, so the store goes on sharing them with its clones.
+    /// Changes a setting that does not affect batches, so the store still shares its batches with its clones.
     pub(crate) fn adjust(mut self, change: impl FnOnce(&mut Table<D>)) -> Self {
         change(Arc::make_mut(&mut self.table));
         self
     }
 
-    /// Changes any other setting. The store gets batches of its own, and looks its table up again.
+    /// Changes any other setting. The store gets its own batches, and looks up its table again.
     pub(crate) fn change(self, change: impl FnOnce(&mut Table<D>)) -> Self {
         let Self { table, .. } = self.adjust(change).adjust(|table| table.dialect.unresolve());
         Self { writes: Arc::new(Batcher::new(Arc::clone(&table))), table }
@@ -113,7 +113,7 @@ impl<D: Records> ServerStore<D> {
         read(self.table.home(), async move { D::lookup(&table, &id).await }).await
     }
 
-    /// Removes records in batches. A batch that takes too long is followed by one of half its size.
+    /// Removes records in batches. After a batch times out, the next batch has half its size.
     pub(crate) async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let (mut removed, mut batch) = (0, D::PURGE_BATCH);
         while removed < limit {
@@ -121,14 +121,16 @@ impl<D: Records> ServerStore<D> {
             match self.table.home().run(async move { D::purge(&table, wanted).await }).await? {
                 Some(rows) if rows < wanted => return Ok(removed + rows),
                 Some(rows) => removed += rows,
-                None if wanted == 1 => return Err(StoreError::unavailable("a purge of one record took too long")),
+                None if wanted == 1 => {
+                    return Err(StoreError::unavailable("the purge timed out, even for a single record"));
+                }
                 None => batch = wanted.div_ceil(2),
             }
         }
         Ok(removed)
     }
 
-    /// This waits for a transaction with a receipt, so it is not batched and delays no other record.
+    /// This may have to wait for a transaction with a receipt. It is not batched, so that it delays no other record.
     pub(crate) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         let replace = || {
             let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());

@@ -21,7 +21,7 @@ use crate::store::{
     },
 };
 
-/// How one kind of server finds a table and reports errors. The value holds what only that kind needs to remember.
+/// How one kind of server finds a table and reports errors. The value holds the state that is specific to that kind.
 pub(crate) trait Dialect: Clone + Send + Sync + 'static {
     type Database: Database;
 
@@ -31,10 +31,10 @@ pub(crate) trait Dialect: Clone + Send + Sync + 'static {
     /// Returns the name of the table for use in statements.
     fn name(table: &Table<Self>) -> String;
 
-    /// Returns what is known about the table, and looks it up if nothing is.
+    /// Returns what is known about the table, and looks it up on first use.
     fn resolve(table: &Table<Self>) -> impl Future<Output = Result<Arc<Self::Resolved>, StoreError>> + Send;
 
-    /// Returns whether [`resolve`](Self::resolve) would return without asking the server.
+    /// Returns whether [`resolve`](Self::resolve) would return without querying the server.
     fn is_resolved(table: &Table<Self>) -> bool;
 
     /// Makes the next call look the table up again.
@@ -42,7 +42,7 @@ pub(crate) trait Dialect: Clone + Send + Sync + 'static {
 
     fn receipts(resolved: &Self::Resolved) -> &Receipts;
 
-    /// Prepares a connection that was just taken.
+    /// Prepares a connection that was just acquired.
     fn prepare(
         _: &Table<Self>,
         _: &mut Session<Self::Database>,
@@ -58,7 +58,7 @@ pub(crate) trait Dialect: Clone + Send + Sync + 'static {
     /// Converts a database error into a store error.
     fn failed(table: &Table<Self>, error: Error) -> StoreError;
 
-    /// Returns whether the server has refused a value, so that a retry with the same value cannot succeed.
+    /// Returns whether the server has rejected a value, so that a retry with the same value cannot succeed.
     fn is_about_values(error: &Error) -> bool;
 }
 
@@ -69,15 +69,16 @@ type Shared<D> = Arc<Connections<<D as Dialect>::Database>>;
 pub(crate) struct Table<D: Dialect> {
     pub(crate) dialect: D,
     pub(crate) connections: Shared<D>,
-    /// The pool of the application, for the transactions of handlers.
+    /// The application's pool, for handlers' transactions.
     pub(crate) transaction_pool: Shared<D>,
-    /// The level of those transactions, unless it is left to the session.
+    /// The isolation level of those transactions, or `None` for the session's default.
     pub(crate) isolation: Option<Isolation>,
     pub(crate) schema: Option<String>,
     pub(crate) table: String,
     pub(crate) statement_time: Duration,
     pub(crate) hides_values: bool,
-    /// The `purge_at` that the purge has reached, in microseconds since 1970. It is 0 once the purge has reached the end.
+    /// The `purge_at` that the purge has reached, in microseconds since 1970. It is 0 once the purge has reached the
+    /// end.
     pub(crate) purge_cursor: Arc<AtomicI64>,
     pub(crate) switchover: Arc<Switchover>,
 }
@@ -127,19 +128,19 @@ impl<D: Dialect> Table<D> {
         &self.connections.home
     }
 
-    /// Takes a connection that works.
+    /// Acquires a connection, and checks that it responds.
     pub(crate) async fn acquire(&self) -> Result<Session<D::Database>, StoreError> {
         self.resolve().await?;
         self.prepared(self.connections.acquire().await).await
     }
 
-    /// Takes a connection for a call that is sent again if the connection has broken.
+    /// Acquires a connection without a ping, for a call that is resent if the connection has broken.
     pub(crate) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session<D::Database>, StoreError> {
         self.resolve().await?;
         self.prepared(self.connections.acquire_untested(purpose).await).await
     }
 
-    /// Takes an idle connection of the store, if the table is known.
+    /// Acquires one of the store's own idle connections, if the table was already looked up.
     pub(super) async fn acquire_idle(&self) -> Result<Option<Session<D::Database>>, StoreError> {
         if D::is_resolved(self)
             && let Some(session) = self.connections.acquire_idle().await
@@ -160,7 +161,7 @@ impl<D: Dialect> Table<D> {
         Ok(session)
     }
 
-    /// Closes borrowed connections until it has one that can write, or has closed as many as the pool had.
+    /// Closes borrowed connections until it gets one that can write, or has closed as many as the pool had.
     async fn leave_old_primary(&self, mut session: Session<D::Database>) -> Result<Session<D::Database>, StoreError> {
         for _ in 0..self.connections.application.size() {
             let tested = timeout(self.statement_time, D::can_write(session.start()?)).await;
@@ -168,7 +169,7 @@ impl<D: Dialect> Table<D> {
                 break;
             }
             session.discard();
-            // Frees its permit, if it has one.
+            // Releases the session's permit, if it has one.
             drop(session);
             session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
         }

@@ -1,7 +1,7 @@
-//! What each database does for the transaction of a run, and the sequences that end it.
+//! What each database implements for a run's transaction, and how that transaction ends.
 //!
-//! The server or the driver can end that transaction while the handler goes on. So each database puts the session in a
-//! state in which nothing else commits, and each way to end the transaction restores the session.
+//! The server or the driver can end the transaction while the handler continues. So each database puts the session in a
+//! state in which no later write commits, and every way of ending the transaction restores the session.
 
 use std::{io, sync::Arc};
 
@@ -21,14 +21,14 @@ use crate::{
 
 /// What [`Transact::write`] has done.
 pub(crate) enum Completion {
-    /// It has completed the record, and committed in the same message.
+    /// It completed the record, and committed in the same message.
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     Committed,
-    /// It has left the end of the transaction to the caller.
+    /// The caller still has to commit or roll back.
     Uncommitted(Committed),
 }
 
-/// Begins transactions after whose early end nothing else commits, and rolls them back.
+/// Begins and rolls back transactions. If such a transaction ends early, no later write on its session commits.
 #[async_trait]
 pub(crate) trait Sessions<DB: Database>: Send + Sync + 'static {
     /// Returns where connections are opened, if it matters.
@@ -36,36 +36,38 @@ pub(crate) trait Sessions<DB: Database>: Send + Sync + 'static {
         None
     }
 
-    /// Takes a connection and begins. This is never dropped half way.
+    /// Acquires a connection and begins a transaction. This is never cancelled.
     async fn begin(&self) -> Result<Transaction<'static, DB>, sqlx::Error>;
 
-    /// Rolls back the handler's writes, and restores the session. Fails if the transaction had ended before, or its
-    /// connection is lost. A transaction that a failed statement has only aborted has not ended.
+    /// Rolls back the handler's writes, and restores the session. Fails if the transaction had already ended, or if its
+    /// connection is lost. A transaction that was only aborted by a failed statement does not count as ended.
     async fn undo(&self, transaction: Transaction<'static, DB>) -> Result<(), sqlx::Error>;
 }
 
 /// What each database implements for transactional mode.
 #[async_trait]
 pub(crate) trait Transact<DB: Database>: Sessions<DB> {
-    /// Returns how an open transaction gets in the way of other writes of the store, including the renewal of its lease.
+    /// Returns how an open transaction interferes with the store's other writes, including its run's lease renewals.
     fn hold(&self) -> Hold {
         Hold::Nothing
     }
 
-    /// Returns a number that grows when this transaction writes. `is_new` says that it has just begun.
+    /// Returns a number that grows when this transaction writes. `is_new` is set if the transaction has just begun.
     async fn count_writes(&self, connection: &mut DB::Connection, is_new: bool) -> Result<i64, sqlx::Error>;
 
-    /// Keeps the handler from writing after the driver has ended the transaction, unless the session does that.
+    /// Prevents the handler from writing after the driver has ended the transaction, unless the session already does.
     fn refuse_statements(&self, _: &mut DB::Connection) {}
 
-    /// Refuses a response that the store can never accept.
+    /// Rejects a response that the store can never accept.
     fn check_response(&self, response: &StoredResponse) -> Result<(), StoreError> {
         check_length(response)
     }
 
-    /// Writes a completion, fenced, if the transaction is still the one that was begun. This is not retried, because an
-    /// error makes the transaction unusable. It may commit too, unless the lease was ended: the layer does that when it
-    /// stops waiting for the result.
+    /// Completes the record, if it still has the run's fencing token and the original transaction is still open. This
+    /// is not retried, because an error makes the transaction unusable.
+    ///
+    /// This call may also commit, but only if the lease has not been ended. The layer ends the lease when it stops
+    /// waiting for the result.
     async fn write(&self, connection: &mut DB::Connection, completion: &Call) -> Result<Completion, StoreError>;
 
     /// Commits what [`write`](Self::write) has left uncommitted, and restores the session.
@@ -83,13 +85,13 @@ pub(crate) trait Transact<DB: Database>: Sessions<DB> {
     fn failed(&self, error: sqlx::Error) -> StoreError;
 }
 
-/// A transaction that has begun. If it is dropped, it is undone in the background, because sqlx would only roll it back
-/// and not restore the session.
+/// An open transaction. If it is dropped, it is undone in the background, because sqlx would roll it back without
+/// restoring the session.
 pub(crate) struct Open<DB: Database, S: Sessions<DB> + ?Sized = dyn Transact<DB>> {
     /// Always `Some` until the transaction is being ended.
     transaction: Option<Transaction<'static, DB>>,
     database: Arc<S>,
-    /// The count of writes at its start, if the engine may ask for it.
+    /// The write count at the start of the transaction, if the engine may ask whether it has written.
     writes_before: Option<i64>,
 }
 
@@ -114,7 +116,7 @@ impl<DB: Database, S: Sessions<DB> + ?Sized> Open<DB, S> {
         self.transaction.as_mut().expect(OPEN)
     }
 
-    /// See [`Sessions::undo`]. This must not be dropped half way.
+    /// See [`Sessions::undo`]. This must not be cancelled.
     pub(crate) async fn undo(self) -> Result<(), sqlx::Error> {
         let (database, transaction) = self.into_parts();
         database.undo(transaction).await
@@ -139,10 +141,10 @@ impl<DB: Database> Open<DB> {
         Ok(self.writes_before != Some(self.database.count_writes(self.transaction.as_mut().expect(OPEN), false).await?))
     }
 
-    /// Completes the record and commits, or rolls back. This must not be dropped half way.
+    /// Completes the record and commits, or rolls back. This must not be cancelled.
     ///
-    /// If the layer no longer waits for the result, this does not commit. The layer may have seen that the record is in
-    /// flight, and relies on that.
+    /// If the layer has stopped waiting for the result, this does not commit. The layer may already have read the
+    /// record as in flight, and relies on it staying uncompleted.
     pub(super) async fn commit(
         mut self,
         completion: &Call,
@@ -159,9 +161,9 @@ impl<DB: Database> Open<DB> {
                     .map(|()| Committed::Applied)
                     .map_err(|error| database.failed(error).into_unavailable());
             }
-            Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit took too long")),
+            Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit timed out")),
             Ok(Completion::Uncommitted(refused)) => Ok(refused),
-            // The rejection is temporary, because another transaction may accept the response.
+            // The error is retryable, because another transaction may accept the response.
             Err(error) => Err(error.into_unavailable()),
         };
         database.roll_back(transaction).await;
@@ -183,5 +185,5 @@ impl<DB: Database, S: Sessions<DB> + ?Sized> Drop for Open<DB, S> {
 
 /// Returns the error for a transaction that has ended too early. A retry may succeed.
 pub(crate) fn ended_early() -> sqlx::Error {
-    sqlx::Error::Io(io::Error::other("the server, the driver or the handler has ended the transaction of this run"))
+    sqlx::Error::Io(io::Error::other("the server, the driver or the handler ended this run's transaction early"))
 }

@@ -1,4 +1,4 @@
-//! The layer's side of a transaction: it prepares one for each run, and then commits it or rolls it back.
+//! The layer's side of a run's transaction: preparing it, committing it and rolling it back.
 
 use std::{
     error::Error,
@@ -27,10 +27,10 @@ use crate::{
     task::sync::{to_end, to_end_with},
 };
 
-/// How long to wait for a rollback. After that the connection counts as lost, and the rollback goes on in the background.
+/// The timeout for a rollback. After that, the connection counts as lost, and the rollback continues in the background.
 const ROLLBACK: Duration = Duration::from_secs(2);
 
-/// Prepares the transaction of a run. Adds the handler's access to the extensions, and returns the layer's side.
+/// Prepares a run's transaction. Adds the handler's handle to the extensions, and returns the layer's handle.
 pub(crate) fn prepare<DB: Database>(
     database: Arc<dyn Transact<DB>>,
     id: &RecordId,
@@ -70,7 +70,7 @@ struct EngineSide<DB: Database> {
 #[async_trait]
 impl<DB: Database> StoreTransaction for EngineSide<DB> {
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
-        // Checked first, so that a refused response leaves the transaction usable.
+        // Checked first, so that a rejected response leaves the transaction usable.
         self.shared.database.check_response(response)?;
         self.shared.ended.store(true, Ordering::SeqCst);
         let Ok(mut slot) = self.shared.slot.try_lock() else {
@@ -87,7 +87,7 @@ impl<DB: Database> StoreTransaction for EngineSide<DB> {
             &shared.id,
             Write::Complete(shared.monitor.activity().new_token.unwrap_or(shared.token), response.clone(), retention),
         );
-        // The layer drops a call that takes too long, and the connection must be restored before it is used again.
+        // The layer cancels a call that times out, but the connection must still be restored before it is reused.
         let committed =
             to_end_with(async move |caller| transaction.commit(&completion, || !caller.is_gone()).await).await;
         if matches!(committed, Ok(Committed::Ended)) {
@@ -112,7 +112,7 @@ impl<DB: Database> StoreTransaction for EngineSide<DB> {
     }
 }
 
-/// Returns whether PostgreSQL has refused a statement because an earlier one had failed.
+/// Returns whether PostgreSQL has rejected a statement because an earlier one had failed.
 fn is_aborted(error: &StoreError) -> bool {
     let mut causes = successors(error.source(), |error| (**error).source());
     let database = causes.find_map(|error| error.downcast_ref::<Box<dyn DatabaseError>>());
