@@ -118,7 +118,7 @@
 //! # fn main() {}
 //! ```
 //!
-//! [Queues and jobs](guide::work) shows a queue consumer. For webhooks, the layer has a
+//! [Queues and jobs](guide::work) explains how to consume a queue. For webhooks, the layer has a
 //! [preset](IdempotencyLayer::webhook).
 //!
 //! # Types by task

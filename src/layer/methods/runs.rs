@@ -104,7 +104,7 @@ impl<S> IdempotencyLayer<S> {
     /// Default: none.
     ///
     /// If the recovery should simply do what the handler does, `recover_from` (axum) and `actix_recover_from` need less
-    /// code. [Recovery](crate::guide::recovery) has complete examples.
+    /// code. [Recovery](crate::guide::recovery) has an example of `recover_from`.
     ///
     /// A request is *partially completed* if it was interrupted after it had started a [step](Attempt::step) or
     /// committed a [receipt](Attempt::commit_once). The recovery scan, a background task, finds such a request and
@@ -217,8 +217,8 @@ impl<S> IdempotencyLayer<S> {
         self.set(|options| &mut options.run.lease, checked::lease(term))
     }
 
-    /// Limits the number of [steps](crate::Attempt::step) for one key. Any further step fails before it runs.
-    /// Default: 1000.
+    /// Limits the number of [steps](crate::Attempt::step), commits and decisions for one key. Any further step fails
+    /// before it runs. Default: 1000.
     ///
     /// Each step rewrites the results of all earlier steps, so twice as many steps write four times as much data. To
     /// process a long list, give each element its own key with [`Once`](crate::Once).

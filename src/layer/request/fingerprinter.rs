@@ -179,8 +179,8 @@ impl Fingerprinter {
     /// is nested more than 128 levels deep.
     ///
     /// You can turn this option on in a running service. Existing records still match the same retries, and their steps
-    /// still get the same idempotency keys for gateways. Turning it off again is not safe, because a layer without this
-    /// option rejects the retries of requests that were stored with it.
+    /// still get the same idempotency keys for gateways. However, a layer without this option rejects the retries of
+    /// requests that were stored with it. So switch all instances together, and do not turn the option off again.
     #[must_use]
     pub fn semantic(self) -> Self {
         Self { compares: Compares::Meaning, ..self }

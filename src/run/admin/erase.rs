@@ -35,7 +35,8 @@ pub struct Erased {
 }
 
 impl Erased {
-    /// Returns the number of records that were not erased.
+    /// Returns the number of records that were not erased. Erase the scope again after its in-flight and abandoned keys
+    /// have been completed or settled.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.in_flight + self.abandoned + self.unreadable

@@ -70,7 +70,8 @@ impl Attempt {
     ///
     /// If the server or the driver ends the transaction early, as after a deadlock, nothing commits, even if `work`
     /// ignores that error. Savepoints work as usual, but do not send your own `commit` statement. The
-    /// [guide](crate::guide::handlers#write-to-your-database-in-a-commit) lists the differences from an ordinary transaction.
+    /// [guide](crate::guide::handlers#differences-from-an-ordinary-transaction) lists the differences from an ordinary
+    /// transaction.
     ///
     /// # Errors
     ///

@@ -62,8 +62,9 @@ impl RedisStore<ManagedRedis> {
     /// [`wait_for_replicas`](Self::wait_for_replicas), a failover loses the writes that the promoted replica had not
     /// received.
     ///
-    /// If the sentinels disagree, the store follows the most recent failover or `SENTINEL MONITOR` command. If it
-    /// cannot determine which is the most recent, calls fail.
+    /// If the sentinels disagree, the store follows the most recent failover or `SENTINEL MONITOR` command. A sentinel
+    /// that has missed a failover therefore cannot lead the store back to the old primary. If the store cannot
+    /// determine which of two primaries is newer, or cannot reach the newer one, calls fail until the sentinels agree.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
