@@ -36,7 +36,7 @@ const DIFFERENCES: [(&str, &str); 19] = [
     ("commit at Serializable with commit", "0.1.4"),
 ];
 
-/// The results of the rows for which no release had the correct one. `KEY` is the gateway's key in 0.1.4.
+/// The results of the rows for which no release up to 0.1.5 had the correct one. `KEY` is the gateway's key in 0.1.4.
 const CORRECTED: [(&str, &str); 5] = [
     ("upload of 2097152 bytes", "201"),
     ("agentic commerce, corrected type", "415, 201"),
@@ -69,7 +69,11 @@ async fn each_configuration_has_the_results_that_the_releases_had() {
 
     let charged = &rows(&read_golden("0.1.4", RECORDED))["stacked in plain, charge"];
     let key = charged.split([' ', ',']).nth(1).unwrap();
-    assert_eq!(unchecked, CORRECTED.map(|(row, result)| (row.to_owned(), result.replace("KEY", key))).into());
+    for (row, result) in CORRECTED {
+        assert_eq!(today[row], result.replace("KEY", key), "{row}");
+        unchecked.remove(row);
+    }
+    assert!(unchecked.is_empty(), "no release has these results: {unchecked:#?}");
 }
 
 #[tokio::test]

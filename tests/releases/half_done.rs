@@ -38,6 +38,13 @@ const STUCK: [Case; 3] = [
     ("after-book", "resume", "charge first, seat first, mail later, sms later"),
 ];
 
+/// The handler retracts its step and panics, because only an attempt's final write stores that retraction. Under
+/// `Refuse`, a resumed key can continue only if the retraction is understood.
+const RETRACTED: [Case; 2] = [
+    ("mail-unsent-panic", "", "charge first, seat first, mail later, sms first"),
+    ("mail-unsent-panic", "resume", "charge first, seat first, mail later, sms first"),
+];
+
 /// Notes how each receipt was added on PostgreSQL.
 const SPY: &str = "
     create table ways (way text);
@@ -73,7 +80,7 @@ async fn a_build_of_0_1_4_or_later_leaves_half_done_work_that_this_version_finis
             let database = Database::empty(store).await;
             let new = start(SHOP, &database);
             let keys = kill(start(&released(release, "shop"), &database), &all_cases()).await;
-            operate(&new, &keys).await;
+            operate(&new, &STUCK, &keys).await;
             assert_finished(&new, &database, &all_cases(), &keys, finisher).await;
         }
     }
@@ -88,6 +95,25 @@ async fn a_build_of_0_1_4_or_later_finishes_the_half_done_work_of_this_version()
             let keys = kill(start(SHOP, &database), &INTERRUPTED).await;
             let old = start(&released(release, "shop"), &database);
             assert_finished(&old, &database, &INTERRUPTED, &keys, finisher).await;
+        }
+    }
+}
+
+/// One version runs the first attempts and the operator's commands, and the other finishes the work.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_5_or_later_and_this_version_finish_each_others_retracted_settled_and_resumed_steps() {
+    let cases = [&STUCK[..], &RETRACTED].concat();
+    for release in builds_since("0.1.5") {
+        let old = released(release, "shop");
+        for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+            for [one, other] in [[&old, SHOP], [SHOP, &old]] {
+                let database = Database::empty(store).await;
+                println!("{one} writes first, and a {finisher} finishes");
+                let keys = kill(start(one, &database), &cases).await;
+                operate(&start(one, &database), &cases, &keys).await;
+                assert_finished(&start(other, &database), &database, &cases, &keys, finisher).await;
+            }
         }
     }
 }
@@ -118,7 +144,7 @@ async fn add_missing_dumps() {
         for store in STORES {
             let (database, program) = (Database::empty(store).await, released(release, "shop"));
             let keys = kill(start(&program, &database), &all_cases()).await;
-            operate(&start(&program, &database), &keys).await;
+            operate(&start(&program, &database), &STUCK, &keys).await;
             let keys = serde_json::to_string_pretty(&keys).unwrap() + "\n";
             add_golden(release, &format!("tickets-{store}.dump"), &database.dump());
             add_golden(release, "tickets.json", &keys);
@@ -141,18 +167,22 @@ fn start(program: &str, database: &Database) -> Instance {
     Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check"])
 }
 
-/// Lets the first attempt of each case hang, and then kills the shop.
+/// Lets the first attempt of each case hang or panic, and then kills the shop.
 async fn kill(shop: Instance, cases: &[Case]) -> Keys {
     let mut keys = Keys::new();
     for &case in cases {
-        let key = order(case).leave_running(&shop, &[("x-note", "first"), ("x-ending", case.0)]).await;
+        let key = if case.0.ends_with("-panic") {
+            report(&order(case).first(&shop).await)
+        } else {
+            order(case).leave_running(&shop, &[("x-note", "first"), ("x-ending", case.0)]).await
+        };
         keys.insert(order(case).key(), key);
     }
     keys
 }
 
-async fn operate(shop: &Instance, keys: &Keys) {
-    for case in STUCK {
+async fn operate(shop: &Instance, cases: &[Case], keys: &Keys) {
+    for &case in cases.iter().filter(|case| !case.1.is_empty()) {
         let order = order(case);
         let headers = [("x-operation", case.1), ("x-gateway-key", &keys[&order.key()])];
         let is_done = || async { (order.retry(shop, &headers).await.text() == "Done").then_some(()) };

@@ -19,6 +19,7 @@ mod compatibility;
 mod features;
 mod half_done;
 mod payments;
+mod reconciliation;
 mod records;
 #[cfg(feature = "full")]
 mod rollback;

@@ -37,6 +37,11 @@ pub(super) fn releases_since(first: &str) -> Vec<&'static str> {
     since
 }
 
+/// Returns the releases after this one. There are none while the next version has no commit.
+pub(super) fn releases_after(previous: &str) -> Vec<&'static str> {
+    releases_since(previous).split_off(1)
+}
+
 /// Returns those of [`releases_since`] that `scripts/check-releases` has built, always with the previous release.
 pub(super) fn builds_since(first: &str) -> Vec<&'static str> {
     let built = env::var("TOWER_IDEMPOTENCY_BUILDS").expect("set by scripts/check-releases");

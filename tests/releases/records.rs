@@ -69,6 +69,14 @@ async fn new_records_have_the_bytes_that_0_1_5_wrote() {
     compare_new_records("0.1.5", 87, as_in_0_1_5).await;
 }
 
+/// There is nothing to compare until `versions.txt` has the commit of 0.1.6.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_records_have_the_bytes_that_0_1_6_wrote() {
+    if releases().any(|release| release == "0.1.6") {
+        compare_new_records("0.1.6", 87, as_in_0_1_5).await;
+    }
+}
+
 #[tokio::test]
 async fn a_step_that_0_1_3_announced_counts_as_begun() {
     let database = load("0.1.3", "sqlite").await;

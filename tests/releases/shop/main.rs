@@ -9,6 +9,8 @@
 mod bookings;
 #[cfg(not(feature = "before-0.1.3"))]
 mod new_options;
+#[cfg(not(feature = "before-0.1.6"))]
+mod payouts;
 #[cfg(not(feature = "before-0.1.4"))]
 mod tickets;
 
@@ -87,10 +89,14 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
 }
 
 async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Response {
-    let layer = layer(store, text(request.headers(), "x-options"));
+    let layer = layer(store.clone(), text(request.headers(), "x-options"));
     #[cfg(not(feature = "before-0.1.3"))]
     if let Some(response) = new_options::operate(&layer, request.headers()).await {
         return response;
+    }
+    #[cfg(not(feature = "before-0.1.6"))]
+    if text(request.headers(), "x-options").contains("payout") {
+        return payouts::serve(store, layer, request).await;
     }
     let routes = Router::new().fallback(charge).layer(layer.clone());
     #[cfg(not(feature = "before-0.1.1"))]

@@ -34,13 +34,17 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         "unsearched" => layer.without_search(),
         #[cfg(not(feature = "before-0.1.4"))]
         "finishing" => layer.recover_from("order", finish).recover_after(Duration::from_millis(100)),
+        #[cfg(not(feature = "before-0.1.6"))]
+        "impatient" => layer.repeat_steps_for(Duration::from_millis(1)),
+        #[cfg(not(feature = "before-0.1.6"))]
+        kind if kind.starts_with("payout-") => super::payouts::configure(layer, kind),
         _ => layer,
     })
 }
 
 /// Does what an operator asks for in `x-operation`, to the key of the request.
 pub(super) async fn operate(layer: &IdempotencyLayer<impl Store>, headers: &HeaderMap) -> Option<Response> {
-    let id = || RecordId::new(tenant(headers).into(), IdempotencyKey::new(text(headers, "idempotency-key")).unwrap());
+    let id = || record_id(headers);
     let settled = match text(headers, "x-operation") {
         "erase" => layer.erase(&id()).await,
         "forget" => layer.forget(&id()).await,
@@ -58,6 +62,10 @@ pub(super) async fn operate(layer: &IdempotencyLayer<impl Store>, headers: &Head
         _ => return None,
     };
     Some(format!("{:?}", settled.unwrap()).into_response())
+}
+
+pub(super) fn record_id(headers: &HeaderMap) -> RecordId {
+    RecordId::new(tenant(headers).into(), IdempotencyKey::new(text(headers, "idempotency-key")).unwrap())
 }
 
 pub(super) fn mark(response: Builder, headers: &HeaderMap) -> Builder {

@@ -1,6 +1,6 @@
 //! The part of the shop that has the README's handler, with `commit` and `recover_from`, which came with 0.1.4.
 
-use std::{future, time::Duration};
+use std::{future, panic::resume_unwind, time::Duration};
 
 use http::HeaderMap;
 use tower_idempotency::{Attempt, IdempotencyLayer, Store};
@@ -10,7 +10,7 @@ use super::{
     text,
 };
 
-/// One attempt. Each result contains its note, and it hangs at the place that its ending names.
+/// One attempt. Each result contains its note, and it hangs or panics at the place that its ending names.
 struct Sale<'a> {
     attempt: Attempt,
     note: &'a str,
@@ -81,7 +81,7 @@ impl Sale<'_> {
     async fn notify(&self, name: &str) -> String {
         let send = async |_| {
             #[cfg(not(feature = "before-0.1.5"))]
-            if self.ending == format!("{name}-unsent") {
+            if self.ending.starts_with(&format!("{name}-unsent")) {
                 self.attempt.retract_step(name);
             }
             if self.ending.starts_with(name) { Err(()) } else { Ok(self.note.to_owned()) }
@@ -90,6 +90,9 @@ impl Sale<'_> {
     }
 
     async fn reach(&self, place: &str, key: &str) {
+        if self.ending.strip_suffix("-panic") == Some(place) {
+            resume_unwind(Box::new(key.to_owned()));
+        }
         if self.ending == place {
             println!("running: {key}");
             future::pending::<()>().await;
