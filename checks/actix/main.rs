@@ -18,6 +18,9 @@ mod release_0_1_4;
 #[rustfmt::skip]
 #[path = "../../tests/api/release_0_1_5_actix.rs"]
 mod release_0_1_5;
+#[rustfmt::skip]
+#[path = "../../tests/api/release_0_1_6_actix.rs"]
+mod release_0_1_6;
 mod outer;
 mod recommended;
 mod resumable;

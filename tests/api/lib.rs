@@ -21,6 +21,8 @@ mod release_0_1_3;
 mod release_0_1_4;
 #[rustfmt::skip]
 mod release_0_1_5;
+#[rustfmt::skip]
+mod release_0_1_6;
 
 /// The generator cannot name the bound of `Attempt::commit`, which is new in 0.1.4.
 macro_rules! commit_on {
