@@ -14,7 +14,10 @@ const RECONCILE: &str = "Get the step's key from `idempotency list --half-done`,
 impl fmt::Display for Event<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
-            Self::TakenOver(..) => "a key was taken over after an interrupted run",
+            Self::TakenOver(..) => {
+                "a key was taken over after an interrupted run. Resumable work needs no action, but in plain mode, check \
+                 whether the interrupted run had side effects that are now repeated"
+            }
             Self::EndedBadly { outcome, .. } => {
                 return write!(f, "a guarded request ended {}", outcome.alarm().unwrap_or_default());
             }
@@ -137,8 +140,8 @@ impl fmt::Display for Event<'_> {
             Self::HalfDoneFound(..) => "the recovery scan counted the partially completed records",
             Self::HalfDoneOverdue(..) => {
                 "work was interrupted after it had begun a step, and nothing has finished it, so a customer may be \
-                 charged without an order. Find the keys with `idempotency list --half-done`, and reconcile them with \
-                 `settle-step`, `retract-step` or `resume`"
+                 charged without an order. Find the keys with `idempotency list --half-done`, and if no recovery \
+                 finishes them, reconcile them with `settle-step`, `retract-step` or `resume`"
             }
             Self::ReceiptsOverdue(..) => {
                 "work was interrupted after it had committed a transaction, and nothing has finished the rest. Find \
@@ -154,7 +157,8 @@ impl fmt::Display for Event<'_> {
                  what that run did, then settle, resume or release the key"
             }
             Self::NotRecovered(..) => {
-                "a recovery has not finished its work, and leaves it for another try. The field `error` says why"
+                "a recovery has not finished its work, and leaves it for another try. The field `error` says why, but \
+                 lacks the error that a step returned, so log that error in the step"
             }
             Self::UnlistedStore => {
                 "this store cannot list its records, so partially completed work is neither reported nor recovered. \
