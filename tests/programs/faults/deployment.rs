@@ -38,6 +38,7 @@ pub(crate) struct Deployment {
     away: Mutex<()>,
     replica: Option<Replica>,
     has_failed_over: AtomicBool,
+    has_demoted_primary: AtomicBool,
 }
 
 enum Store {
@@ -54,8 +55,8 @@ impl Deployment {
     }
 
     fn new(mode: Mode, store: Store) -> Self {
-        let (proxies, away, replica, has_failed_over) = Default::default();
-        Self { mode, store, proxies, folder: Folder::new(), away, replica, has_failed_over }
+        let (proxies, away, replica, has_failed_over, has_demoted_primary) = Default::default();
+        Self { mode, store, proxies, folder: Folder::new(), away, replica, has_failed_over, has_demoted_primary }
     }
 
     pub(crate) async fn replicated_postgres(mode: Mode, replication: Replication) -> Self {
@@ -205,7 +206,13 @@ impl Deployment {
             Store::MySql(_, server) => server.demote().await,
             _ => unreachable!("it has no replica"),
         }
+        self.has_demoted_primary.store(true, Ordering::SeqCst);
         self.promote().await;
+    }
+
+    /// Whether an old primary is still running, so that its open connections return stale data.
+    pub(crate) fn may_read_stale_data(&self) -> bool {
+        self.has_demoted_primary.load(Ordering::SeqCst)
     }
 
     async fn promote(&self) {

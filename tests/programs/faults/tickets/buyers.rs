@@ -26,6 +26,11 @@ pub(super) struct Buyer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Told {
     Final(u16, String),
+    /// A "sold out" that had no side effect, and that the buyer retried after a switchover.
+    ///
+    /// That response releases the key, so the retry runs the handler, as `docs/guarantees.md` states. The handler may then
+    /// read a free seat on the old primary. Without a switchover, no seat comes back, and "sold out" stays final.
+    Released,
     /// The layer refuses to run the request again.
     OutcomeUnknown,
     /// No response, or one that asks for a retry.
@@ -92,6 +97,9 @@ impl Campaign {
 
     /// Sends an order once, and notes the response.
     pub(super) async fn send(&self, number: usize, instance: usize) -> Told {
+        if self.fleet.deployment.may_read_stale_data() {
+            self.note_release(number);
+        }
         let show = self.fleet.gateway.orders()[number].client.show;
         let request = self.fleet.http.post(format!("{}/tickets", self.fleet.url(instance).await));
         let request = request.bearer_auth(user(number)).header("idempotency-key", key(number));
@@ -103,6 +111,15 @@ impl Campaign {
             earlier.push(told.clone());
         }
         told
+    }
+
+    /// Marks an order's last response as [`Told::Released`], if it was "sold out" and the gateway has not been called.
+    fn note_release(&self, number: usize) {
+        let Order { passed, client, .. } = &mut self.fleet.gateway.orders()[number];
+        let is_sold_out = |told: &&mut Told| matches!(told, Told::Final(409, text) if text == "sold out");
+        if let Some(told) = client.told.last_mut().filter(is_sold_out).filter(|_| passed.is_empty()) {
+            *told = Told::Released;
+        }
     }
 }
 

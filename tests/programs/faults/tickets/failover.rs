@@ -8,10 +8,10 @@ use support::calls::until;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Campaign, Order,
+    Campaign, Order, books,
     buyers::{Told, in_time},
     plans::Plan,
-    shop::Setup,
+    shop::{CONNECTIONS, Setup},
 };
 use crate::faults::{
     campaign::{INSTANCES, duration, is_long, seed, take_turn},
@@ -73,7 +73,22 @@ impl Campaign {
             join_all((0..INSTANCES).map(|instance| self.sell_at(instance))).await
         };
         let (sold, _) = tokio::join!(take_over, join_all(handled.map(|number| self.buy(number, number))));
+        if failover == Failover::Planned {
+            self.buy_withdrawn_seats().await;
+        }
         sold.into_iter().filter_map(Result::err).collect()
+    }
+
+    /// Orders seats that only the old primary still shows, so that a response depends on the connection that reads them.
+    async fn buy_withdrawn_seats(&self) {
+        for instance in 0..INSTANCES {
+            let buyer = self.private_buyer(true);
+            books::withdraw(&self.fleet.deployment, buyer.show).await;
+            let number = self.expect(Order::new(buyer, &[]));
+            for _ in 0..CONNECTIONS {
+                self.buy(number, instance).await;
+            }
+        }
     }
 
     /// Sends new orders until an instance books one itself, because the others could finish its work and hide that it is stuck.

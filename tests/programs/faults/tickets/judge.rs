@@ -95,12 +95,14 @@ impl Case<'_> {
         let calls = |point| passed.iter().filter(|(other, _)| *other == point).count();
         let mut since_final = client.told.iter().skip_while(|told| !matches!(told, Told::Final(..)));
         let last_word = since_final.next();
+        let is_sold_out = self.books.sold_out.contains(&client.show);
         first_of([
             (self.refuses && calls(Point::Charging).max(calls(Point::Refunded)) > 1, "has repeated a call"),
             (charges.len() > 1, "was charged twice"),
             (self.bookings + refunds.len() > charges.len(), "was booked or refunded more than once"),
             (refunds.values().any(|charge| !charges.contains(charge)), "has refunded another charge"),
             (last_word.is_some_and(|told| !self.is_true(told)), "was told what has not happened"),
+            (client.told.contains(&Told::Released) && !is_sold_out, "was turned away beside a free seat"),
             (since_final.any(|told| !matches!(told, Told::Later(_)) && Some(told) != last_word), "has two responses"),
             (!self.refuses && client.told.contains(&Told::OutcomeUnknown), "was refused a retry"),
         ])
@@ -131,7 +133,7 @@ impl Case<'_> {
         let has_last_word = match client.told.last() {
             Some(Told::Final(..)) => true,
             Some(Told::OutcomeUnknown) => needs_a_person,
-            Some(Told::Later(_)) | None => false,
+            Some(Told::Later(_) | Told::Released) | None => false,
         };
         let is_unfinished = half_done.is_some() || !passed.is_empty() && self.books.is_open(self.number);
         first_of([

@@ -28,7 +28,7 @@ pub(super) const TEST: &str = "faults::tickets::shop::open";
 const SETUP: &str = "TEST_SETUP";
 
 /// The pool is always full, as under load. So after a switchover it has no room for a connection to the new primary.
-const CONNECTIONS: u32 = 5;
+pub(super) const CONNECTIONS: u32 = 5;
 
 /// How the layer is set up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
