@@ -6,7 +6,7 @@ use super::{
     Campaign, Order,
     books::Books,
     buyers::{Told, in_time},
-    shop::Setup,
+    shop::{CHECK_FAILED, Setup},
 };
 use crate::faults::{campaign::INSTANCES, gateway::Point};
 
@@ -48,7 +48,7 @@ impl Campaign {
             // In this order, so the gateway knows the charge of each booking.
             let books = Books::read(&self.fleet.deployment).await;
             let orders = self.fleet.gateway.orders().clone();
-            verdict = Verdict::of(&orders, &books, self.setup == Setup::Refuse, is_late);
+            verdict = Verdict::of(&orders, &books, self.setup, is_late);
             verdict.open.is_empty() || !verdict.wrong.is_empty()
         })
         .await;
@@ -64,7 +64,7 @@ impl Campaign {
 }
 
 impl Verdict {
-    fn of(orders: &[Order], books: &Books, refuses: bool, is_late: bool) -> Self {
+    fn of(orders: &[Order], books: &Books, setup: Setup, is_late: bool) -> Self {
         let mut verdict = Self { counts: counts(orders, books), ..Self::default() };
         verdict.wrong.extend(books.miscounted.iter().map(|show| format!("the seats of show {show} do not add up")));
         let accounted: usize = orders.iter().map(|order| books.bookings(order)).sum();
@@ -72,7 +72,7 @@ impl Verdict {
             verdict.wrong.push(format!("{accounted} of {} bookings have a charge for their show", books.payments()));
         }
         for (number, order) in orders.iter().enumerate() {
-            let case = Case { number, order, books, bookings: books.bookings(order), refuses };
+            let case = Case { number, order, books, bookings: books.bookings(order), setup };
             verdict.wrong.extend(case.wrong().map(|breach| case.describe(breach)));
             verdict.open.extend(case.open(is_late).map(|breach| case.describe(breach)));
         }
@@ -86,10 +86,14 @@ struct Case<'a> {
     order: &'a Order,
     books: &'a Books,
     bookings: usize,
-    refuses: bool,
+    setup: Setup,
 }
 
 impl Case<'_> {
+    fn refuses(&self) -> bool {
+        self.setup == Setup::Refuse
+    }
+
     fn wrong(&self) -> Option<&'static str> {
         let Order { charges, refunds, passed, client, .. } = self.order;
         let calls = |point| passed.iter().filter(|(other, _)| *other == point).count();
@@ -97,26 +101,28 @@ impl Case<'_> {
         let last_word = since_final.next();
         let is_sold_out = self.books.sold_out.contains(&client.show);
         first_of([
-            (self.refuses && calls(Point::Charging).max(calls(Point::Refunded)) > 1, "has repeated a call"),
+            (self.refuses() && calls(Point::Charging).max(calls(Point::Refunded)) > 1, "has repeated a call"),
             (charges.len() > 1, "was charged twice"),
             (self.bookings + refunds.len() > charges.len(), "was booked or refunded more than once"),
             (refunds.values().any(|charge| !charges.contains(charge)), "has refunded another charge"),
             (last_word.is_some_and(|told| !self.is_true(told)), "was told what has not happened"),
             (client.told.contains(&Told::Released) && !is_sold_out, "was turned away beside a free seat"),
             (since_final.any(|told| !matches!(told, Told::Later(_)) && Some(told) != last_word), "has two responses"),
-            (!self.refuses && client.told.contains(&Told::OutcomeUnknown), "was refused a retry"),
+            (!self.refuses() && client.told.contains(&Told::OutcomeUnknown), "was refused a retry"),
         ])
     }
 
     fn is_true(&self, told: &Told) -> bool {
         let Told::Final(status, text) = told else { return true };
-        let Order { charges, refunds, is_declined, client, .. } = self.order;
+        let Order { charges, refunds, is_declined, passed, client, .. } = self.order;
         let is_sold_out = self.books.sold_out.contains(&client.show);
         match (status, text.as_str()) {
             (201, charge) => self.bookings == 1 && charges.contains(charge),
             (402, "declined") => *is_declined,
             (409, "sold out") => is_sold_out && charges.is_empty(),
             (409, "sold out, and refunded") => is_sold_out && refunds.len() == 1,
+            // The limit that `docs/guarantees.md` states for a plain layer that owns the record.
+            (500, text) => self.setup == Setup::BehindSameScope && text.starts_with(CHECK_FAILED) && passed.is_empty(),
             _ => false,
         }
     }
@@ -126,7 +132,7 @@ impl Case<'_> {
         let half_done = self.books.half_done(self.number);
         // The limit that `docs/handlers.md` names for a gateway without keys. A commit is no such call. A crash before the
         // first call blocks the key too, and the list must show that.
-        let needs_a_person = self.refuses
+        let needs_a_person = self.refuses()
             && half_done.is_some_and(|begun| {
                 passed.is_empty() || begun.iter().any(|step| step == "charge" || step == "refund")
             });

@@ -25,6 +25,9 @@ use crate::faults::{
 
 pub(super) const TEST: &str = "faults::tickets::shop::open";
 
+/// How the response begins if the handler's decision could not read the seats.
+pub(super) const CHECK_FAILED: &str = "cannot read the seats";
+
 const SETUP: &str = "TEST_SETUP";
 
 /// The pool is always full, as under load. So after a switchover it has no room for a connection to the new primary.
@@ -94,7 +97,8 @@ async fn serve(setup: Setup, store: Arc<dyn Store>, seats: Box<dyn Seats>) {
 type Reply = Result<(StatusCode, String), AnyError>;
 
 async fn buy(attempt: Attempt, State(shop): State<&'static Shop>, Json((number, show)): Json<(usize, i64)>) -> Reply {
-    match attempt.decide("order", || shop.seats.check(number, show)).await? {
+    let check = async || shop.seats.check(number, show).await.map_err(|error| format!("{CHECK_FAILED}: {error}"));
+    match attempt.decide("order", check).await? {
         Some(order) => fulfil(attempt, shop, order).await,
         None => Ok((StatusCode::CONFLICT, "sold out".into())),
     }
