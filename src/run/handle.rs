@@ -11,7 +11,10 @@ use tokio::time::sleep;
 use super::{
     admin::settle::{Settled, StepChange},
     journal::last_calls::LookedUp,
-    recovery::{Recovery, ScanTarget, scan::Scan},
+    recovery::{
+        Recovery, ScanTarget,
+        scan::{Scan, process::Duty},
+    },
     rules::policy::Policy,
     state::{attempt::Attempt, coordinator::Coordinator, engine::Engine},
     steps::TRACKED,
@@ -46,7 +49,12 @@ impl EngineHandle {
     pub(crate) fn new(engine: Engine) -> Self {
         observe::describe();
         let coordinator = Arc::new(Coordinator::new(engine));
-        let scan_target = Arc::new(ScanTarget { coordinator: Arc::clone(&coordinator), recovery: None, revision: 0 });
+        let scan_target = Arc::new(ScanTarget {
+            coordinator: Arc::clone(&coordinator),
+            recovery: None,
+            revision: 0,
+            _functions: Vec::new(),
+        });
         Self {
             coordinator,
             scan_target,
@@ -69,14 +77,18 @@ impl EngineHandle {
             observe::emit(&observe::Event::ForgetfulStore);
         }
         let coordinator = self.coordinator.with_engine(|engine| engine.policy = policy);
+        let scans = coordinator.policy.searches && can_scan;
+        let functions = recovery.iter().filter(|_| scans).flat_map(Recovery::kinds);
+        let functions = functions.map(|kind| Duty::Function(Arc::clone(&kind.name)).register()).collect();
         let handle = Arc::new(Self {
             scan_target: Arc::new(ScanTarget {
                 coordinator: Arc::clone(&coordinator),
                 recovery,
                 revision: self.scan_target.revision + 1,
+                _functions: functions,
             }),
             purge: coordinator.policy.purges.then(|| self.purge.clone().unwrap_or_default()),
-            scan: (coordinator.policy.searches && can_scan).then(|| self.scan.clone().unwrap_or_default()),
+            scan: scans.then(|| self.scan.clone().unwrap_or_default()),
             joined_scan: OnceLock::new(),
             needs_scan,
             standby: Arc::default(),

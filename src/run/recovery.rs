@@ -19,6 +19,7 @@ use serde_core::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
 use tower::BoxError;
 
+use self::scan::process::Registration;
 use super::{
     lifecycle::{
         claim::{PendingClaim, whole_secs},
@@ -81,6 +82,8 @@ pub(super) struct ScanTarget {
     pub(super) recovery: Option<Recovery>,
     /// How many times its options were changed. A derived layer always has a higher revision than its source.
     pub(super) revision: u64,
+    /// Tells the other scans of this process about its functions.
+    pub(super) _functions: Vec<Registration>,
 }
 
 /// A partially completed record whose recovery is due.

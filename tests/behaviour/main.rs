@@ -106,6 +106,7 @@ mod recovery {
     mod lifetimes;
     mod reports;
     mod search;
+    mod sharing;
     mod stores;
     mod tasks;
 }

@@ -32,8 +32,8 @@ impl<S> IdempotencyLayer<S> {
     /// * While recoveries are failing, each instance starts at most 20 per second, beginning with the keys that have
     ///   failed least often. This lets a backlog drain through a rate-limited gateway, but a recovery can start later
     ///   than it is due.
-    /// * Each instance recovers at most 16 keys at once. [`max_runs`](Self::max_runs) and [`drain`](Self::drain) apply
-    ///   to recoveries as they do to handlers.
+    /// * The layer's functions share [16 concurrent recoveries](crate::guide::recovery#when-a-recovery-runs).
+    ///   [`max_runs`](Self::max_runs) and [`drain`](Self::drain) apply to recoveries as they do to handlers.
     /// * A recovery is interrupted after [`run_timeout`](Self::run_timeout), or after 30 minutes if you have not set
     ///   that option.
     ///

@@ -24,6 +24,7 @@ use crate::{
 mod engines;
 mod examiner;
 mod findings;
+pub(in crate::run) mod process;
 mod queue;
 mod stuck;
 mod walk;
@@ -71,9 +72,10 @@ impl Scan {
     pub(in crate::run) fn keep_running(&self, usage: &Arc<Usage>) {
         self.task.keep_running(|| {
             let queue = Arc::new(Queue::default());
-            let scanner = Scanner::new(Arc::clone(&self.engines), Arc::clone(usage), Arc::clone(&queue));
+            let engines = Arc::clone(&self.engines);
+            let scanner = Scanner::new(Arc::clone(&engines), Arc::clone(usage), Arc::clone(&queue));
             async move {
-                select(pin!(scanner.go_on()), pin!(queue.keep_starting())).await;
+                select(pin!(scanner.go_on()), pin!(queue.keep_starting(&engines))).await;
             }
         });
     }

@@ -1,6 +1,7 @@
 //! The layers and `Once`s that share a recovery scan.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -35,6 +36,12 @@ impl Engines {
         let owns =
             |engine: &Arc<ScanTarget>| engine.recovery.iter().flat_map(|own| own.names()).any(|own| own == owner);
         self.all().into_iter().filter(owns).max_by_key(|engine| (engine.coordinator.policy.retention, engine.revision))
+    }
+
+    /// Returns the number of different recovery functions.
+    pub(super) fn functions(&self) -> usize {
+        let engines = self.all();
+        BTreeSet::from_iter(engines.iter().flat_map(|engine| &engine.recovery).flat_map(|own| own.names())).len()
     }
 
     /// Returns the interval between two scans.

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::{
     engines::Engines,
     findings::{Examined, Finding},
+    process::Duty,
     queue::Queue,
     stuck::{self, Obstacle},
 };
@@ -71,6 +72,7 @@ impl Examiner {
         }
         if !matches!(finding.state, Examined::HalfDone { .. }) {
             finding.recovery = None;
+            finding.duty = None;
         }
         Ok(())
     }
@@ -140,13 +142,20 @@ impl Examiner {
         let (Found { record, since, .. }, scan_target) = (found, self.engines.owning(&owner.name));
         let policy = &scan_target.as_ref().map_or(engine, |scan_target| &scan_target.coordinator).policy;
         let mark = finding.mark(record);
+        let duty = Duty::Record(record.token);
+        finding.duty = scan_target.is_some().then(|| duty.clone().register());
         let (has_missed_turn, obstacle) = if let Some(scan_target) = &scan_target {
             let obstacle = Obstacle::of(policy, owner, (record, *since), journal, mark);
             let is_futile = obstacle.as_ref().is_some_and(|obstacle| obstacle.is_confirmed);
             (is_futile || !self.enqueue(scan_target, &owner.name, finding, found), obstacle)
+        } else if duty.is_registered() {
+            // Another scan of this process has the function, and reports the record according to its own options.
+            return (false, None);
         } else {
             // The function may belong to a layer with another scan, which needs time to reach the record.
-            let is_orphan = *since >= policy.recovery_pause(record).saturating_add(LONGEST_DELAY);
+            let is_expected =
+                finding.found_at.elapsed() < LONGEST_DELAY && Duty::Function(Arc::clone(&owner.name)).is_registered();
+            let is_orphan = !is_expected && *since >= policy.recovery_pause(record).saturating_add(LONGEST_DELAY);
             let reason = mark.or(is_orphan.then_some(Stuck::NoRecovery));
             (*since >= policy.recover_after.saturating_add(2 * self.engines.pause()), reason.map(Obstacle::from))
         };

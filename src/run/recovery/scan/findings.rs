@@ -10,6 +10,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
+    process::Registration,
     queue::Ticket,
     walk::{List, Walk},
 };
@@ -47,6 +48,8 @@ pub(super) struct Finding {
     pub(super) state: Examined,
     /// The latest recovery that this scan has queued.
     pub(super) recovery: Option<Ticket>,
+    /// Exists while this scan has the record's recovery function.
+    pub(super) duty: Option<Registration>,
     /// The mark that this scan has written, and the token that the record had.
     pub(super) marked: Option<(Token, Stuck)>,
     /// Why and when it was last logged as stuck.
@@ -107,6 +110,7 @@ impl Findings {
                     found_at: now,
                     state: Examined::Open,
                     recovery: None,
+                    duty: None,
                     marked: None,
                     logged: None,
                     has_had_turn: false,

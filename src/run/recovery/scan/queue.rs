@@ -1,4 +1,4 @@
-//! Starts due recoveries with limited concurrency, and slows down while they fail.
+//! Starts due recoveries with a concurrency limit that the functions share, and slows down while they fail.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +10,11 @@ use std::{
 };
 
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::Notify,
     time::{Instant, sleep, timeout_at},
 };
 
+use super::engines::Engines;
 use crate::{
     run::recovery::{Due, Tried},
     store::Token,
@@ -21,6 +22,9 @@ use crate::{
 
 /// How many recoveries of one scan run at the same time.
 const RECOVERIES: usize = 16;
+
+/// A backlog leaves room for one recovery of each idle function, up to this many, because its own calls may all hang.
+const MOST_RESERVED: usize = 4;
 
 /// The time between two starts after a failure. It is short, because some keys fail for reasons of their own, and must
 /// not hold up the others.
@@ -31,16 +35,24 @@ pub(super) struct Queue {
     waiting: Mutex<Waiting>,
     has_news: Notify,
     /// The time between two starts. Each success shortens it.
-    gap_millis: Arc<AtomicU32>,
+    gap_millis: AtomicU32,
 }
 
 /// The last number in each key is that of the entry.
 #[derive(Default)]
 struct Waiting {
     scheduled: BTreeMap<(Instant, u64), Entry>,
+    /// The due recoveries, by the name of their function.
+    shares: BTreeMap<Arc<str>, Share>,
+    entries: u64,
+}
+
+#[derive(Default)]
+struct Share {
     /// The records with the fewest recoveries go first, so those whose recovery always fails or hangs starve no other.
     ready: BTreeMap<(u8, Instant, u64), Entry>,
-    entries: u64,
+    running: usize,
+    last_start: Option<Instant>,
 }
 
 /// A recovery, and the cell of its ticket.
@@ -65,19 +77,22 @@ impl Queue {
     }
 
     /// Never returns.
-    pub(super) async fn keep_starting(&self) {
-        let permits = Arc::new(Semaphore::new(RECOVERIES));
-        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-            let (entry, gap) = (self.next().await, Arc::clone(&self.gap_millis));
+    pub(super) async fn keep_starting(self: &Arc<Self>, engines: &Engines) {
+        loop {
+            let (due, ticket) = self.next(engines).await;
+            let queue = Arc::clone(self);
             tokio::spawn(async move {
-                let (due, ticket) = entry;
+                let name = Arc::clone(&due.name);
+                let gap = &queue.gap_millis;
                 // The recovery runs in its own task, so that a panic counts as an ordinary failure.
                 match tokio::spawn(due.recover()).await {
                     Ok(Tried::Finished) => gap.store(gap.load(Relaxed) * 15 / 16, Relaxed),
                     Ok(Tried::Failed) | Err(_) => gap.store(LONGEST_GAP_MILLIS, Relaxed),
                     Ok(Tried::NotBegun) => {}
                 }
-                drop((ticket, permit));
+                drop(ticket);
+                queue.lock().shares.entry(name).or_default().running -= 1;
+                queue.has_news.notify_one();
             });
             let gap = self.gap_millis.load(Relaxed);
             if gap > 0 {
@@ -86,9 +101,10 @@ impl Queue {
         }
     }
 
-    async fn next(&self) -> Entry {
+    async fn next(&self, engines: &Engines) -> Entry {
         loop {
-            let next = self.lock().take();
+            let functions = engines.functions();
+            let next = self.lock().take(functions);
             match next {
                 Ok(entry) => return entry,
                 Err(Some(due_at)) => drop(timeout_at(due_at, self.has_news.notified()).await),
@@ -105,18 +121,33 @@ impl Queue {
 
 impl Waiting {
     /// Returns the recovery that begins now, or else the time at which the next one is due.
-    fn take(&mut self) -> Result<Entry, Option<Instant>> {
+    fn take(&mut self, functions: usize) -> Result<Entry, Option<Instant>> {
         let now = Instant::now();
         while let Some(first) = self.scheduled.first_entry().filter(|first| first.key().0 <= now) {
             let ((due_at, number), entry) = first.remove_entry();
-            self.ready.insert((entry.0.token.recoveries(), due_at, number), entry);
+            let share = self.shares.entry(Arc::clone(&entry.0.name)).or_default();
+            share.ready.insert((entry.0.token.recoveries(), due_at, number), entry);
         }
-        while let Some((_, entry)) = self.ready.pop_first() {
+        while let Some(share) = self.next_share(functions)
+            && let Some((_, entry)) = share.ready.pop_first()
+        {
             if entry.1.upgrade().is_some_and(|begun| begun.set(()).is_ok()) {
+                share.running += 1;
+                share.last_start = Some(now);
                 return Ok(entry);
             }
         }
         Err(self.scheduled.keys().next().map(|(due_at, _)| *due_at))
+    }
+
+    /// Returns the function that may start a recovery now, and has the fewest running. Equals take turns.
+    fn next_share(&mut self, functions: usize) -> Option<&mut Share> {
+        let free = RECOVERIES - self.shares.values().map(|share| share.running).sum::<usize>();
+        let busy = self.shares.values().filter(|share| share.running > 0).count();
+        let reserved = functions.saturating_sub(busy).min(MOST_RESERVED);
+        let has_room = |share: &Share| free > if share.running == 0 { 0 } else { reserved };
+        let candidates = self.shares.values_mut().filter(|share| !share.ready.is_empty() && has_room(share));
+        candidates.min_by_key(|share| (share.running, share.last_start))
     }
 }
 
