@@ -181,7 +181,7 @@ pub(crate) enum Event<'a> {
     StepLeftOut(&'a RecordId, &'a str),
     /// A response was stored, although the step with this name is unresolved.
     StepUnfinished(&'a RecordId, &'a str),
-    /// A new step starts before its attempt has replayed the step with this name.
+    /// A new step starts before its attempt has replayed the step with this name, or although that step has failed.
     StepOvertaken(&'a RecordId, &'a str),
     /// A response was not stored, because its attempt has not replayed the step with this name.
     StepOwed(&'a RecordId, &'a str),

@@ -1,7 +1,7 @@
 //! The message of each log event. `code.rs` has its code, and `log.rs` its level and fields.
 //!
 //! A message says what happened and what to do, in a sentence or two. Longer advice goes into docs/observability.md,
-//! under the event's code. That page also lists the opening words that must not change, because alerts may match them.
+//! under the event's code. The changelog of 0.1.6 lists opening words that must not change, because alerts match them.
 
 use std::fmt;
 
@@ -59,8 +59,9 @@ impl fmt::Display for Event<'_> {
                  `Attempt::skip_step`"
             }
             Self::StepOvertaken(..) => {
-                "a new step or item started before this attempt had replayed a step of an earlier attempt. Check this \
-                 key, because if the two are alternatives, such as two ways to pay, both take effect"
+                "a new step or item started before this attempt had replayed a step of an earlier attempt, or after \
+                 the handler had ignored an error such as `StepError::Store`. Check this key, because if the two steps \
+                 are alternatives, such as two ways to pay or a booking and its refund, both take effect"
             }
             Self::StepOwed(..) => {
                 "this attempt did not replay a step that an earlier attempt started, so its response was not stored \

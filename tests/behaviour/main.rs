@@ -83,6 +83,7 @@ mod resumable {
     mod retracted;
     mod spawned;
     mod stacked;
+    mod store_errors;
     mod stuck;
     mod told;
 }

@@ -2,6 +2,8 @@
 //!
 //! A retry of resumable work repeats no side effect, so no response is stored while a step is unresolved.
 
+use std::collections::BTreeSet;
+
 use super::{
     Called, Effect, Journal,
     state::{Commit, Origin, Step, Visit, Work},
@@ -53,6 +55,15 @@ impl Journal {
             return None;
         }
         Some(self.steps[self.first_outside_other_items(call, self.failed_positions())?].stored.name())
+    }
+
+    /// Returns a call that has failed in the engine, for example with a store error, and that `call` may be a reaction
+    /// to. Such a failure blocks nothing, because correct programs continue past it, as in another branch of a join.
+    pub(in crate::run) fn ignored_failure(&self, call: &Called<'_>) -> Option<String> {
+        let failed = self.calls.failed.iter().filter(|name| *name != call.name && !self.calls.skipped.contains(*name));
+        let failed = BTreeSet::from_iter(failed.filter_map(|name| self.steps.position(name)));
+        let failed = failed.into_iter().filter(|at| self.mode == Mode::Resumable && !self.is_passed(*at));
+        Some(self.steps[self.first_outside_other_items(call, failed)?].stored.name.clone())
     }
 
     /// Returns whether resumable work has called this step, and that call has no result.

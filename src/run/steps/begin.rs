@@ -62,7 +62,9 @@ impl Call<'_> {
                     Ok(Next::Work | Next::Announce) if journal.has_unconfirmed_write() => return Err(unconfirmed()),
                     Ok(Next::Work) if is_owner => {
                         journal.begin(name, effect);
-                        let overtaken = (effect != Effect::Never).then(|| journal.overtaken_by(name)).flatten();
+                        let overtaken = (effect != Effect::Never)
+                            .then(|| journal.overtaken_by(name).or_else(|| journal.ignored_failure(&self.called)))
+                            .flatten();
                         drop(journal);
                         overtaken.inspect(|step| run.engine.warnings.emit(&Event::StepOvertaken(&run.id, step)));
                         return Ok(Some(WorkGuard { call: self, has_returned: false }));
