@@ -48,6 +48,24 @@ async fn stuck_keys_attempt_ids_and_nested_results_of_0_1_6_and_later_keep_their
     }
 }
 
+/// Only the link next to a copy lets `forget` find that copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn forget_finds_the_nested_copies_of_0_1_7_and_later() {
+    for store in STORES {
+        let mut databases = vec![Database::empty(store).await];
+        let shop = Instance::start(SHOP, &[&databases[0].url(), "--migrate", "--receipts"]);
+        assert_eq!(order(NESTED).first(&shop).await.status, 502);
+        for release in releases_after("0.1.6") {
+            databases.push(Database::load(store, &read_golden(release, &format!("payouts-{store}.dump"))).await);
+        }
+        for database in databases {
+            let shop = Instance::start(SHOP, &[&database.url()]);
+            assert_eq!(operate(&shop, NESTED, "forget", &MAIL).await, "Done");
+            assert_eq!(report(&order(NESTED).retry(&shop, &[]).await), "payout first, mail retry, charge retry");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "scripts/check-releases builds the release"]
 async fn a_build_of_0_1_6_or_later_and_this_version_share_nested_results() {

@@ -69,11 +69,10 @@ async fn new_records_have_the_bytes_that_0_1_5_wrote() {
     compare_new_records("0.1.5", 87, as_in_0_1_5).await;
 }
 
-/// There is nothing to compare until `versions.txt` has the commit of 0.1.6.
 #[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_6_wrote() {
-    if releases().any(|release| release == "0.1.6") {
-        compare_new_records("0.1.6", 87, as_in_0_1_5).await;
+async fn new_records_have_the_bytes_that_0_1_6_and_later_wrote() {
+    for release in releases_since("0.1.6") {
+        compare_new_records(release, 87, as_in_0_1_5).await;
     }
 }
 
