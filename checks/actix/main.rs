@@ -1,6 +1,7 @@
 //! Tests the layer's guarantees on actix-web, over real sockets.
 
 mod bodies;
+mod crashes;
 mod disconnects;
 mod example;
 mod forms;

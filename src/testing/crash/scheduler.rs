@@ -7,7 +7,7 @@
 use std::{
     future::{Future, poll_fn},
     ops::ControlFlow,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -27,7 +27,12 @@ const LAST_TURNS: usize = 100;
 pub(super) struct Scheduler {
     /// The runtime, and the waker of its `block_on`.
     running: OnceLock<(RuntimeId, Waker)>,
-    is_main_waiting: AtomicBool,
+}
+
+/// The waker of a future that the scheduler polls itself: the main future or the `LocalSet`.
+struct Signal {
+    is_woken: AtomicBool,
+    block_on: Waker,
 }
 
 impl Scheduler {
@@ -38,7 +43,7 @@ impl Scheduler {
         main: impl Future<Output = T>,
         checkpoint: impl Fn() -> ControlFlow<()>,
     ) -> Option<T> {
-        let (scheduler, waker) = (Arc::clone(self), Waker::from(Arc::clone(self)));
+        let scheduler = Arc::clone(self);
         let runtime = Builder::new_current_thread()
             .enable_all()
             .event_interval(1)
@@ -49,22 +54,35 @@ impl Scheduler {
             .expect("a runtime can be started");
         let mut output = None;
         let _ = runtime.block_on(async {
-            poll_fn(|cx| Poll::Ready(self.running.get_or_init(|| (RuntimeId::current(), cx.waker().clone())))).await;
-            let (mut main, mut last_turns) = (pin!(main), 0);
+            let block_on = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+            let main_signal = Signal::new(&block_on);
+            let local_signal = Signal::new(&block_on);
+            self.running.get_or_init(|| (RuntimeId::current(), block_on));
+            // actix-web calls `spawn_local`, even when a crash drops its request, so these two outlive `main`.
+            let mut local_tasks = tokio::task::LocalSet::new();
+            let _context = local_tasks.enter();
+            // This only registers the waker, so it is no crash point.
+            local_signal.poll_if_woken(Pin::new(&mut local_tasks));
+            let mut main = pin!(main);
+            let mut last_turns = 0;
             while last_turns < LAST_TURNS {
                 if output.is_some() {
                     last_turns += 1;
-                } else if !self.is_main_waiting.swap(true, Ordering::SeqCst) {
-                    if let Poll::Ready(ready) = main.as_mut().poll(&mut Context::from_waker(&waker)) {
+                } else if let Some(poll) = main_signal.poll_if_woken(main.as_mut()) {
+                    if let Poll::Ready(ready) = poll {
                         output = Some(ready);
                     }
                     checkpoint()?;
                 }
-                let is_idle = self.poll_ready_tasks(&checkpoint).await? == 0;
+                if local_signal.poll_if_woken(Pin::new(&mut local_tasks)).is_some() {
+                    checkpoint()?;
+                }
+                let polls = self.poll_ready_tasks(&checkpoint).await?;
+                let is_idle = polls == 0 && !local_signal.is_woken.load(Ordering::SeqCst);
                 if is_idle && output.is_some() {
                     break;
                 }
-                if is_idle && self.is_main_waiting.load(Ordering::SeqCst) {
+                if is_idle && !main_signal.is_woken.load(Ordering::SeqCst) {
                     suspend().await;
                     checkpoint()?;
                 }
@@ -101,11 +119,21 @@ impl Scheduler {
     }
 }
 
-/// Wakes the main future.
-impl Wake for Scheduler {
+impl Signal {
+    fn new(block_on: &Waker) -> Arc<Self> {
+        Arc::new(Self { is_woken: AtomicBool::new(true), block_on: block_on.clone() })
+    }
+
+    fn poll_if_woken<F: Future>(self: &Arc<Self>, future: Pin<&mut F>) -> Option<Poll<F::Output>> {
+        let waker = Waker::from(Arc::clone(self));
+        self.is_woken.swap(false, Ordering::SeqCst).then(|| future.poll(&mut Context::from_waker(&waker)))
+    }
+}
+
+impl Wake for Signal {
     fn wake(self: Arc<Self>) {
-        self.is_main_waiting.store(false, Ordering::SeqCst);
-        self.interrupt();
+        self.is_woken.store(true, Ordering::SeqCst);
+        self.block_on.wake_by_ref();
     }
 }
 
