@@ -21,6 +21,10 @@ pub(crate) struct Click {
     pub(crate) round: i64,
     /// A token for a card or an account. A browser makes a new one for each click.
     pub(crate) method: String,
+    /// The method's type, such as `sepa_debit`, which the token does not show. A wrong
+    /// type can only make the gateway reject the payment.
+    #[serde(default, rename = "type")]
+    pub(crate) kind: String,
 }
 
 #[derive(Deserialize)]

@@ -5,7 +5,9 @@
 //! * It validates the API key and the form first, and does not store those rejections.
 //! * It stores any other reply to a key for 24 hours, even a 400 or 500, and marks its
 //!   replays. A key with other fields gets 400, and one that is in use gets 409.
-//! * A debit needs a mandate, and a payment that may redirect needs a `return_url`.
+//! * A debit needs a mandate, and BLIK rejects one. A payment that may redirect needs a
+//!   `return_url`.
+//! * Its search is an hour behind, as Stripe's can be in an outage. Its list is not.
 //! * Without `Stripe-Version`, it uses the account's version, which here is very old.
 //! * A client secret can pay its intent, even after a failure, until cancellation.
 //! * It signs its events, and delivers each twice, in any order. It retries a delivery
@@ -13,7 +15,7 @@
 //!
 //! The payment method determines what the gateway does:
 //!
-//! * `pm_card` charges immediately.
+//! * `pm_card` and `pm_blik` charge immediately.
 //! * `pm_declined` and `pm_bank_closed` decline immediately.
 //! * `pm_3ds` asks for a 3-D Secure challenge. To pass it, run `curl URL/challenge -d
 //!   passed=true -d client_secret=SECRET`. The example prints the gateway's URL at
@@ -51,8 +53,9 @@ const INVALID: &str = "invalid_request_error";
 
 /// Each payment method, the status of its reply, and the states of its payment. A token
 /// such as `pm_card-2` is another token for the same method.
-const METHODS: [(&str, u16, &[&str]); 9] = [
+const METHODS: [(&str, u16, &[&str]); 10] = [
     ("pm_card", 200, &["succeeded"]),
+    ("pm_blik", 200, &["succeeded"]),
     ("pm_declined", 402, &[DECLINED]),
     ("pm_3ds", 200, &[CHALLENGED]),
     ("pm_bank", 200, &["processing", "succeeded"]),
@@ -75,6 +78,7 @@ pub(crate) async fn start(database: &str, webhook: String) -> Result<String> {
     let url = format!("http://{}", listener.local_addr()?);
     let routes = Router::new()
         .route("/v1/payment_intents", post(create).get(list))
+        .route("/v1/payment_intents/search", get(search))
         .route("/v1/payment_intents/{id}", get(retrieve))
         .route("/v1/payment_intents/{id}/cancel", post(cancel))
         .route("/challenge", post(challenge));
@@ -169,6 +173,9 @@ async fn charge(tx: &mut PgConnection, fields: &Fields) -> sqlx::Result<Reply> {
     if token.starts_with("pm_bank") && !has_mandate {
         return invalid("a debit needs mandate_data");
     }
+    if token.starts_with("pm_blik") && !mandate("[type]").is_empty() {
+        return invalid("a single BLIK payment takes no mandate_data");
+    }
     let may_redirect = field("automatic_payment_methods[allow_redirects]") != "never";
     if may_redirect && field("return_url").is_empty() {
         return invalid("a redirect needs a return_url");
@@ -258,10 +265,29 @@ async fn lock_intent(tx: &mut PgConnection, id: &str) -> sqlx::Result<Value> {
     Ok(intent)
 }
 
-/// Shows the ledger, as the gateway's dashboard would.
-async fn list(State(pool): State<PgPool>) -> Result<String, AnyError> {
-    let all = query_scalar("select to_jsonb(intents)::text from gateway.intents");
-    Ok(all.fetch_all(&pool).await?.into_iter().map(|it: String| it + "\n").collect())
+/// Prints one intent per line. The parameter `created[gte]` omits older intents.
+async fn list(
+    State(pool): State<PgPool>,
+    Form(fields): Form<Fields>,
+) -> Result<String, AnyError> {
+    let since: i64 = fields.get("created[gte]").map_or(Ok(0), |it| it.parse())?;
+    let sql = "select to_jsonb(intents)::text from gateway.intents where created >= $1";
+    let found: Vec<String> = query_scalar(sql).bind(since).fetch_all(&pool).await?;
+    Ok(found.into_iter().map(|it| it + "\n").collect())
+}
+
+/// Prints the intents that match a `query` of the form `metadata['key']:'VALUE'`.
+async fn search(
+    State(pool): State<PgPool>,
+    Form(fields): Form<Fields>,
+) -> Result<String, AnyError> {
+    let sql = "
+        select to_jsonb(intents)::text from gateway.intents
+        where format('metadata[''key'']:%L', metadata ->> 'key') = $1
+            and to_timestamp(created) < now() - interval '1 h'";
+    let find = query_scalar(sql).bind(fields.get("query"));
+    let found: Vec<String> = find.fetch_all(&pool).await?;
+    Ok(found.into_iter().map(|it| it + "\n").collect())
 }
 
 fn event_of(status: &str) -> &str {

@@ -1,5 +1,7 @@
 create schema if not exists gateway;
 create table if not exists gateway.intents (id text primary key, status text not null, amount bigint not null, metadata jsonb not null);
+-- A separate statement, because an earlier version of this gateway may have created the table.
+alter table gateway.intents add if not exists created bigint not null default floor(extract(epoch from now()));
 create table if not exists gateway.keys (
     key text primary key, fields text not null, status int not null, body text not null,
     created timestamptz not null default now()

@@ -4,9 +4,10 @@
 //!
 //! * The `Stripe-Version` header is sent because the account's default API version
 //!   would otherwise apply. Give your webhook endpoint the same version.
-//! * `mandate_data` is sent because a SEPA debit needs the IP address and the browser
-//!   with which the customer accepted the mandate. Show the mandate's text, and let
-//!   your proxy append to `X-Forwarded-For`.
+//! * `mandate_data` has the IP address and the browser with which the customer accepted
+//!   a mandate, as for a SEPA debit. Stripe rejects it for some methods, such as BLIK,
+//!   so only the types in `WITH_MANDATE` get it. Show the mandate's text for those
+//!   types, and let your proxy append to `X-Forwarded-For`.
 //! * `return_url` and `use_stripe_sdk` are sent because Stripe.js runs the challenge,
 //!   and some payment methods redirect to a bank. Set `RETURN_URL`.
 //! * `metadata` tells the webhook the shop, order, round and price of an event. If you
@@ -24,6 +25,8 @@ use crate::checkout::Click;
 pub(crate) const CURRENCY: &str = "eur";
 /// Your checkout page, to which a bank sends the customer back.
 const RETURN_URL: &str = "https://shop.example/checkout";
+/// The payment methods in euros to which Stripe's iOS SDK always adds a mandate.
+const WITH_MANDATE: [&str; 5] = ["sepa_debit", "bancontact", "eps", "ideal", "link"];
 
 type Fields = Vec<(String, String)>;
 
@@ -43,21 +46,19 @@ pub(crate) struct Purchase {
 
 impl Purchase {
     pub(crate) fn new(click: Click, cents: i64, shop: &str, head: &HeaderMap) -> Self {
-        let Click { order, round, method } = click;
-        let (address, agent) = browser(head);
-        let options = owned(&[
+        let Click { order, round, method, kind } = click;
+        let mut options = owned(&[
             ("automatic_payment_methods[enabled]", "true"),
             // The page runs a challenge with Stripe.js, which may redirect.
             ("use_stripe_sdk", "true"),
             ("return_url", RETURN_URL),
-            // A token does not show whether it is for a debit, which needs a mandate.
-            ("mandate_data[customer_acceptance][type]", "online"),
-            ("mandate_data[customer_acceptance][online][ip_address]", &address),
-            ("mandate_data[customer_acceptance][online][user_agent]", agent),
             // The webhook checks these two fields.
             ("metadata[shop]", shop),
             ("metadata[cents]", &cents.to_string()),
         ]);
+        if WITH_MANDATE.contains(&&*kind) {
+            options.extend(mandate(head));
+        }
         let digest = Sha256::digest(json!([method, options]).to_string());
         let key_suffix = format!("-{}", hex::encode(&digest[..8]));
         Self { order, round, method, cents, options, key_suffix }
@@ -85,14 +86,19 @@ impl Purchase {
     }
 }
 
-/// Returns the IP address and the user agent with which a mandate was accepted.
-fn browser(head: &HeaderMap) -> (String, &str) {
+/// Returns the fields that say from which browser a mandate was accepted.
+fn mandate(head: &HeaderMap) -> Fields {
     let last = |name| head.get_all(name).iter().next_back()?.to_str().ok();
     // Your proxy appends the client's address. Without a proxy, the caller is local.
     let address = last("x-forwarded-for")
         .and_then(|list| list.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
     let agent = last("user-agent").filter(|it| !it.is_empty()).unwrap_or("unknown");
-    (address.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(), agent)
+    let address = address.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string();
+    owned(&[
+        ("mandate_data[customer_acceptance][type]", "online"),
+        ("mandate_data[customer_acceptance][online][ip_address]", &address),
+        ("mandate_data[customer_acceptance][online][user_agent]", agent),
+    ])
 }
 
 /// The fields for decisions that were saved before `Purchase` had `options`. A new shop

@@ -4,6 +4,7 @@
 
 mod challenges;
 mod events;
+mod reconciliation;
 mod rejections;
 mod upgrade;
 
@@ -106,7 +107,13 @@ impl Shop {
 
     /// Returns the status, or 0 if there is no response.
     async fn click(&self, order: usize, round: u64, method: &str) -> u16 {
-        self.post("charges", json!({ "order": order.to_string(), "round": round, "method": method })).await.0
+        let kind = match method.split(['_', '-']).nth(1) {
+            Some("bank") => "sepa_debit",
+            Some("blik") => "blik",
+            _ => "card",
+        };
+        let click = json!({ "order": order.to_string(), "round": round, "method": method, "type": kind });
+        self.post("charges", click).await.0
     }
 
     async fn post(&self, path: &str, body: Value) -> (u16, Value) {
@@ -287,13 +294,30 @@ async fn a_second_click_with_a_new_token_gets_the_outcome_of_the_first() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_debit_carries_the_mandate_of_the_browser_that_accepted_it() {
     let shop = Shop::without_events().await;
-    let body = json!({ "order": "0", "round": 0, "method": "pm_bank" }).to_string();
+    let body = json!({ "order": "0", "round": 0, "method": "pm_bank", "type": "sepa_debit" }).to_string();
     let post = |url: &str| shop.http.post(format!("{url}/v1/charges")).header("content-type", "application/json");
     let click = |url: &str| post(url).header("user-agent", "phone").header("x-forwarded-for", "made up, 192.0.2.7");
     assert_eq!(shop.send(|url| click(url).body(body)).await.unwrap().0, 202);
     let sent: Value = shop.pool.column("select fields from gateway.keys", 0).await[0].parse().unwrap();
     let online = |name| &sent[format!("mandate_data[customer_acceptance][online][{name}]")];
     assert_eq!([online("ip_address"), online("user_agent")], ["192.0.2.7", "phone"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_card_or_a_blik_payment_carries_no_mandate() {
+    let shop = Shop::without_events().await;
+    assert_eq!([shop.click(0, 0, "pm_card").await, shop.click(1, 0, "pm_blik").await], [201, 201]);
+    assert_eq!(shop.pool.number("select count(*) from gateway.keys where fields like '%mandate_data%'").await, 0);
+    assert_eq!(shop.assert_balanced().await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_or_wrong_type_charges_nothing_and_leaves_the_round_open() {
+    let shop = Shop::without_events().await;
+    let untyped = json!({ "order": "0", "round": 0, "method": "pm_bank" });
+    let mistyped = json!({ "order": "0", "round": 0, "method": "pm_blik", "type": "sepa_debit" });
+    assert_eq!([shop.post("charges", untyped).await.0, shop.post("charges", mistyped).await.0], [500, 500]);
+    assert_eq!((shop.click(0, 0, "pm_bank").await, shop.assert_balanced().await), (202, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,26 +330,6 @@ async fn the_retry_after_a_timeout_of_the_call_or_of_the_route_pays_once() {
     shop.until_none("orders where id = '1' and id not in (select * from shipments)").await;
     assert_eq!([shop.click(0, 0, "pm_slow").await, shop.click(1, 0, "pm_card").await], [201, 201]);
     assert_eq!(shop.assert_balanced().await, 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_person_ends_a_stored_500_with_the_results_that_the_guide_gives() {
-    let shop = Shop::without_events().await;
-    for (order, method) in [(0, "pm_error"), (1, "pm_error_unpaid"), (0, "pm_error"), (1, "pm_error_unpaid")] {
-        assert_eq!(shop.click(order, 0, method).await, 500);
-    }
-    let books = shop.http.get(format!("{}/v1/payment_intents", shop.gateway_url)).send().await.unwrap();
-    let books = Vec::from_iter(books.text().await.unwrap().lines().map(|line| line.parse::<Value>().unwrap()));
-    for record in shop.half_done() {
-        let result = match books.iter().find(|it| it["metadata"]["key"] == record["unfinished"][0]["key"]) {
-            Some(intent) => format!(r#"{{"id": {}, "status": "succeeded"}}"#, intent["id"]),
-            None => r#"{"id": null, "status": "failed"}"#.to_owned(),
-        };
-        let settle = ["settle-step", record["key"].as_str().unwrap(), "charge", "--result", &result];
-        Program::on(shop.database.url()).with(&["--scope", "1", "--yes"]).says(&settle);
-    }
-    assert_eq!([shop.click(0, 0, "pm_error").await, shop.click(1, 0, "pm_error_unpaid").await], [201, 402]);
-    assert_eq!((shop.click(1, 1, "pm_card").await, shop.assert_balanced().await), (201, 2));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -131,7 +131,9 @@ impl Shop for Checkout {
         };
         let token = format!("{method}-{}-", card.token);
         self.relay.losses.lock().unwrap().extend(card.loses_reply.then(|| token.clone()));
-        self.post(shopper, "charges", &json!({ "order": shopper.to_string(), "round": page["round"], "method": token }))
+        let kind = if method.starts_with("pm_bank") { "sepa_debit" } else { "card" };
+        let click = json!({ "order": shopper.to_string(), "round": page["round"], "method": token, "type": kind });
+        self.post(shopper, "charges", &click)
     }
 
     /// Half of the shoppers fail a challenge at their bank, and the others cancel it at the shop.
