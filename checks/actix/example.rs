@@ -19,7 +19,7 @@ use crate::{
 
 /// A database of its own, on the server that all tests share.
 pub struct Database {
-    url: String,
+    pub url: String,
     pub pool: PgPool,
     _server: Membership,
 }

@@ -4,6 +4,7 @@ mod bodies;
 mod crashes;
 mod disconnects;
 mod example;
+mod existing;
 mod forms;
 mod handlers;
 #[rustfmt::skip]

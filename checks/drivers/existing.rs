@@ -2,6 +2,9 @@
 
 mod gateway;
 pub mod payments;
+mod payouts;
+mod shop;
+mod upgrade;
 
 use std::error::Error;
 
@@ -9,7 +12,7 @@ use axum::{
     Json, Router,
     body::{Body, to_bytes},
     extract::{FromRequestParts, Request, State},
-    http::{HeaderValue, StatusCode, request::Parts},
+    http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
     routing::post,
 };
@@ -20,52 +23,14 @@ use uuid::Uuid;
 use self::gateway::{Charge, Gateway};
 
 include!("existing/guide.rs");
-
-#[derive(Clone)]
-struct AppState {
-    pool: PgPool,
-    gateway: Gateway,
-}
-
-struct User {
-    id: i64,
-}
+include!("existing/service.rs");
+include!("existing/shared.rs");
 
 impl FromRequestParts<AppState> for User {
     type Rejection = ApiError;
 
-    async fn from_request_parts(_: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
-        Ok(Self { id: 1 })
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct Transfer(i64);
-
-#[derive(Serialize, Deserialize)]
-struct Order {
-    email: String,
-    cents: i64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Payment(i64);
-
-/// An error type from before the layer. It has no variant for the layer's errors.
-#[derive(Debug)]
-pub enum ApiError {
-    LowBalance,
-    Forbidden,
-    BadRequest(String),
-    /// The status and the message of the gateway's response.
-    Gateway(u16, String),
-    Timeout,
-    Database(sqlx::Error),
-}
-
-impl From<sqlx::Error> for ApiError {
-    fn from(error: sqlx::Error) -> Self {
-        Self::Database(error)
+    async fn from_request_parts(head: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
+        Ok(Self { id: head.extensions.get().copied().unwrap_or(1) })
     }
 }
 
@@ -75,32 +40,12 @@ impl IntoResponse for ApiError {
             Self::LowBalance => StatusCode::UNPROCESSABLE_ENTITY.into_response(),
             Self::Forbidden => (StatusCode::UNPROCESSABLE_ENTITY, tower_idempotency::Outcome::Done, "").into_response(),
             Self::BadRequest(text) => (StatusCode::BAD_REQUEST, text).into_response(),
+            Self::Gateway(503, text) => (StatusCode::SERVICE_UNAVAILABLE, text).into_response(),
             Self::Gateway(_, text) => (StatusCode::BAD_GATEWAY, text).into_response(),
             Self::Timeout => StatusCode::BAD_GATEWAY.into_response(),
             Self::Database(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
         }
     }
-}
-
-async fn move_money(tx: &mut PgConnection, _: &User, cents: i64) -> Result<Transfer, ApiError> {
-    let insert = sqlx::query_scalar("insert into charges (amount) values ($1) returning id");
-    let id = insert.bind(cents).fetch_one(tx).await?;
-    match cents {
-        ..0 => Err(ApiError::Forbidden),
-        1000.. => Err(ApiError::LowBalance),
-        _ => Ok(Transfer(id)),
-    }
-}
-
-async fn insert_payment(tx: &mut PgConnection, user: i64, reference: &str) -> Result<Payment, ApiError> {
-    let insert = "insert into payments (customer, reference) values ($1, $2)
-        on conflict (reference) do update set reference = excluded.reference returning id";
-    Ok(Payment(sqlx::query_scalar(insert).bind(user).bind(reference).fetch_one(tx).await?))
-}
-
-async fn count_payments(pool: &PgPool, reference: &str) -> i64 {
-    let count = sqlx::query_scalar("select count(*) from payments where reference = $1");
-    count.bind(reference).fetch_one(pool).await.unwrap()
 }
 
 fn request(path: &str, key: Option<&str>, body: &str) -> Request {
@@ -116,7 +61,7 @@ fn payment_request(key: &str) -> Request {
 }
 
 /// The page's transaction, as a recipe that meets a takeover and an interruption.
-pub async fn transfer(attempt: Attempt, pool: PgPool, cents: i64) -> Result<i64, ApiError> {
+pub async fn run_transfer(attempt: Attempt, pool: PgPool, cents: i64) -> Result<i64, ApiError> {
     let state = AppState { pool, gateway: Gateway::default() };
     Ok(create_transfer(User { id: 1 }, attempt, State(state), Json(cents)).await?.0.0)
 }

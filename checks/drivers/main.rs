@@ -42,7 +42,7 @@ async fn check_drivers(url: &str, root: &str) -> Result<(), Box<dyn Error>> {
     shop.check("sqlx 0.8", sqlx_0_8::PgPool::connect(url).await?, with_sqlx_0_8::charge).await?;
     existing::check(url).await?;
     shop.check("an existing service", sqlx_0_8::PgPool::connect(url).await?, |attempt, pool, cents| async move {
-        existing::transfer(attempt, pool, cents).await.map_err(|error| match error {
+        existing::run_transfer(attempt, pool, cents).await.map_err(|error| match error {
             existing::ApiError::Database(sqlx_0_8::Error::Protocol(text)) if text == "Lost" => StepError::Lost,
             error => StepError::Failed(error),
         })

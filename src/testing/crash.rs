@@ -53,7 +53,8 @@
 //! ```
 //!
 //! `send` sends the request once. It returns `true` if the client accepts the response, and `false` if it would retry.
-//! For an HTTP handler, send a request to your router and return [`is_final(response.status())`](is_final).
+//! For an HTTP handler, send a request to your router and return [`is_final(response.status())`](is_final). For
+//! actix-web, [convert that status](crate::guide::actix#add-it-to-an-existing-service) first.
 //!
 //! If your test fakes an external service, make the fake yield before and after its side effect, as a network call
 //! does. `tokio::task::yield_now().await` is enough. Leases end immediately after a simulated crash, so the test does
@@ -112,7 +113,8 @@
 //!
 //! # What it cannot see
 //!
-//! * A crash between two side effects if no `await` yields between them.
+//! * A crash between two side effects if no `await` yields between them, or if they are in two `spawn_local` tasks
+//!   that run back to back.
 //! * A crash within `spawn_blocking`, another thread or another runtime. That work runs to its end.
 //! * Code that relies on destructors, such as a lock file that only `Drop` removes. Destructors run in a simulated
 //!   crash, but not after `kill -9`.

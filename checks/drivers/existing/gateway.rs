@@ -1,6 +1,9 @@
 //! A fake gateway that rejects a repeated reference, behind a client that turns each rejection into the same error.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard},
+};
 
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
@@ -13,6 +16,8 @@ pub struct Gateway(Arc<Mutex<Ledger>>);
 #[derive(Default)]
 pub struct Ledger {
     charges: Vec<Charge>,
+    /// The recipient and the cents of each transfer, by reference.
+    transfers: HashMap<String, (String, i64)>,
     pub checkouts: Vec<String>,
     /// How many requests to charge have arrived.
     pub calls: usize,
@@ -33,6 +38,8 @@ pub enum Fault {
     DeclineWith200,
     /// Each reply shows its charge as pending.
     Pending,
+    /// Each request gets 503, and has no side effect.
+    Down,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -76,6 +83,34 @@ impl Gateway {
         .await
     }
 
+    /// Accepts a transfer as pending. It stays pending until [`Self::end_transfer`].
+    pub async fn transfer(&self, reference: &str, order: &Order) -> Result<Charge, ApiError> {
+        self.call(|ledger| {
+            ledger.validate(reference, order)?;
+            let transfer = Charge { reference: reference.into(), status: "pending".into(), message: "Returned".into() };
+            ledger.charges.push(transfer.clone());
+            ledger.transfers.insert(reference.into(), (order.email.clone(), order.cents));
+            Ok(transfer)
+        })
+        .await
+    }
+
+    /// Gives the newest transfer this status, and returns its reference.
+    pub fn end_transfer(&self, status: &str) -> String {
+        let mut ledger = self.ledger();
+        let transfer = ledger.charges.last_mut().unwrap();
+        transfer.status = status.into();
+        transfer.reference.clone()
+    }
+
+    /// Returns the cents that have reached a recipient or are on their way.
+    pub fn sent_to(&self, email: &str) -> i64 {
+        let ledger = self.ledger();
+        let sent = ledger.charges.iter().filter(|it| matches!(&*it.status, "success" | "pending"));
+        let transfers = sent.filter_map(|it| ledger.transfers.get(&it.reference));
+        transfers.filter(|(recipient, _)| recipient == email).map(|(_, cents)| cents).sum()
+    }
+
     pub async fn open_checkout(&self, reference: String, order: &Order) -> Result<Checkout, ApiError> {
         self.call(|ledger| {
             ledger.validate(&reference, order)?;
@@ -98,6 +133,9 @@ impl Gateway {
     /// Waits before and after the side effect, so the crash test can stop there.
     async fn call<T>(&self, serve: impl FnOnce(&mut Ledger) -> Result<T, ApiError>) -> Result<T, ApiError> {
         yield_now().await;
+        if self.ledger().fault == Some(Fault::Down) {
+            return Err(ApiError::Gateway(503, "Try again".into()));
+        }
         let reply = serve(&mut self.ledger());
         yield_now().await;
         if self.ledger().fault == Some(Fault::LostReply) { Err(ApiError::Timeout) } else { reply }

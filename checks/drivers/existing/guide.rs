@@ -5,23 +5,27 @@ use sqlx::{PgConnection, PgPool};
 use tower_idempotency::{Attempt, IdempotencyLayer, PostgresStore, StepError, Store};
 
 fn app(state: AppState, store: impl Store) -> Router {
-    let own = state.clone();
+    let for_payments = state.clone();
+    let for_payouts = state.clone();
     let idempotency = IdempotencyLayer::new(store)
         .resumable()
         .guard_keyless()
         .scope_from(state.clone(), |user: User| user.id)
-        .recover_from("payment", |attempt, decision| pay(attempt, own, decision))
+        .recover_from("payment", |attempt, saved| pay(attempt, for_payments, saved))
+        .recover_from("payout", |attempt, saved| pay_out(attempt, for_payouts, saved))
         .rejection_response(|rejection, response| {
             let body = json!({ "error": rejection.detail(), "code": rejection.name() });
             *response.body_mut() = body.to_string().into();
-            let json = HeaderValue::from_static("application/json");
+            let json = "application/json".parse().unwrap();
             response.headers_mut().insert("content-type", json);
         });
+    let keyed = idempotency.clone().require_key();
     Router::new()
         .route("/transfers", post(create_transfer))
         .route("/payments", post(create_payment))
         .route("/checkouts", post(create_checkout))
         .route_layer(idempotency) // Add or merge your other routes after the layer.
+        .route("/payouts", post(create_payout).route_layer(keyed))
         .with_state(state)
 }
 
@@ -32,32 +36,6 @@ async fn start(state: AppState, database_url: String) -> Result<Router, Box<dyn 
     Ok(router)
 }
 
-impl From<StepError<ApiError>> for ApiError {
-    fn from(error: StepError<ApiError>) -> Self {
-        match error {
-            StepError::Failed(own) => own,
-            // For example, the store has failed. Use any variant that maps to a 5xx.
-            other => sqlx::Error::Protocol(format!("{other:?}")).into(),
-        }
-    }
-}
-
-async fn transaction<T: Serialize + DeserializeOwned>(
-    attempt: &Attempt,
-    pool: &PgPool,
-    work: impl AsyncFnOnce(&mut PgConnection) -> Result<T, ApiError>,
-) -> Result<T, ApiError> {
-    let committed = attempt.commit_once("transaction", async |receipt| {
-        let mut tx = pool.begin().await?;
-        let value = work(&mut tx).await?;
-        let insert = receipt.statement(&value);
-        sqlx::query(&insert.sql).bind(insert.parameter).execute(&mut *tx).await?;
-        tx.commit().await?;
-        Ok(value)
-    });
-    Ok(committed.await?)
-}
-
 async fn create_transfer(
     user: User,
     attempt: Attempt,
@@ -65,7 +43,7 @@ async fn create_transfer(
     Json(cents): Json<i64>,
 ) -> Result<Json<Transfer>, ApiError> {
     let work = async |tx: &mut _| move_money(tx, &user, cents).await;
-    Ok(Json(transaction(&attempt, &state.pool, work).await?))
+    Ok(Json(transaction(&attempt, "transaction", &state.pool, work).await?))
 }
 
 async fn create_payment(
@@ -87,32 +65,7 @@ async fn pay(
     let charged = attempt.step("charge", |key| charge(&state.gateway, key, &order));
     let charge = charged.await?.map_err(ApiError::BadRequest)?; // A 4xx is stored.
     let work = async |tx: &mut _| insert_payment(tx, user, &charge.reference).await;
-    Ok(Json(transaction(&attempt, &state.pool, work).await?))
-}
-
-/// Returns `Ok(Err(reason))` if no money has moved, and `Err` if that is unknown.
-async fn charge(
-    gateway: &Gateway,
-    reference: String,
-    order: &Order,
-) -> Result<Result<Charge, String>, ApiError> {
-    let charge = match gateway.charge(&reference, order).await {
-        // The 400 rejects only this call. An earlier call may have charged.
-        Err(ApiError::Gateway(400, reason)) => match gateway.find(&reference).await {
-            Err(ApiError::Gateway(_, text))
-                if text.contains("not found") && !reason.contains("Duplicate") =>
-            {
-                return Ok(Err(reason));
-            }
-            found => found?,
-        },
-        other => other?,
-    };
-    match charge.status.as_str() {
-        "success" => Ok(Ok(charge)),
-        "failed" => Ok(Err(charge.message)),
-        _ => Err(ApiError::Gateway(200, charge.status)),
-    }
+    Ok(Json(transaction(&attempt, "transaction", &state.pool, work).await?))
 }
 
 async fn create_checkout(
@@ -124,7 +77,33 @@ async fn create_checkout(
     let open = || state.gateway.open_checkout(Uuid::new_v4().to_string(), &order);
     let page = attempt.decide("checkout", open).await?;
     let work = async |tx: &mut _| insert_payment(tx, user.id, &page.reference).await;
-    Ok(Json((transaction(&attempt, &state.pool, work).await?, page.url)))
+    Ok(Json((transaction(&attempt, "transaction", &state.pool, work).await?, page.url)))
+}
+
+async fn create_payout(
+    user: User,
+    attempt: Attempt,
+    State(state): State<AppState>,
+    Json(order): Json<Order>,
+) -> Result<Json<String>, ApiError> {
+    let decision = attempt.decide("payout", async || Ok((user.id, order))).await?;
+    pay_out(attempt, state, decision).await
+}
+
+async fn pay_out(
+    attempt: Attempt,
+    state: AppState,
+    (user, order): (i64, Order),
+) -> Result<Json<String>, ApiError> {
+    let debit = async |tx: &mut _| debit_wallet(tx, user, order.cents).await;
+    let reference = transaction(&attempt, "debit", &state.pool, debit).await?;
+    let sent = attempt.step("send", |_| transfer(&state.gateway, &reference, &order));
+    if let Err(reason) = sent.await? {
+        let credit = async |tx: &mut _| credit_wallet(tx, &reference).await;
+        transaction(&attempt, "credit", &state.pool, credit).await?;
+        return Err(ApiError::BadRequest(reason));
+    }
+    Ok(Json(reference))
 }
 
 async fn no_crash_charges_twice_or_loses_a_payment(pool: PgPool) {

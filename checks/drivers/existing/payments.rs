@@ -1,19 +1,16 @@
 //! Tests each handler of `docs/existing.md` that calls a gateway, under the failures that it is designed for.
 
-use std::time::{Duration, Instant};
-
-use axum::{Router, body::to_bytes};
-use tokio::time::sleep;
-use tower::ServiceExt;
 use tower_idempotency::{
     PostgresStore,
     testing::crash::{self, AsyncTrial},
 };
 
 use super::{
-    AppState, PgPool, count_payments,
+    AppState, PgPool, TABLES, count_payments,
     gateway::{Fault, Gateway},
-    no_crash_charges_twice_or_loses_a_payment, request, sqlx, start,
+    no_crash_charges_twice_or_loses_a_payment, payouts,
+    shop::{Reply, Shop},
+    sqlx, upgrade,
 };
 
 pub const VALID: &str = r#"{"email":"anna@example.com","cents":100}"#;
@@ -23,8 +20,7 @@ const DECLINED: &str = r#"{"email":"anna@example.com","cents":5000}"#;
 /// Runs each case on empty tables.
 pub async fn check(url: &str) {
     let pool = PgPool::connect(url).await.unwrap();
-    let tables = "create table payments (id bigserial primary key, customer int8, reference text not null unique)";
-    sqlx::raw_sql(tables).execute(&pool).await.unwrap();
+    sqlx::raw_sql(TABLES).execute(&pool).await.unwrap();
     let shop = async || Shop::open(&pool, url).await;
     a_retry_after_a_lost_reply_finds_the_charge(shop().await).await;
     a_rejection_after_a_lost_reply_does_not_hide_the_charge(shop().await).await;
@@ -39,6 +35,8 @@ pub async fn check(url: &str) {
     one_key_survives_all_failures_in_a_row(shop().await).await;
     a_failed_checkout_leaves_nothing_to_recover(shop().await).await;
     after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop().await).await;
+    payouts::check(shop).await;
+    upgrade::check(shop).await;
     no_crash_charges_twice_or_loses_a_payment(pool).await;
 }
 
@@ -185,95 +183,4 @@ async fn after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop: 
     });
     let report = report.await;
     assert!(report.is_safe(), "{report}");
-}
-
-struct Shop {
-    app: Router,
-    pool: PgPool,
-    url: String,
-    gateway: Gateway,
-}
-
-struct Reply {
-    status: u16,
-    is_replay: bool,
-    body: String,
-}
-
-impl Shop {
-    async fn open(pool: &PgPool, url: &str) -> Self {
-        let mut shop = Self { app: Router::new(), pool: pool.clone(), url: url.into(), gateway: Gateway::default() };
-        shop.restart().await;
-        shop.execute("delete from payments; delete from idempotency_keys").await;
-        shop
-    }
-
-    async fn restart(&mut self) {
-        let state = AppState { pool: self.pool.clone(), gateway: self.gateway.clone() };
-        self.app = start(state, self.url.clone()).await.unwrap();
-    }
-
-    async fn send(&self, path: &str, key: Option<&str>, order: &str) -> Reply {
-        Reply::of(self.app.clone(), path, key, order).await
-    }
-
-    async fn pay(&self, key: &str, order: &str) -> Reply {
-        self.send("/payments", Some(key), order).await
-    }
-
-    async fn pay_during(&self, fault: Fault, key: Option<&str>, order: &str) -> u16 {
-        self.gateway.ledger().fault = Some(fault);
-        let reply = self.send("/payments", key, order).await;
-        self.gateway.ledger().fault = None;
-        reply.status
-    }
-
-    /// Sends a valid order while the table rejects each row.
-    async fn without_inserts(&self, path: &str, key: Option<&str>) -> u16 {
-        self.execute("alter table payments add constraint broken check (false) not valid").await;
-        let reply = self.send(path, key, VALID).await;
-        self.execute("alter table payments drop constraint broken").await;
-        reply.status
-    }
-
-    /// Lets an hour pass, and waits until the recovery has completed each request with a key.
-    async fn recover(&mut self) {
-        self.execute("update idempotency_keys set lease_until = now() - interval '1 hour'").await;
-        // The first request of an instance starts its recovery scan.
-        self.restart().await;
-        assert_eq!(self.pay("first", "{}").await.status, 422);
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while self.count("idempotency_keys where status = 'STARTED' and idempotency_key not like 'keyless-%'").await > 0
-        {
-            assert!(Instant::now() < deadline, "the recovery has left a request unfinished");
-            sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    /// Checks that the gateway has so many charges, that each has one row, and that no key is left open.
-    async fn assert_paid(&self, expected: usize) {
-        let charges = self.gateway.charges();
-        assert_eq!((charges.len(), self.count("payments").await), (expected, expected));
-        for reference in charges {
-            assert_eq!(count_payments(&self.pool, &reference).await, 1);
-        }
-        assert_eq!(self.count("idempotency_keys where status = 'STARTED'").await, 0);
-    }
-
-    async fn count(&self, rows: &str) -> usize {
-        let count = format!("select count(*) from {rows}");
-        sqlx::query_scalar::<_, i64>(&count).fetch_one(&self.pool).await.unwrap().try_into().unwrap()
-    }
-
-    async fn execute(&self, statements: &str) {
-        sqlx::raw_sql(statements).execute(&self.pool).await.unwrap();
-    }
-}
-
-impl Reply {
-    async fn of(app: Router, path: &str, key: Option<&str>, order: &str) -> Self {
-        let (head, body) = app.oneshot(request(path, key, order)).await.unwrap().into_parts();
-        let body = String::from_utf8(to_bytes(body, 1000).await.unwrap().into()).unwrap();
-        Self { status: head.status.as_u16(), is_replay: head.headers.contains_key("idempotent-replayed"), body }
-    }
 }

@@ -66,6 +66,19 @@ impl<S: Store> IdempotencyLayer<S> {
     /// The function works only in actix-web. With any other framework, the layer rejects every guarded request with
     /// 401. A [`recommended`](Self::recommended) or [`resumable`](Self::resumable) layer panics instead when you apply
     /// it.
+    ///
+    /// ```
+    /// # use actix_web::HttpMessage;
+    /// # fn example<S>(layer: tower_idempotency::IdempotencyLayer<S>) {
+    /// // Your authentication middleware inserts this. `wrap` that middleware after the
+    /// // layer, so that it runs first.
+    /// struct UserId(u64);
+    ///
+    /// let layer = layer.actix_scope(|request| {
+    ///     request.extensions().get().map(|UserId(id)| id.to_string().into())
+    /// });
+    /// # }
+    /// ```
     #[must_use]
     pub fn actix_scope(self, scope: impl Fn(&HttpRequest) -> Option<Scope> + Send + Sync + 'static) -> Self {
         self.scope_source(ScopeSource::ActixRequest(Function(Arc::new(scope))))

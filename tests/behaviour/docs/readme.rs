@@ -114,13 +114,11 @@ fn no_page_names_a_file_that_the_package_lacks() {
 /// These examples are not doctests, because they need other libraries or a test that calls them.
 #[test]
 fn the_other_examples_are_parts_of_the_code_that_is_tested() {
-    let pages: [(&str, &[&str]); 6] = [
+    let pages: [(&str, &[&str]); 7] = [
         ("README.md", &["examples/tickets/main.rs", "tests/programs/examples/readme.rs"]),
-        ("docs/existing.md", &["checks/drivers/existing/guide.rs"]),
-        (
-            "docs/payments.md",
-            &["examples/postgres/main.rs", "examples/postgres/checkout.rs", "examples/postgres/gateway.rs"],
-        ),
+        ("docs/actix.md", &["checks/actix/existing/guide.rs"]),
+        ("docs/existing.md", &["checks/drivers/existing/guide.rs", "checks/drivers/existing/shared.rs"]),
+        ("docs/payments.md", &["examples/postgres/main.rs"]),
         ("docs/production.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/webhooks.md", &["checks/senders/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
@@ -128,8 +126,9 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
     let unindented = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
     for (name, files) in pages {
         let (page, tested) = (read(name), unindented(&files.iter().map(read).collect::<String>()));
-        // The first one of the README is a doctest.
-        let examples = Vec::from_iter(rust_examples(&page).skip(usize::from(name == "README.md")));
+        // The first example of these two pages is a doctest.
+        let doctests = usize::from(matches!(name, "README.md" | "docs/actix.md"));
+        let examples = Vec::from_iter(rust_examples(&page).skip(doctests));
         assert!(!examples.is_empty(), "{name}");
         for example in examples {
             assert!(tested.contains(&unindented(example)), "{files:?} lack this example of {name}:\n{example}");
