@@ -69,7 +69,7 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// ```
     /// # use actix_web::HttpMessage;
-    /// # fn example<S>(layer: tower_idempotency::IdempotencyLayer<S>) {
+    /// # fn example(layer: tower_idempotency::IdempotencyLayer<impl tower_idempotency::Store>) {
     /// // Your authentication middleware inserts this. `wrap` that middleware after the
     /// // layer, so that it runs first.
     /// struct UserId(u64);
