@@ -81,7 +81,8 @@ async fn an_unresolved_card_payment_of_0_1_6_is_replayed_with_its_mandate() {
         ("metadata[cents]", "1000"),
     ];
     let purchase = json!({
-        "order": "0", "round": 0, "method": "pm_card", "cents": 1000, "options": options, "key_suffix": "-0123456789abcdef",
+        "order": "0", "round": 0, "method": "pm_card", "cents": 1000,
+        "options": options, "key_suffix": "-0123456789abcdef",
     });
     begin(&shop, purchase, &options).await;
     shop.recover().await;
