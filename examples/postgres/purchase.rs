@@ -56,7 +56,8 @@ impl Purchase {
             ("metadata[shop]", shop),
             ("metadata[cents]", &cents.to_string()),
         ]);
-        if WITH_MANDATE.contains(&&*kind) {
+        // A page that sends no type may still offer debits, which need the mandate.
+        if kind.is_empty() || WITH_MANDATE.contains(&&*kind) {
             options.extend(mandate(head));
         }
         let digest = Sha256::digest(json!([method, options]).to_string());

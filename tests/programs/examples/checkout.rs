@@ -312,12 +312,14 @@ async fn a_card_or_a_blik_payment_carries_no_mandate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_or_wrong_type_charges_nothing_and_leaves_the_round_open() {
+async fn a_wrong_type_leaves_the_round_open_and_a_page_without_types_can_still_debit() {
     let shop = Shop::without_events().await;
+    for (method, kind) in [("pm_bank", "card"), ("pm_blik", "sepa_debit")] {
+        let mistyped = json!({ "order": "0", "round": 0, "method": method, "type": kind });
+        assert_eq!(shop.post("charges", mistyped).await.0, 500);
+    }
     let untyped = json!({ "order": "0", "round": 0, "method": "pm_bank" });
-    let mistyped = json!({ "order": "0", "round": 0, "method": "pm_blik", "type": "sepa_debit" });
-    assert_eq!([shop.post("charges", untyped).await.0, shop.post("charges", mistyped).await.0], [500, 500]);
-    assert_eq!((shop.click(0, 0, "pm_bank").await, shop.assert_balanced().await), (202, 1));
+    assert_eq!((shop.post("charges", untyped).await.0, shop.assert_balanced().await), (202, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
