@@ -6,6 +6,8 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
+pub(crate) mod json;
+
 /// A SHA-256 hash of the parts of a request that a retry must repeat exactly.
 ///
 /// If a request reuses a key but has a different fingerprint, it is rejected as a mismatch. A

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderName, request::Parts};
 
-use crate::{fingerprint::Fingerprint, run::Function};
+use crate::{
+    fingerprint::{Fingerprint, json},
+    run::Function,
+};
 
 mod form;
 mod hashing;
-mod json;
 mod multipart;
 mod passwords;
 

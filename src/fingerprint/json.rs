@@ -19,12 +19,12 @@ const MAX_DEPTH: usize = 128;
 /// That is the case if the document is not valid JSON in UTF-8, has text after its value, repeats a member name in an
 /// object, contains a lone surrogate or a noncharacter (RFC 7493), has more than 128 levels, or contains a number that
 /// a double cannot represent exactly.
-pub(super) fn canonical(document: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn canonical(document: &[u8]) -> Option<Vec<u8>> {
     Scanner::rewrite(document, Numbers::Doubles)
 }
 
 /// Like [`canonical`], but writes each number as its exact decimal value, so it need not fit a double.
-pub(super) fn exact(document: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn exact(document: &[u8]) -> Option<Vec<u8>> {
     Scanner::rewrite(document, Numbers::Exact)
 }
 
