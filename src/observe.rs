@@ -197,6 +197,8 @@ pub(crate) enum Event<'a> {
     NestedReleased(&'a RecordId),
     /// An operator has settled a step with a result of the wrong type. The texts name the step and the expected type.
     SettledWrongly(&'a RecordId, &'a str, &'static str),
+    /// An operator's result for this step has replaced a finding that their lookup may not have shown.
+    FindingReplaced(&'a RecordId, &'a str),
     /// `release` has erased the finished steps with these names.
     StepsErased(&'a RecordId, &'a str),
     /// An inner layer's options are ignored, because an outer layer owns the request's record. The text lists them.

@@ -36,6 +36,7 @@ impl Event<'_> {
             Self::RepeatRefused(..) => "step_repeat_blocked",
             Self::NestedExpired(_) => "nested_keys_expired",
             Self::NestedReleased(_) => "nested_work_released",
+            Self::FindingReplaced(..) => "finding_replaced",
             Self::StepsErased(..) => "steps_erased",
             Self::SettledWrongly(..) => "settled_with_wrong_type",
             Self::OptionsIgnored(_) => "inner_options_ignored",

@@ -66,6 +66,7 @@ fn needs_check(event: &Event<'_>) -> bool {
             | Event::StepTooOld { is_refused: false, .. }
             | Event::StepMayBeUndone(..)
             | Event::SettledWrongly(..)
+            | Event::FindingReplaced(..)
             | Event::StepsErased(..)
             | Event::NestedReleased(_)
             | Event::WritesAborted(_)
@@ -137,6 +138,7 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             );
         }
         Event::NestedReleased(id) => warn!(idempotency.key_hash = id.key_hash()),
+        Event::FindingReplaced(id, step) => warn!(idempotency.key_hash = id.key_hash(), step),
         Event::StepsErased(id, steps) => warn!(idempotency.key_hash = id.key_hash(), steps),
         Event::Stuck { id, reason, step } => warn!(idempotency.key_hash = id.key_hash(), reason, step),
         Event::NotRecovered(id, error) => {

@@ -98,6 +98,9 @@ impl fmt::Display for Event<'_> {
                 "`release` released work that had nested runs, and a retry with its key can still get their old \
                  results, even after the nested keys have expired. Start the work over under a new key"
             }
+            Self::FindingReplaced(..) => {
+                "`settle_step` replaced the step's earlier result or retraction. Check that the new result is correct"
+            }
             Self::StepsErased(..) => {
                 "`release` erased finished steps, so the next retry runs them again. Undo their side effects, and in \
                  future use `retract_step` or `resume` to keep finished steps"

@@ -5,7 +5,9 @@ mod ports;
 /// The program `idempotency`, as an operator runs it.
 mod cli {
     mod commands;
+    mod corrections;
     mod costs;
+    mod dry_run;
     mod findings;
     mod forgetting;
     mod half_done;
@@ -13,6 +15,7 @@ mod cli {
     pub(crate) mod program;
     mod runbook;
     mod safeguards;
+    mod signals;
     mod stuck;
     mod usage;
 }

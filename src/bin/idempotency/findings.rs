@@ -4,15 +4,19 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, BufRead, BufReader, Read},
+    iter, thread,
 };
 
-use serde_json::{Value, value::RawValue};
+use serde_json::value::RawValue;
+use tokio::sync::mpsc;
 use tower_idempotency::{IdempotencyKey, Scope, listing::LookedUp, store::RecordId};
 
 use crate::{failure::Failure, quote::word, resume::Change};
 
 /// The longest line in MiB. It has room for the largest result, and for the listing of a key with many steps.
 const LONGEST_MIB: usize = 4;
+
+const ONE_PER_LINE: &str = "write one JSON object per line, as `jq -c .` does, or `jq -c '.[]'` for an array";
 
 /// The fields that say what to do, and with which attempt.
 const READ: [&str; 10] =
@@ -33,27 +37,58 @@ pub(crate) struct Finding {
 
 /// The lines of a file of findings.
 pub(crate) struct Findings {
-    reader: Box<dyn BufRead>,
+    reader: Box<dyn BufRead + Send>,
     /// The number of the line that was read last.
-    pub(crate) line: usize,
+    line: usize,
+    is_at_start: bool,
+}
+
+/// The number of a line, and its finding or what is wrong with it.
+pub(crate) type Line = (usize, Result<Finding, String>);
+
+impl Finding {
+    /// Returns the result if it is what a spreadsheet or `jq --arg` makes of `null`.
+    pub(crate) fn null_as_text(&self) -> Option<&'static str> {
+        match serde_json::from_str::<String>(self.change.result()?).ok()?.as_str() {
+            "" => Some(r#""""#),
+            "null" => Some(r#""null""#),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        let result = self.null_as_text()?;
+        Some(format!("the result {result} is a string, which the handler reads as a value; write null for no value"))
+    }
 }
 
 impl Findings {
     /// Opens a file, or standard input for `-`.
     pub(crate) fn open(file: &str) -> Result<Self, Failure> {
         let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", word(file)));
-        let mut reader: Box<dyn BufRead> = match file {
-            "-" => Box::new(io::stdin().lock()),
+        let mut reader: Box<dyn BufRead + Send> = match file {
+            "-" => Box::new(BufReader::new(io::stdin())),
             _ => Box::new(BufReader::new(File::open(file).map_err(unreadable)?)),
         };
         if let [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, ..] | [_, 0, ..] = reader.fill_buf().map_err(unreadable)? {
             return Err(Failure::Usage("the findings are in UTF-16 or UTF-32; save them as UTF-8".to_owned()));
         }
-        Ok(Self { reader, line: 0 })
+        Ok(Self { reader, line: 0, is_at_start: true })
+    }
+
+    /// Reads the lines on another thread, so that the caller can stop while a read is blocked.
+    pub(crate) fn lines(mut self) -> mpsc::Receiver<Result<Line, Failure>> {
+        let (sender, receiver) = mpsc::channel(1);
+        thread::spawn(move || {
+            while let Some(finding) = self.read().transpose()
+                && sender.blocking_send(finding.map(|finding| (self.line, finding))).is_ok()
+            {}
+        });
+        receiver
     }
 
     /// Returns the next finding or what is wrong with its line, and `None` at the end.
-    pub(crate) fn read(&mut self) -> io::Result<Option<Result<Finding, String>>> {
+    fn read(&mut self) -> Result<Option<Result<Finding, String>>, Failure> {
         let (longest, mut bytes) = (LONGEST_MIB << 20, Vec::new());
         loop {
             bytes.clear();
@@ -61,27 +96,42 @@ impl Findings {
                 return Ok(None);
             }
             self.line += 1;
-            if bytes.len() > longest && !bytes.ends_with(b"\n") {
+            let is_too_long = bytes.len() > longest && !bytes.ends_with(b"\n");
+            // Concatenated files can have a byte order mark in the middle.
+            let line = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii();
+            if self.starts_document(line, is_too_long) {
+                let why = format!("line {} starts an array or pretty-printed JSON; {ONE_PER_LINE}", self.line);
+                return Err(Failure::Usage(why));
+            }
+            self.is_at_start &= line.is_empty();
+            if is_too_long {
                 self.reader.skip_until(b'\n')?;
                 return Ok(Some(Err(format!("the line is longer than {LONGEST_MIB} MiB"))));
             }
             let Ok(text) = str::from_utf8(&bytes) else { return Ok(Some(Err("the line is not UTF-8".to_owned()))) };
-            // Concatenated files can have a byte order mark in the middle.
             match text.trim_start_matches('\u{feff}').trim() {
                 "" => {}
                 text => return Ok(Some(parse(text))),
             }
         }
     }
+
+    /// Returns whether the input is not JSON lines from here on. Any other bad line does not affect the next one.
+    fn starts_document(&self, line: &[u8], is_too_long: bool) -> bool {
+        match line {
+            b"{" | b"[" | b"[{" => true,
+            [b'[', rest @ ..] => self.is_at_start && matches!(rest.trim_ascii_start(), [b'{' | b']', ..]),
+            [b'{', .., b','] => self.is_at_start && !is_too_long,
+            _ => false,
+        }
+    }
 }
 
 fn parse(line: &str) -> Result<Finding, String> {
     let fields = fields(line)?;
-    let value = |name: &str| fields.get(name).and_then(|raw| serde_json::from_str::<Value>(raw.get()).ok());
-    let text = |name: &str| match value(name) {
-        None if !fields.contains_key(name) => Ok(None),
-        Some(Value::String(text)) => Ok(Some(text)),
-        _ => Err(format!("`{name}` must be a string")),
+    let text = |name: &str| {
+        let parsed = fields.get(name).map(|raw| serde_json::from_str::<String>(raw.get()));
+        parsed.transpose().map_err(|_| format!("`{name}` must be a string"))
     };
     let required = |name: &str| text(name)?.ok_or_else(|| format!("`{name}` is missing"));
     let key = IdempotencyKey::from_stored(&required("key")?).map_err(|error| format!("`key` is invalid: {error}"))?;
@@ -98,9 +148,10 @@ fn parse(line: &str) -> Result<Finding, String> {
         }
         (exact, number) => exact.or(number).ok_or("`attempt_id` is missing; copy it from `list --half-done --json`")?,
     };
-    let only_step = || match value("unfinished")?.as_array()?.as_slice() {
-        [step] => Some(step["name"].as_str()?.to_owned()),
-        _ => None,
+    let only_step = || {
+        let [step] = serde_json::from_str::<[&RawValue; 1]>(fields.get("unfinished")?.get()).ok()?;
+        let (_, name) = members(step.get())?.find(|(field, _)| field.as_deref() == Some("name"))?;
+        serde_json::from_str(name.get()).ok()
     };
     let step =
         || text("step")?.or_else(only_step).ok_or("`step` is required unless `unfinished` has exactly one".to_owned());
@@ -120,9 +171,9 @@ fn parse(line: &str) -> Result<Finding, String> {
 fn fields(line: &str) -> Result<BTreeMap<String, &RawValue>, String> {
     const NO_OBJECT: &str = "the line is not one JSON object";
     serde_json::from_str::<&RawValue>(line).map_err(|error| format!("{NO_OBJECT} (column {})", error.column()))?;
-    let (mut rest, mut fields) = (line.strip_prefix('{').ok_or(NO_OBJECT)?, BTreeMap::new());
-    while let Some((name, value)) = next_value(&mut rest).zip(next_value(&mut rest)) {
-        let name: String = serde_json::from_str(name.get()).map_err(|_| NO_OBJECT)?;
+    let mut fields = BTreeMap::new();
+    for (name, value) in members(line).ok_or_else(|| format!("{NO_OBJECT}; {ONE_PER_LINE}"))? {
+        let name = name.ok_or(NO_OBJECT)?;
         if !READ.iter().chain(&IGNORED).any(|known| *known == name) {
             let name = String::from_iter(name.chars().take(40));
             return Err(format!("unknown field {name:?}; add only `action`, `step` and `result`"));
@@ -132,6 +183,13 @@ fn fields(line: &str) -> Result<BTreeMap<String, &RawValue>, String> {
         }
     }
     Ok(fields)
+}
+
+/// Returns the names and values of valid JSON, if it is an object. Parsing the values could take 90 times their size.
+fn members(json: &str) -> Option<impl Iterator<Item = (Option<String>, &RawValue)>> {
+    let mut rest = json.strip_prefix('{')?;
+    let members = iter::from_fn(move || next_value(&mut rest).zip(next_value(&mut rest)));
+    Some(members.map(|(name, value)| (serde_json::from_str(name.get()).ok(), value)))
 }
 
 /// Takes the next name or value from the rest of a valid object.

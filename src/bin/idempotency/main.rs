@@ -4,12 +4,14 @@ mod apply;
 mod confirm;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 mod connect;
+mod dry_run;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod failure;
 mod findings;
 mod forget;
 mod half_done;
+mod interrupt;
 mod maintain;
 mod options;
 mod outcome;
@@ -55,12 +57,16 @@ async fn run(options: &Options) -> Result<(), Failure> {
         Command::SettleStep(settlement) => resume::settle_step(options, settlement, output).await?,
         Command::RetractStep(step) => resume::retract_step(options, step, output).await?,
         Command::Resume(key) => resume::resume(options, key, output).await?,
-        Command::Apply(findings) => apply::apply(options, &findings.file, output).await?,
+        Command::Apply(findings) => apply::apply(options, findings, output).await?,
         Command::Settle(settlement) => settle::settle(options, settlement, output).await?,
         Command::Release(release) => settle::release(options, release, output).await?,
         Command::Erase(erasure) => forget::erase(options, erasure, output).await?,
         Command::Forget(id) => forget::forget(options, &id.record(), output).await?,
         Command::Purge => maintain::purge(options, output).await?,
     }
-    Ok(output.flush()?)
+    output.flush()?;
+    if interrupt::is_requested() {
+        return Err(Failure::Interrupted("interrupted, but the command has finished".to_owned()));
+    }
+    Ok(())
 }

@@ -113,12 +113,13 @@ pub(crate) enum Command {
     ///
     /// Each line is reported as applied, skipped (nothing was left to do), rejected, invalid, or failed (a store
     /// error). The exit code is that of the worst line: 1 if failed, 2 if invalid, 3 if rejected. A bad line does not
-    /// stop the others from being applied, and the command is safe to repeat.
+    /// stop the others from being applied, and the command is safe to repeat. Ctrl-C stops it after the current line,
+    /// and so do five store errors in a row. Outcomes go to standard output, and progress goes to standard error.
     ///
     /// A line is skipped if the record already has the finding, the retracted step has finished, or the key is
-    /// completed. It is rejected if the step was called after the listing, the key is in flight or absent, or the key
-    /// has no such step to change. It is invalid if it is not JSON, or has a field that is unknown, missing, repeated
-    /// or contradictory.
+    /// completed. It is rejected if the step was called or got a different result after the listing, the key is in
+    /// flight or absent, or the key has no such step to change. It is invalid if it is not JSON, or has a field that is
+    /// unknown, missing, repeated or contradictory.
     Apply(Findings),
     /// Store a final response for an interrupted request, after you have found out what it did. Retries get this
     /// response, and the rest of the handler never runs.
@@ -244,6 +245,11 @@ pub(crate) struct Findings {
     /// A file of JSON lines in UTF-8, or `-` for standard input.
     #[arg(value_name = "FILE", default_value = "-")]
     pub(crate) file: String,
+
+    /// Change nothing. Print the lines that need attention, and count the findings by step, action and kind of result.
+    /// Lines that contradict an earlier line, and the results "" and "null", count as invalid.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 /// One step of a record.

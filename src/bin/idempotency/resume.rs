@@ -12,6 +12,7 @@ use tower_idempotency::{
 use crate::{
     confirm::confirm,
     failure::{Failure, refused},
+    interrupt,
     options::{Abandoned, Options, Step, StepSettlement},
     outcome,
     output::{Output, print_error},
@@ -21,6 +22,9 @@ use crate::{
     settle::{abandoned, expect_done, expect_same},
     store,
 };
+
+const UNRECORDED_STEP: &str = "unless the layer is resumable or recommended, a later step may have begun without being \
+    recorded, and the next attempt would repeat it";
 
 /// An operator's change to a key. The string is the step's name.
 pub(crate) enum Change {
@@ -34,6 +38,9 @@ pub(crate) struct Checked<'a> {
     id: &'a RecordId,
     record: Record,
     change: &'a Change,
+    /// The attempt that the operator has looked up.
+    attempt: u32,
+    pub(crate) warnings: Vec<String>,
     /// The steps that are still unresolved after the change.
     unfinished: Vec<String>,
     outlook: Outlook,
@@ -77,13 +84,15 @@ async fn run(
     let (id, backend) = (key.id.record(), store::open(options).await?);
     let record = abandoned(&backend.store, &id).await?;
     check_encryption(&backend, id.scope(), Some(&id)).await?;
-    let mut checked = Checked::new(&*backend.store, &id, record, change, key.attempt).await?;
+    let mut checked = Checked::new(&*backend.store, &id, record, change, key.attempt, true).await?;
     let page = backend.store.list(&listing::only(&id), None, 1).await?;
     checked.note_stuck(page.records.iter().find(|record| record.key == *id.key()).and_then(listing::stuck));
-    confirm(options, question)?;
+    let warnings = String::from_iter(checked.warnings.iter().map(|warning| format!("Warning: {warning}. ")));
+    confirm(options, &format!("{warnings}{question}"))?;
+    interrupt::defer()?;
     expect_same(&backend.store, &id, &checked.record).await?;
     let message = checked.perform(&IdempotencyLayer::new(backend.store)).await?;
-    if let Some(warning) = checked.warning().filter(|_| !output.is_json) {
+    for warning in checked.warnings.iter().filter(|_| options.yes && !output.is_json) {
         print_error(format_args!("warning: {warning}"));
     }
     let outcome = match change {
@@ -97,6 +106,7 @@ async fn run(
         "key": id.key().as_str(),
         "outcome": outcome,
         "unfinished": checked.unfinished,
+        "warnings": checked.warnings,
         "continued_by": Vec::from_iter(ways.into_iter().filter_map(|(name, can)| can.then_some(name))),
     });
     Ok(output.print(&message, &document)?)
@@ -109,16 +119,22 @@ impl Change {
             Self::Resume => None,
         }
     }
+
+    pub(crate) fn result(&self) -> Option<&str> {
+        if let Self::Settle(_, result) = self { Some(result.get()) } else { None }
+    }
 }
 
 impl<'a> Checked<'a> {
     /// Checks that an abandoned record and its step can be changed, and that they have not run since the lookup.
+    /// `may_correct` allows a second result from the same lookup.
     pub(crate) async fn new(
         store: &dyn Inspect,
         id: &'a RecordId,
         record: Record,
         change: &'a Change,
         looked_up: Option<LookedUp>,
+        may_correct: bool,
     ) -> Result<Self, Failure> {
         let (step, receipts) = (change.step(), stored_receipts(store, id, &record).await?);
         let Ok(entries) = listing::entries(id, &record, &receipts) else {
@@ -128,17 +144,25 @@ impl<'a> Checked<'a> {
                     .to_owned(),
             ));
         };
-        if let Some(name) = step {
-            check_changeable(name, entries.iter().map(|entry| (&*entry.name, entry.stage))).map_err(refused)?;
-        }
-        if let Some(looked_up) = looked_up {
-            looked_up.check(&record, step, matches!(change, Change::Retract(_))).map_err(refused)?;
-        }
+        let looked_up = looked_up.unwrap_or_else(|| LookedUp::of(&record));
+        let check = |name| check_changeable(&record, &entries, looked_up, name, change.result(), may_correct);
+        let mut warnings = Vec::from_iter(step.map_or(Ok(None), check).map_err(refused)?);
+        looked_up.check(&record, step, matches!(change, Change::Retract(_))).map_err(refused)?;
         let has_work = step.is_some() || entries.iter().any(|entry| !entry.stage.is_harmless());
         let outlook = Outlook::of(id, &record, &receipts, has_work);
+        // Only a recovery function or a step's start time shows that the layer records each step before it begins.
+        if !outlook.recovery && entries.iter().all(|entry| entry.began.is_none()) {
+            warnings.push(UNRECORDED_STEP.to_owned());
+        }
         let is_left = |entry: &Entry| entry.stage == Stage::InDoubt && Some(&*entry.name) != step;
-        let unfinished = entries.into_iter().filter(is_left).map(|entry| entry.name).collect();
-        Ok(Self { id, record, change, unfinished, outlook })
+        let unfinished = Vec::from_iter(entries.into_iter().filter(is_left).map(|entry| entry.name));
+        if !unfinished.is_empty() {
+            let names = Vec::from_iter(unfinished.iter().map(|name| word(name))).join(", ");
+            warnings.push(format!(
+                "still unfinished: {names}. If the service may not repeat these steps, settle or retract them too"
+            ));
+        }
+        Ok(Self { id, record, change, attempt: looked_up.attempt, warnings, unfinished, outlook })
     }
 
     /// Rules out a recovery if the key is marked `no-recovery`. Its record may name a recovery function that no service
@@ -149,7 +173,11 @@ impl<'a> Checked<'a> {
 
     /// Makes the change unless the step has been called since the check, and says what will continue the key.
     pub(crate) async fn perform(&self, layer: &IdempotencyLayer<Arc<dyn Inspect>>) -> Result<String, Failure> {
-        let (id, layer) = (self.id, layer.as_of(&self.record));
+        // The layer stores which attempt a result was looked up for, so that an older lookup cannot replace it.
+        let mut listed = self.record.clone();
+        listed.attempt = self.attempt;
+        let layer = layer.as_of(&listed);
+        let id = self.id;
         let (settled, done) = match self.change {
             Change::Settle(name, json) => (layer.settle_step(id, name, json).await, format!("settled {}", word(name))),
             Change::Retract(name) => (layer.retract_step(id, name).await, format!("retracted {}", word(name))),
@@ -172,13 +200,6 @@ impl<'a> Checked<'a> {
                 "{done}, but nothing continues {key}, because no client knows this key and no recovery function \
                  handles it. Make the missing writes manually or undo its side effects, and then `settle` the key"
             ),
-        })
-    }
-
-    pub(crate) fn warning(&self) -> Option<String> {
-        let names = Vec::from_iter(self.unfinished.iter().map(|name| word(name))).join(", ");
-        (!names.is_empty()).then(|| {
-            format!("still unfinished: {names}. If the service may not repeat these steps, settle or retract them too")
         })
     }
 }

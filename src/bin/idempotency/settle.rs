@@ -11,6 +11,7 @@ use tower_idempotency::{
 use crate::{
     confirm::confirm,
     failure::{Failure, refused, with_causes},
+    interrupt,
     options::{Abandoned, Options, Release, Settlement},
     outcome,
     output::{Output, format_duration, print_error},
@@ -54,6 +55,7 @@ pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &
         print_error(format_args!("warning: {warning}"));
     }
     confirm(options, &question)?;
+    interrupt::defer()?;
     expect_same(&store, &id, &record).await?;
     expect_done(&id, IdempotencyLayer::new(store).retention(retention).as_of(&record).settle(&id, &response).await)?;
     let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "settled" });
@@ -83,6 +85,7 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
     };
     let effect = format!("next request with {key} runs as attempt 1{repeats}");
     confirm(options, &format!("The {effect}. Are you sure that {doubt}?"))?;
+    interrupt::defer()?;
     expect_same(&store, &id, &record).await?;
     let outcome = if store.keeps_receipts().await? {
         // This also detects a commit that is still in progress.

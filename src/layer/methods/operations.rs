@@ -64,7 +64,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// the command on the returned layer. The command fails with a [rejection](StoreError::is_rejected) in these cases:
     ///
     /// * [`settle_step`](Self::settle_step) and [`retract_step`](Self::retract_step) fail if their step may have been
-    ///   called since the lookup.
+    ///   called since the lookup. `retract_step` also fails if the step has been settled since, and `settle_step` if
+    ///   the step has a different result from a later lookup.
     /// * [`resume`](Self::resume), [`settle`](Self::settle) and [`release`](Self::release) fail if a later attempt may
     ///   have had any side effect.
     ///
@@ -72,6 +73,9 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// Your own commands and blocked retries do not invalidate a lookup. An attempt that crashed is assumed to have
     /// called every step. A record that was in flight when you read it always counts as outdated.
+    ///
+    /// You can correct a result with the same `record`. If `settle_step` replaces a different result or a retraction
+    /// that `record` may not show, it logs the warning `finding_replaced`.
     ///
     /// ```
     /// use tower_idempotency::store::{RecordId, StoreError};
@@ -173,7 +177,8 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// If the key has no unfinished step, one more attempt may run even if [`on_abandoned`](Self::on_abandoned) blocks
     /// retries. That attempt **repeats everything that the handler does outside of steps and commits**. The record is
-    /// kept until the attempt takes place.
+    /// kept until the attempt takes place. A layer that is neither resumable nor recommended does not record the start
+    /// of a step, so first check whether the step after the last recorded one has taken effect.
     ///
     /// # Errors
     ///

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_core::Serialize;
 
-use super::listing::{Stage, check_changeable};
+use super::listing::{Stage, check_stage};
 use crate::{
     observe::Event,
     response::StoredResponse,
@@ -61,7 +61,7 @@ pub(crate) struct StepChange<'a> {
 /// What an operator does with a record after taking it over.
 enum Command<'a> {
     End(FinalWrite),
-    Resume(Option<&'a StepChange<'a>>),
+    Resume(Option<&'a StepChange<'a>>, LastCalls),
 }
 
 impl<'a> StepChange<'a> {
@@ -96,12 +96,26 @@ impl Coordinator {
         change: Option<&StepChange<'_>>,
         as_of: Option<LookedUp>,
     ) -> Result<Settled, StoreError> {
-        match self.abandoned(id, as_of, change).await? {
-            // Try the change before the takeover, so that an invalid change leaves the record untouched.
-            Ok(abandoned) if self.changed_steps(id, &abandoned, change).await?.is_none() => Ok(Settled::InFlight),
-            Ok(abandoned) => self.take_over_for(id, &abandoned, Command::Resume(change)).await,
-            Err(otherwise) => Ok(otherwise),
+        let abandoned = match self.abandoned(id, as_of, change).await? {
+            Ok(abandoned) => abandoned,
+            Err(otherwise) => return Ok(otherwise),
+        };
+        // Try the change before the takeover, so that an invalid change leaves the record untouched.
+        if self.changed_steps(id, &abandoned, change).await?.is_none() {
+            return Ok(Settled::InFlight);
         }
+        let mut calls = LastCalls::of(&abandoned);
+        let mut replaced = None;
+        if let Some(StepChange { name, result: Some(result) }) = change {
+            let looked_up = as_of.unwrap_or_else(|| LookedUp::of(&abandoned));
+            replaced = looked_up.check_result(&abandoned, name, result, true).map_err(unfit)?.and(Some(name));
+            calls.note_lookup(name, looked_up.attempt);
+        }
+        let settled = self.take_over_for(id, &abandoned, Command::Resume(change, calls)).await?;
+        if let Some(name) = replaced.filter(|_| settled == Settled::Done) {
+            self.warnings.emit(&Event::FindingReplaced(id, name));
+        }
+        Ok(settled)
     }
 
     /// Returns the step list with which the work can resume, or `None` if the record's fencing token has changed.
@@ -115,7 +129,7 @@ impl Coordinator {
         let mut journal = Journal::of_record(record, &receipts)?;
         if let Some(StepChange { name, result }) = change {
             let stages = journal.stored_steps().map(|step| (step.name(), Stage::of(step)));
-            check_changeable(name, stages).map_err(unfit)?;
+            check_stage(name, stages).map_err(unfit)?;
             let limit = self.policy.results_limit();
             if result.as_ref().is_some_and(|json| json.len() > limit) {
                 return Err(unfit(format!("the result has more than {limit} bytes")));
@@ -144,7 +158,7 @@ impl Coordinator {
             // This includes a claim that the store executed twice.
             Ok(_) => match command {
                 Command::End(final_write) => self.end_taken(id, &claim, &final_write).await,
-                Command::Resume(change) => self.resume_taken(id, &claim, change, LastCalls::of(abandoned)).await,
+                Command::Resume(change, calls) => self.resume_taken(id, &claim, change, calls).await,
             },
         };
         if matches!(settled, Err(_) | Ok(Settled::HasReceipt)) {

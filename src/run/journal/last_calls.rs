@@ -4,8 +4,10 @@
 //! owner that knows which steps it did not call says so in its final write, in the header `steps-called`:
 //!
 //! ```text
-//! holder series attempt [hash:attempt]...
+//! holder series attempt [hash:attempt]... [=hash:attempt]...
 //! ```
+//!
+//! An entry with `=` names the lookup from which a step's settled result came. Version 0.1.6 ignores such entries.
 //!
 //! The header is valid only while the record has the fencing token that `holder` identifies. A crash, or a version of
 //! this crate that does not know the header, therefore makes all earlier lookups outdated.
@@ -15,7 +17,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 use http::{HeaderName, StatusCode};
 
 use crate::{
-    fingerprint::Digest,
+    fingerprint::{Digest, json},
     response::{Encoder, StoredResponse},
     store::{
         Record, State, StoredStep, Token,
@@ -34,7 +36,7 @@ pub(in crate::run) struct LastCalls {
     series: u32,
     /// The last attempt that may have had any side effect.
     any: u32,
-    /// The steps whose last call is earlier than that, by the hashes of their names.
+    /// The steps whose last call is earlier than that, by the hashes of their names, and the entries with `=`.
     earlier: BTreeMap<String, u32>,
 }
 
@@ -83,9 +85,19 @@ impl LastCalls {
         self.earlier.get(&name_hash(name)).copied().unwrap_or(self.any)
     }
 
+    /// Notes that an operator has settled this step after looking up `attempt`.
+    pub(in crate::run) fn note_lookup(&mut self, name: &str, attempt: u32) {
+        let newest = self.earlier.entry(lookup_entry(name)).or_default();
+        *newest = attempt.max(*newest);
+    }
+
     /// Adds an attempt that may have had side effects, but has not called these steps.
     pub(in crate::run) fn and<'a>(&self, attempt: u32, uncalled: impl Iterator<Item = &'a str>) -> Self {
-        let earlier = uncalled.map(|name| (name_hash(name), self.of_step(name))).collect();
+        let mut earlier = BTreeMap::new();
+        for name in uncalled {
+            earlier.insert(name_hash(name), self.of_step(name));
+            earlier.extend(self.earlier.get_key_value(&lookup_entry(name)).map(|(entry, at)| (entry.clone(), *at)));
+        }
         Self { any: attempt, earlier, ..*self }
     }
 
@@ -111,7 +123,7 @@ impl LookedUp {
     #[must_use]
     pub fn of(record: &Record) -> Self {
         let attempt = if let State::Abandoned { .. } = record.state { record.attempt } else { 0 };
-        Self { attempt, series: Some(LastCalls::of(record).series) }
+        Self { attempt, series: Some(series(record)) }
     }
 
     /// Checks that the lookup still holds for the step with this name, or else for the whole key.
@@ -128,7 +140,7 @@ impl LookedUp {
             _ if attempt == 0 => "the key was not abandoned at that time".to_owned(),
             Some(name) if last > attempt => format!("attempt {last} may have called the step {name:?} since"),
             None if last > attempt => format!("attempt {last} may have had a side effect since"),
-            _ if attempt > record.attempt || self.series.is_some_and(|series| series != calls.series) => {
+            _ if attempt > record.attempt || self.series.is_some_and(|own| own != series(record)) => {
                 format!(
                     "this record has had no such attempt {attempt}, so the key may have been released and run again"
                 )
@@ -139,7 +151,39 @@ impl LookedUp {
             }
             _ => return Ok(()),
         };
-        Err(format!("the lookup is outdated, because {why}; list the key and look it up again"))
+        Err(outdated(&why))
+    }
+
+    /// Checks that a result does not undo a correction. `may_correct` allows a second result from the same lookup.
+    ///
+    /// Returns a warning if the result replaces a finding that the lookup may not have shown.
+    pub(in crate::run) fn check_result(
+        self,
+        record: &Record,
+        name: &str,
+        result: &str,
+        may_correct: bool,
+    ) -> Result<Option<String>, String> {
+        let steps = record.decode_steps().unwrap_or_default();
+        // Each command counts as an attempt, so a lookup of the latest attempt has shown every finding.
+        let step = steps.iter().find(|step| step.name() == name && self.attempt < record.attempt);
+        let Some(step) = step else { return Ok(None) };
+        let Some(settled) = step.result().filter(|_| step.flags.has(Flag::Settled)) else {
+            // A retraction is no reason to reject a result, because the side effect could then happen twice.
+            let is_retracted = step.flags.has(Flag::Retracted) && !step.may_have_taken_effect();
+            return Ok(is_retracted.then(|| format!("this result replaces the retraction of the step {name:?}")));
+        };
+        // The flag means that a recovery has found the settled result to have the wrong type.
+        if is_same_json(settled, result) || step.flags.has(Flag::Rejected) {
+            return Ok(None);
+        }
+        // A retry sets no flag. If one has run and the result is still unread, its type is probably wrong.
+        let may_correct = may_correct || !record.is_resumed();
+        let source = LastCalls::of(record).earlier.get(&lookup_entry(name)).copied().unwrap_or(self.attempt);
+        if self.attempt < source || self.attempt == source && !may_correct {
+            return Err(outdated(&format!("the step {name:?} has been settled with a different result since")));
+        }
+        Ok(Some(format!("this result replaces a different result of the step {name:?}")))
     }
 }
 
@@ -163,6 +207,25 @@ impl FromStr for LookedUp {
         };
         parse().ok_or("must be the `attempt` or the `attempt_id` that `list` or `show` has printed")
     }
+}
+
+fn lookup_entry(name: &str) -> String {
+    format!("={}", name_hash(name))
+}
+
+/// Returns a record's series, which does not depend on its attempt number.
+fn series(record: &Record) -> u32 {
+    let mut calls = LastCalls::assumed(record.token, u32::MAX);
+    calls.read(record.steps.as_ref());
+    calls.series
+}
+
+fn is_same_json(first: &str, second: &str) -> bool {
+    first == second || json::exact(first.as_bytes()).is_some_and(|first| Some(first) == json::exact(second.as_bytes()))
+}
+
+fn outdated(why: &str) -> String {
+    format!("the lookup is outdated, because {why}; list the key and look it up again")
 }
 
 fn tag(token: Token) -> u32 {

@@ -76,7 +76,8 @@ async fn check(program: &Program, store: impl Store + Clone, is_sql: bool) {
     settles(program, store.clone()).await;
     releases(program, store.clone()).await;
     super::half_done::lets_work_go_on(program, store.clone()).await;
-    super::forgetting::erases_and_forgets(program, store).await;
+    super::forgetting::erases_and_forgets(program, store.clone()).await;
+    super::corrections::replaces_no_finding_in_silence(program, store).await;
 }
 
 async fn handles_long_keys(program: &Program, store: &impl Store) {

@@ -14,7 +14,7 @@ use tower_idempotency::{Attempt, IdempotencyLayer, Once, Ran, StepError, Store};
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, outcomes},
+    program::{Program, claimed, finding, has_all, id, numbers, outcomes},
 };
 
 /// The command that a message recommends for a key that no recovery will finish.
@@ -27,7 +27,7 @@ pub(super) async fn charge(store: impl Store, key: &str) -> Option<u128> {
     work.await.ok().map(Ran::into_result)
 }
 
-fn listed(program: &Program) -> Vec<Value> {
+pub(super) fn listed(program: &Program) -> Vec<Value> {
     program.json(&["list", "--half-done"])
 }
 
@@ -163,4 +163,108 @@ async fn apply_stops_if_the_store_keeps_failing() {
     fs::write(&file, "{\"scope\":\"\",\"key\":\"k\",\"attempt\":1,\"action\":\"resume\"}\n".repeat(9)).unwrap();
     let ran = program.run(&["apply", file.to_str().unwrap(), "--yes", "--table", "missing"]);
     assert!(ran.code == Some(1) && ran.out.lines().count() == 5 && outcomes(&ran.error) == [0, 0, 0, 0, 5], "{ran:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_array_or_pretty_printed_json_gets_one_message_that_names_jq() {
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store, "k").await;
+    let mut line = listed(&program).remove(0);
+    line["action"] = "retract-step".into();
+    let array = json!([line, line]);
+    for text in [
+        format!("{line:#}\n{line:#}\n"),
+        format!("\u{feff}\r\n{}", format!("{array:#}").replace('\n', "\r\n")),
+        array.to_string(),
+        format!("[\n{line},\n{line}\n]\n"),
+        line.to_string().replace(',', ",\n "),
+        format!("[{}{line}]", format!("{line},").repeat(15_000)),
+    ] {
+        for flag in ["--yes", "--dry-run"] {
+            let ran = program.feed(&["apply", flag], &text);
+            assert!(ran.code == Some(2) && ran.out.is_empty(), "{ran:?}");
+            assert!(ran.error.lines().count() == 1 && ran.error.contains("jq -c"), "{ran:?}");
+        }
+    }
+    // A log line or a truncated line is only one bad line.
+    let ran = program.feed(&["apply", "--yes"], &format!("[INFO] started\n{{\"key\": \"k\",\n{line}\n"));
+    assert_eq!(outcomes(&ran.error), [1, 0, 0, 2, 0], "{ran:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_line_takes_a_small_multiple_of_its_length_in_memory() {
+    use std::io::{BufRead, BufReader};
+
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store, "k").await;
+    let bulk = format!("[{}0]", r#"{"a":0},"#.repeat(120_000));
+    let head = json!({ "scope": "shop", "key": "k", "attempt": 1 });
+    for flag in ["--dry-run", "--yes"] {
+        let mut process = program.command(&["apply", flag, "--json"]).stdin(Stdio::piped()).spawn().unwrap();
+        let mut reports = BufReader::new(process.stdout.take().unwrap()).lines();
+        let mut peak_after = |added: &str| {
+            process.stdin.as_mut().unwrap().write_all(finding(&head, added).as_bytes()).unwrap();
+            reports.next().unwrap().unwrap();
+            let status = fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
+            numbers(status.split_once("VmHWM").unwrap().1)[0] * 1024
+        };
+        let before = peak_after(r#""action": "retract-step", "step": "other""#);
+        for added in [
+            format!(r#""action": "retract-step", "unfinished": {bulk}"#),
+            format!(r#""action": "retract-step", "unfinished": [{{"name": "x", "key": {bulk}}}]"#),
+            format!(r#""action": "retract-step", "step": "y", "stuck": {bulk}"#),
+            format!(r#""action": {bulk}"#),
+            format!(r#""action": "settle-step", "step": "z", "result": {bulk}"#),
+        ] {
+            let multiple = (peak_after(&added) - before) / i64::try_from(bulk.len()).unwrap();
+            assert!(multiple < 10, "{flag}: {multiple} times the length of {}", &added[..50]);
+        }
+        process.wait().unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_line_for_a_completed_key_shows_the_stored_status() {
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store.clone(), "k").await;
+    let line = finding(&listed(&program)[0], r#""action": "settle-step", "result": "ch_7""#);
+    let declined = http::Response::builder().status(402).body("declined".into()).unwrap();
+    let _ = IdempotencyLayer::new(store).settle(&id("shop", "k"), &declined).await.unwrap();
+    for flag in ["--yes", "--dry-run"] {
+        assert!(has_all(&program.feed(&["apply", flag], &line).out, &["skipped", "402"]));
+        let ran = program.feed(&["apply", flag, "--json"], &line);
+        let report: Value = serde_json::from_str(ran.out.lines().next().unwrap()).unwrap();
+        assert!(report["outcome"] == "skipped" && report["response_status"] == 402, "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resuming_the_key_of_a_plain_layer_warns_that_a_later_step_may_have_begun() {
+    const WARNING: &str = "may have begun";
+    let (program, store, _folder) = on_sqlite().await;
+    let plain = Once::new(store.clone()).store_timeout(Duration::from_secs(60));
+    let recommended = plain.clone().recommended().without_search().recover("payouts", async |_| Ok(()));
+    for (key, once) in [("plain", plain), ("recommended", recommended)] {
+        let work = once.key("shop", key).run(async |attempt| {
+            attempt.step("reserve", async |_| Ok::<_, ()>(())).await.unwrap();
+            Err::<(), _>("crash")
+        });
+        work.await.unwrap_err();
+    }
+    claimed(&store, &id("shop", "no-steps"), Duration::ZERO).await;
+    for (key, warns) in [("plain", true), ("no-steps", true), ("recommended", false)] {
+        let resume = ["resume", key, "--scope", "shop"];
+        let question = program.refuses(&resume, 2, &["--yes"]);
+        let line = finding(&json!({ "scope": "shop", "key": key, "attempt": 1 }), r#""action": "resume""#);
+        for said in [
+            question,
+            program.feed(&["apply", "--dry-run"], &line).out,
+            program.feed(&["apply", "--yes"], &line).out,
+            program.run(&[&resume[..], &["--yes"]].concat()).error,
+            program.json(&[&resume[..], &["--yes"]].concat())[0]["warnings"].to_string(),
+        ] {
+            assert_eq!(said.contains(WARNING), warns, "{key}: {said}");
+        }
+    }
 }

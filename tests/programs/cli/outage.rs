@@ -118,7 +118,7 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     }
     let block = runbook.split("```").find(|block| block.contains("./look-up <")).unwrap();
     let commands = Vec::from_iter(block.lines().skip(1));
-    let [list, look_up, apply, check] = commands[..] else { panic!("{commands:?}") };
+    let [list, look_up, dry_run, apply, check] = commands[..] else { panic!("{commands:?}") };
     let books = Shared::default();
     let operator = Operator { url: url.to_owned(), folder: Folder::new(), books: books.clone() };
     let service = |searches: bool| {
@@ -145,6 +145,9 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     for command in [list, look_up] {
         assert_eq!(operator.run(command).0, 0, "{command}");
     }
+    let (code, out, summary) = operator.run(dry_run);
+    assert!(code == 0 && outcomes(&summary) == [2000, 0, 0, 0, 0], "{summary}");
+    assert_eq!(out, "charge: 800 retracted\ncharge: 1000 settled as a number\ncharge: 200 settled as null\n");
     for counts in [[2000, 0, 0, 0, 0], [0, 2000, 0, 0, 0]] {
         let (code, out, summary) = operator.run(apply);
         assert!(code == 0 && out.lines().count() == ORDERS && outcomes(&summary) == counts, "{summary}");
@@ -164,7 +167,7 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     assert!(code == 3 && outcomes(&summary) == [0, 1998, 2, 0, 0], "{summary}");
     // Each command is safe to repeat.
     let start_again = async || {
-        for command in [list, list, look_up, look_up, apply, apply] {
+        for command in [list, list, look_up, look_up, dry_run, apply, apply] {
             assert!([0, 3].contains(&operator.run(command).0), "{command}");
         }
         (books.lock().unwrap().booked.len() == ORDERS && operator.run(check).1.is_empty()).then_some(())

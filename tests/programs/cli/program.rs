@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    io::Write,
     process::{Command, Output, Stdio},
     time::Duration,
 };
@@ -35,6 +36,13 @@ pub(crate) struct Ran {
     pub(crate) error: String,
 }
 
+impl From<Output> for Ran {
+    fn from(Output { status, stdout, stderr }: Output) -> Self {
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Self { code: status.code(), out: text(stdout), error: text(stderr) }
+    }
+}
+
 impl Program {
     pub(crate) fn on(url: &str) -> Self {
         Self { url: url.to_owned(), options: Vec::new() }
@@ -59,9 +67,16 @@ impl Program {
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> Ran {
-        let Output { status, stdout, stderr } = self.output(arguments);
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        Ran { code: status.code(), out: text(stdout), error: text(stderr) }
+        self.output(arguments).into()
+    }
+
+    /// Runs a command with this standard input, which the command need not read to its end.
+    pub(crate) fn feed(&self, arguments: &[&str], input: &str) -> Ran {
+        let mut process = self.command(arguments).stdin(Stdio::piped()).spawn().unwrap();
+        let mut stdin = process.stdin.take().unwrap();
+        let input = input.to_owned();
+        std::thread::spawn(move || stdin.write_all(input.as_bytes()));
+        tokio::task::block_in_place(|| process.wait_with_output().unwrap().into())
     }
 
     /// Runs a command that succeeds without a word on standard error, and returns what it printed.
@@ -91,6 +106,11 @@ impl Program {
         assert!(has_all(&ran.error, terms), "{arguments:?}: {terms:?} are not all in {}", ran.error);
         ran.error
     }
+}
+
+/// Returns a listed line with these fields added.
+pub(crate) fn finding(listed: &Value, added: &str) -> String {
+    format!("{}, {added}}}\n", listed.to_string().strip_suffix('}').unwrap())
 }
 
 pub(crate) fn has_all(text: &str, terms: &[&str]) -> bool {

@@ -12,11 +12,7 @@ use std::{
     time::Duration,
 };
 
-use nix::{
-    pty::openpty,
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{pty::openpty, sys::signal::Signal};
 use sqlx::SqlitePool;
 use support::{calls::claim, mysql, postgres, read, redis_server, sqlite};
 use tower_idempotency::{
@@ -29,6 +25,7 @@ use crate::{
         commands::on_sqlite,
         program::{ERROR, Program, SCOPE, Service, claimed, has_all, id, numbers},
         runbook::RUNBOOK,
+        signals::send,
     },
     ports::closed_port,
 };
@@ -295,7 +292,7 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
     tokio::task::block_in_place(|| {
         let mut purge = AtTerminal::start(&program, &["purge", "--yes"]);
         purge.read_until("000");
-        kill(Pid::from_raw(purge.process.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+        send(Signal::SIGINT, &purge.process);
         purge.read_until(ERROR);
         assert_eq!(purge.end(), (Some(130), String::new()));
     });
@@ -303,6 +300,21 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
     let left = sqlite::number(&pool, "select count(*) from idempotency_keys").await;
     assert!(left > 0 && left < 12_000, "{left}");
     assert_eq!(numbers(&program.says(&["purge", "--yes"])), [left]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ctrl_c_at_the_prompt_ends_the_command_at_once() {
+    let (program, store, _folder) = on_sqlite().await;
+    let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
+    for arguments in [&["apply", "/dev/null"][..], &["resume", "k"], &["release", "k"]] {
+        tokio::task::block_in_place(|| {
+            let mut asking = AtTerminal::start(&program, arguments);
+            asking.read_until("[y/N]");
+            send(Signal::SIGINT, &asking.process);
+            assert_eq!(asking.end(), (None, String::new()));
+        });
+    }
+    assert_eq!(store.lookup(&id("", "k")).await.unwrap().unwrap().token, token);
 }
 
 /// The commands of the session that settles a key, each with what it prints.

@@ -1,0 +1,77 @@
+//! What `apply --dry-run` adds to `apply`: it compares the findings with each other, and counts them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+};
+
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tower_idempotency::store::RecordId;
+
+use crate::{findings::Finding, output::Output, quote::word, resume::Change};
+
+/// The library's canonical JSON, which is not part of its API.
+#[path = "../../fingerprint"]
+#[allow(dead_code, reason = "the CLI needs only the form with exact numbers")]
+mod library {
+    pub(super) mod json;
+}
+
+#[derive(Default)]
+pub(crate) struct DryRun {
+    /// For each step of a key, its first line and a hash of that line's result. A retraction has no result.
+    first: HashMap<(RecordId, String), (usize, Option<[u8; 32]>)>,
+    /// The number of findings for each step, action and kind of result.
+    counts: BTreeMap<(Option<String>, &'static str, Option<&'static str>), usize>,
+}
+
+impl DryRun {
+    /// Counts a finding. Returns the number of an earlier line with the same finding, or what is wrong with this one.
+    pub(crate) fn add(&mut self, line: usize, finding: &Finding) -> Result<Option<usize>, String> {
+        let Finding { id, change, .. } = finding;
+        let action = match change {
+            Change::Settle(..) => "settle-step",
+            Change::Retract(_) => "retract-step",
+            Change::Resume => "resume",
+        };
+        let kind = finding.null_as_text().or(change.result().map(kind));
+        *self.counts.entry((change.step().map(str::to_owned), action, kind)).or_default() += 1;
+        let Some(step) = change.step() else { return Ok(None) };
+        let hash = change.result().map(hash);
+        let (first_line, first_hash) = *self.first.entry((id.clone(), step.to_owned())).or_insert((line, hash));
+        if first_hash != hash {
+            return Err(format!("this finding for the step {} contradicts line {first_line}", word(step)));
+        }
+        finding.warning().map_or(Ok((first_line != line).then_some(first_line)), Err)
+    }
+
+    pub(crate) fn print(&self, output: &mut Output) -> io::Result<()> {
+        for ((step, action, kind), count) in &self.counts {
+            let text = match (step.as_deref().map(word), kind) {
+                (Some(step), Some(kind)) => format!("{step}: {count} settled as {kind}"),
+                (Some(step), None) => format!("{step}: {count} retracted"),
+                (None, _) => format!("{count} resumed"),
+            };
+            output.print(&text, &json!({ "step": step, "action": action, "result": kind, "count": count }))?;
+        }
+        output.flush()
+    }
+}
+
+fn kind(result: &str) -> &'static str {
+    match result.as_bytes() {
+        b"null" => "null",
+        b"true" => "true",
+        b"false" => "false",
+        [b'"', ..] => "a string",
+        [b'[', ..] => "an array",
+        [b'{', ..] => "an object",
+        _ => "a number",
+    }
+}
+
+/// Returns the same hash for all spellings of a JSON value.
+fn hash(result: &str) -> [u8; 32] {
+    Sha256::digest(library::json::exact(result.as_bytes()).as_deref().unwrap_or(result.as_bytes())).into()
+}

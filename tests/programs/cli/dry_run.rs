@@ -1,0 +1,112 @@
+//! `apply --dry-run` shows what a file of findings would do, and changes nothing.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::cli::{
+    commands::on_sqlite,
+    findings::{charge, listed},
+    program::{finding, has_all, outcomes},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_counts_by_step_action_and_kind_of_result_and_changes_no_byte() {
+    let (program, store, folder) = on_sqlite().await;
+    let added = [
+        r#""action": "settle-step", "result": null"#,
+        r#""action": "settle-step", "step": "charge", "result": null"#,
+        r#""action": "settle-step", "result": "ch_7""#,
+        r#""action": "retract-step""#,
+        r#""action": "resume""#,
+    ];
+    for key in 0..added.len() {
+        charge(store.clone(), &key.to_string()).await;
+    }
+    let text = String::from_iter(listed(&program).iter().zip(added).map(|(line, added)| finding(line, added)));
+    let file = folder.path().join("findings.jsonl");
+    fs::write(&file, &text).unwrap();
+    // Another process reads the files, because closing them here would drop this process's SQLite locks.
+    let bytes = || {
+        let files = ["", "-wal"].map(|suffix| format!("{}{suffix}", folder.file().display()));
+        std::process::Command::new("cat").args(files).output().unwrap().stdout
+    };
+    let before = bytes();
+
+    let ran = program.run(&["apply", file.to_str().unwrap(), "--dry-run"]);
+    assert!(ran.code == Some(0) && outcomes(&ran.error) == [5, 0, 0, 0, 0], "{ran:?}");
+    let counts =
+        ["charge: 2 settled as null\n", "charge: 1 settled as a string\n", "charge: 1 retracted\n", "1 resumed"];
+    assert!(has_all(&ran.out, &counts), "{ran:?}");
+    assert_eq!(program.feed(&["apply", "--dry-run"], &text).out, ran.out);
+    let ran = program.feed(&["apply", "--dry-run", "--json", "--yes"], &text);
+    let documents = ran.out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let expected = [
+        json!({ "step": null, "action": "resume", "result": null, "count": 1 }),
+        json!({ "step": "charge", "action": "retract-step", "result": null, "count": 1 }),
+        json!({ "step": "charge", "action": "settle-step", "result": "a string", "count": 1 }),
+        json!({ "step": "charge", "action": "settle-step", "result": "null", "count": 2 }),
+    ];
+    assert_eq!(Vec::from_iter(documents.filter(|document| document.get("count").is_some())), expected);
+    assert!(bytes() == before);
+
+    assert_eq!(outcomes(&program.feed(&["apply", "--yes"], &text).error), [5, 0, 0, 0, 0]);
+    assert!(bytes() != before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_fails_for_lines_that_contradict_each_other_but_not_for_equal_json() {
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store, "k").await;
+    let listed = listed(&program).remove(0);
+    let line = |result: &str| match result {
+        "retract" => finding(&listed, r#""action": "retract-step""#),
+        _ => finding(&listed, &format!(r#""action": "settle-step", "result": {result}"#)),
+    };
+    for (first, second, contradict) in [
+        (r#""ch_7""#, "null", true),
+        ("null", "retract", true),
+        ("retract", "7", true),
+        ("[1, 2]", "[2, 1]", true),
+        ("18446744073709551616", "18446744073709551617", true),
+        ("retract", "retract", false),
+        (r#"{"id": "é", "cents": [10.50]}"#, r#"{"cents":[1.05e1],"id":"\u00e9"}"#, false),
+    ] {
+        let ran = program.feed(&["apply", "--dry-run"], &(line(first) + &line(second)));
+        let expected = if contradict { (Some(2), [1, 0, 0, 1, 0]) } else { (Some(0), [1, 1, 0, 0, 0]) };
+        assert_eq!((ran.code, outcomes(&ran.error)), expected, "{first}, {second}: {ran:?}");
+        assert!(has_all(ran.out.lines().next().unwrap(), &["line 2", "line 1"]), "{ran:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn null_as_text_fails_a_dry_run_and_is_applied_with_a_warning_for_each_line() {
+    let (program, store, _folder) = on_sqlite().await;
+    let results = [r#""""#, r#""null""#, r#""\u006eull""#, r#""nullable""#];
+    for key in 0..results.len() {
+        charge(store.clone(), &key.to_string()).await;
+    }
+    let line = |(listed, result)| finding(listed, &format!(r#""action": "settle-step", "result": {result}"#));
+    let text = String::from_iter(listed(&program).iter().zip(results).map(line));
+    let ran = program.feed(&["apply", "--dry-run"], &text);
+    assert_eq!((ran.code, outcomes(&ran.error)), (Some(2), [1, 0, 0, 3, 0]), "{ran:?}");
+    for counts in [[4, 0, 0, 0, 0], [0, 4, 0, 0, 0]] {
+        let ran = program.feed(&["apply", "--yes"], &text);
+        assert!(ran.code == Some(0) && outcomes(&ran.error) == counts && ran.error.contains("warning"), "{ran:?}");
+        assert_eq!(Vec::from_iter(ran.out.lines().map(|line| line.contains("warning"))), [true, true, true, false]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_reports_invalid_and_outdated_lines_and_quotes_the_names_of_steps() {
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store.clone(), "k").await;
+    let listed = listed(&program).remove(0);
+    charge(store, "k").await;
+    let ran = program.feed(&["apply", "--dry-run"], &finding(&listed, r#""action": "retract-step""#));
+    assert!(ran.code == Some(3) && ran.out.contains("outdated"), "{ran:?}");
+    let text = finding(&listed, r#""action": "retract-step", "step": "pay\u001b[2J""#) + "{}\n";
+    let ran = program.feed(&["apply", "--dry-run"], &text);
+    assert_eq!((ran.code, outcomes(&ran.error)), (Some(2), [0, 0, 1, 1, 0]), "{ran:?}");
+    assert!(ran.out.contains(r"$'pay\033[2J': 1 retracted") && !ran.out.contains('\x1b'), "{ran:?}");
+}
