@@ -26,13 +26,16 @@ pub(crate) async fn charge(
     Ok((cents > 0).then(|| format!("ch_{id}")))
 }
 
+/// Returns the ID of the refund. The JSON of `()` is `null`, so with that type, an
+/// operator who settles this step as "declined" would record the refund as made.
 pub(crate) async fn refund(
     ledger: &PgPool,
     key: String,
     order: &Order,
     charge: &str,
-) -> sqlx::Result<()> {
-    record(ledger, &key, &order.id, charge, -order.cents).await.map(drop)
+) -> sqlx::Result<String> {
+    let (id, _) = record(ledger, &key, &order.id, charge, -order.cents).await?;
+    Ok(format!("re_{id}"))
 }
 
 /// Adds one entry for each key, and returns its ID and how often the key was sent. As

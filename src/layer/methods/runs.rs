@@ -135,7 +135,7 @@ impl<S> IdempotencyLayer<S> {
     /// # #[cfg(feature = "memory")] {
     /// use http::Response;
     /// use tower_idempotency::{IdempotencyLayer, MemoryStore};
-    /// # async fn refund(_: &str, _: String) -> std::io::Result<()> { Ok(()) }
+    /// # async fn refund(_: &str, key: String) -> std::io::Result<String> { Ok(key) }
     ///
     /// let layer = IdempotencyLayer::new(MemoryStore::new()).resumable();
     /// let layer = layer.recover("payments", async |attempt| {

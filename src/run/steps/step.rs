@@ -210,7 +210,7 @@ impl Attempt {
     /// use std::io;
     /// use tower_idempotency::{Attempt, StepError};
     /// # async fn open_lines() -> io::Result<Vec<u64>> { Ok(vec![]) }
-    /// # async fn refund(_: u64, _: String) -> io::Result<()> { Ok(()) }
+    /// # async fn refund(_: u64, key: String) -> io::Result<String> { Ok(key) }
     ///
     /// async fn refund_all(attempt: Attempt) -> Result<(), StepError<io::Error>> {
     ///     for line in attempt.decide("lines", open_lines).await? {
