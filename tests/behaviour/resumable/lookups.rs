@@ -122,6 +122,40 @@ async fn a_call_of_one_step_leaves_the_lookup_of_another_valid() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_older_lookup_cannot_undo_a_correction_after_an_attempt_has_called_another_step() {
+    let store = Arc::new(MemoryStore::new());
+    let layer = resumable(store.clone());
+    let calls = Runs::default();
+    pay(&layer, &["a", "b"], &calls).await;
+    let older = layer.as_of(&record(&store).await);
+    done(older.settle_step(&id("k"), "a", &7).await);
+    done(layer.as_of(&record(&store).await).settle_step(&id("k"), "a", &8).await);
+    pay(&layer, &["b"], &calls).await;
+    assert_eq!(calls.total(), 3);
+    outdated(older.settle_step(&id("k"), "a", &7).await);
+    done(older.settle_step(&id("k"), "a", &8).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_valid_lookup_corrects_a_result_whose_type_a_recovery_has_rejected() {
+    let (log, _guard) = Log::start();
+    let store = Arc::new(MemoryStore::new());
+    let layer = resumable(store.clone()).recover("payouts", async |attempt| {
+        attempt.item("a", async |_| Err::<u8, _>("timeout")).await.map_err(|_| "failed")?;
+        Ok(http::Response::default())
+    });
+    pay(&layer, &["a"], &Runs::default()).await;
+    let older = layer.as_of(&record(&store).await);
+    done(older.settle_step(&id("k"), "a", "a text").await);
+    done(layer.as_of(&record(&store).await).settle_step(&id("k"), "a", "another text").await);
+    sleep(HOUR).await;
+    assert_eq!(log.events("settled_with_wrong_type", &[]).len(), 1, "{}", log.text());
+    done(older.settle_step(&id("k"), "a", &7).await);
+    assert_eq!(log.events("finding_replaced", &[]), [""; 0]);
+    assert_eq!(stored_steps(&store).await[0].result(), Some("7"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lookup_during_a_run_is_outdated() {
     let (store, calls) = (Arc::new(MemoryStore::new()), Runs::default());
     let layer = resumable(store.clone());
