@@ -145,8 +145,13 @@ impl<'a> Checked<'a> {
             ));
         };
         let looked_up = looked_up.unwrap_or_else(|| LookedUp::of(&record));
-        let check = |name| check_changeable(&record, &entries, looked_up, name, change.result(), may_correct);
-        let mut warnings = Vec::from_iter(step.map_or(Ok(None), check).map_err(refused)?);
+        if let Some(name) = step {
+            check_changeable(name, entries.iter().map(|entry| (&*entry.name, entry.stage))).map_err(refused)?;
+        }
+        let mut warnings = Vec::new();
+        if let Change::Settle(name, result) = change {
+            warnings.extend(looked_up.check_result(&record, name, result.get(), may_correct).map_err(refused)?);
+        }
         looked_up.check(&record, step, matches!(change, Change::Retract(_))).map_err(refused)?;
         let has_work = step.is_some() || entries.iter().any(|entry| !entry.stage.is_harmless());
         let outlook = Outlook::of(id, &record, &receipts, has_work);

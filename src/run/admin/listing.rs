@@ -94,25 +94,12 @@ pub fn stuck(summary: &Summary) -> Option<&'static str> {
     summary.stuck.map(|reason| reason.name())
 }
 
-/// Checks that an operator may give the step with this name a result, or retract it if there is no `result`.
-/// `may_correct` allows a second result from the same lookup. Returns a warning if the result replaces a finding.
+/// Checks that an operator may give the step with this name a result, or retract it.
 ///
 /// # Errors
 ///
 /// Returns a message that explains why the step cannot be changed.
-pub fn check_changeable(
-    record: &Record,
-    entries: &[Entry],
-    looked_up: LookedUp,
-    name: &str,
-    result: Option<&str>,
-    may_correct: bool,
-) -> Result<Option<String>, String> {
-    check_stage(name, entries.iter().map(|entry| (&*entry.name, entry.stage)))?;
-    result.map_or(Ok(None), |result| looked_up.check_result(record, name, result, may_correct))
-}
-
-pub(super) fn check_stage<'a>(name: &str, all: impl Iterator<Item = (&'a str, Stage)> + Clone) -> Result<(), String> {
+pub fn check_changeable<'a>(name: &str, all: impl Iterator<Item = (&'a str, Stage)> + Clone) -> Result<(), String> {
     const MOST_NAMES: usize = 10;
     let Some((_, stage)) = all.clone().find(|(other, _)| *other == name) else {
         let open = all.filter(|(_, stage)| *stage == Stage::InDoubt).take(MOST_NAMES);

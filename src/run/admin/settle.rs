@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_core::Serialize;
 
-use super::listing::{Stage, check_stage};
+use super::listing::{Stage, check_changeable};
 use crate::{
     observe::Event,
     response::StoredResponse,
@@ -129,7 +129,7 @@ impl Coordinator {
         let mut journal = Journal::of_record(record, &receipts)?;
         if let Some(StepChange { name, result }) = change {
             let stages = journal.stored_steps().map(|step| (step.name(), Stage::of(step)));
-            check_stage(name, stages).map_err(unfit)?;
+            check_changeable(name, stages).map_err(unfit)?;
             let limit = self.policy.results_limit();
             if result.as_ref().is_some_and(|json| json.len() > limit) {
                 return Err(unfit(format!("the result has more than {limit} bytes")));

@@ -157,7 +157,11 @@ impl LookedUp {
     /// Checks that a result does not undo a correction. `may_correct` allows a second result from the same lookup.
     ///
     /// Returns a warning if the result replaces a finding that the lookup may not have shown.
-    pub(in crate::run) fn check_result(
+    ///
+    /// # Errors
+    ///
+    /// Returns a message if the step has a different result that this lookup must not replace.
+    pub fn check_result(
         self,
         record: &Record,
         name: &str,
