@@ -23,6 +23,8 @@ mod release_0_1_4;
 mod release_0_1_5;
 #[rustfmt::skip]
 mod release_0_1_6;
+#[rustfmt::skip]
+mod release_0_1_7;
 
 /// The generator cannot name the bound of `Attempt::commit`, which is new in 0.1.4.
 macro_rules! commit_on {

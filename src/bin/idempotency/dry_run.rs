@@ -18,10 +18,12 @@ mod library {
     pub(super) mod json;
 }
 
+type Hash = [u8; 32];
+
 #[derive(Default)]
 pub(crate) struct DryRun {
     /// For each step of a key, its first line and a hash of that line's result. A retraction has no result.
-    first: HashMap<(RecordId, String), (usize, Option<[u8; 32]>)>,
+    first: HashMap<(RecordId, String), (usize, Option<Hash>)>,
     /// The number of findings for each step, action and kind of result.
     counts: BTreeMap<(Option<String>, &'static str, Option<&'static str>), usize>,
 }
@@ -72,6 +74,6 @@ fn kind(result: &str) -> &'static str {
 }
 
 /// Returns the same hash for all spellings of a JSON value.
-fn hash(result: &str) -> [u8; 32] {
+fn hash(result: &str) -> Hash {
     Sha256::digest(library::json::exact(result.as_bytes()).as_deref().unwrap_or(result.as_bytes())).into()
 }
