@@ -17,7 +17,10 @@ async fn after_store_error(has_worked: bool, next: &'static str, how: &'static s
         if !has_worked {
             break_store();
         }
-        let book = async |_| Ok::<_, StatusCode>(break_store());
+        let book = async |_| {
+            break_store();
+            Ok::<_, StatusCode>(())
+        };
         let booked = if how == "items" { attempt.item("book", book).await } else { attempt.step("book", book).await };
         assert!(matches!(booked, Err(StepError::Store(_))), "{booked:?}");
         store.heal();
