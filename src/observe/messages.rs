@@ -166,7 +166,7 @@ impl fmt::Display for Event<'_> {
             }
             Self::NotRecovered(..) => {
                 "a recovery has not finished its work, and leaves it for another try. The field `error` says why, but \
-                 lacks the error that a step returned, so log that error in the step"
+                 may lack the error that a step returned, so log that error in the step"
             }
             Self::UnlistedStore => {
                 "this store cannot list its records, so partially completed work is neither reported nor recovered. \

@@ -68,6 +68,8 @@ fn kind(result: &str) -> &'static str {
         b"false" => "false",
         [b'"', ..] => "a string",
         [b'[', ..] => "an array",
+        [b'{', rest @ ..] if rest.trim_ascii_start().starts_with(br#""Ok""#) => "Ok",
+        [b'{', rest @ ..] if rest.trim_ascii_start().starts_with(br#""Err""#) => "Err",
         [b'{', ..] => "an object",
         _ => "a number",
     }

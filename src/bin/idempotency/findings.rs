@@ -23,8 +23,8 @@ const READ: [&str; 10] =
     ["scope", "key", "attempt", "attempt_id", "action", "step", "result", "status", "stuck", "unfinished"];
 
 /// The other fields that `list` prints for an abandoned key.
-const IGNORED: [&str; 6] =
-    ["key_hash", "age_seconds", "expires_in_seconds", "abandoned_for_seconds", "steps", "receipts"];
+const IGNORED: [&str; 7] =
+    ["key_hash", "age_seconds", "expires_in_seconds", "abandoned_for_seconds", "steps", "receipts", "settled"];
 
 /// What an operator has found out about one attempt of a key.
 pub(crate) struct Finding {

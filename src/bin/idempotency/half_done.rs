@@ -91,7 +91,8 @@ impl HalfDone {
         }
         document["steps"] = self.steps.as_ref().map_or(Value::Null, |steps| steps.iter().map(describe).collect());
         document["receipts"] = self.receipts.iter().map(|receipt| receipt.as_ref().map(describe)).collect();
-        document["unfinished"] = unfinished(self.entries.as_deref());
+        document["unfinished"] = steps_at(Stage::InDoubt, self.entries.as_deref());
+        document["settled"] = steps_at(Stage::Settled, self.entries.as_deref());
         document
     }
 }
@@ -116,13 +117,13 @@ pub(crate) fn lines(entry: &Entry) -> Vec<(&'static str, String)> {
     lines
 }
 
-/// Describes the steps that have to be looked up at their gateways.
-pub(crate) fn unfinished(entries: Option<&[Entry]>) -> Value {
+/// Describes the steps at this stage, so that they can be looked up at their gateways.
+pub(crate) fn steps_at(stage: Stage, entries: Option<&[Entry]>) -> Value {
     let describe = |entry: &Entry| {
         let Entry { name, key, stable_key, .. } = entry;
         json!({ "name": name, "began": began(entry), "key": key, "stable_key": stable_key })
     };
-    entries.map_or(Value::Null, |all| all.iter().filter(|entry| entry.stage == Stage::InDoubt).map(describe).collect())
+    entries.map_or(Value::Null, |all| all.iter().filter(|entry| entry.stage == stage).map(describe).collect())
 }
 
 /// Returns the step's start time in UTC, in RFC 3339 format. A damaged record may have a time outside that format's

@@ -25,7 +25,7 @@ const SAMPLE: usize = 100;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 pub(crate) fn response(settlement: &Settlement) -> Result<Response<Bytes>, Failure> {
-    let body = read_body(settlement.result.as_ref().unwrap_or(&settlement.body))?;
+    let body = settlement.result.as_deref().map_or_else(|| read_body(&settlement.body), read_result)?;
     let mut response = Response::new(Bytes::from(body));
     *response.status_mut() = settlement.status.unwrap_or(StatusCode::OK);
     response.headers_mut().extend(settlement.header.iter().cloned());
@@ -38,10 +38,15 @@ pub(crate) fn response(settlement: &Settlement) -> Result<Response<Bytes>, Failu
 
 /// Reads the result of a step. Its numbers stay exact.
 pub(crate) fn step_result(argument: &str) -> Result<Box<RawValue>, Failure> {
-    let text = read_body(argument)?;
+    let text = read_result(argument)?;
     // Editors on Windows write a byte order mark.
     let json = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
     serde_json::from_slice(json).map_err(|error| not_json("a step's result must be JSON in UTF-8", &error))
+}
+
+/// JSON such as `null` is meant as it is written, even if a file has that name.
+fn read_result(argument: &str) -> Result<Vec<u8>, Failure> {
+    if serde_json::from_str::<&RawValue>(argument).is_ok() { Ok(argument.into()) } else { read_body(argument) }
 }
 
 fn read_body(argument: &str) -> Result<Vec<u8>, Failure> {

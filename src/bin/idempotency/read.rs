@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue};
 use serde_json::{Value, json};
 use tower_idempotency::{
     Scope, StoredResponse,
-    listing::{self, LookedUp},
+    listing::{self, LookedUp, Stage},
     store::{Filter, Inspect, Phase, Record, RecordId, State, Stats, StoredStep, Summary},
 };
 
@@ -158,7 +158,7 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
             document = document.with("receipts", &Exact::list(receipts.iter().map(describe)));
         }
         if found.steps.is_some() || !receipts.is_empty() {
-            document = document.with("unfinished", &half_done::unfinished(entries.as_deref()).into());
+            document = document.with("unfinished", &half_done::steps_at(Stage::InDoubt, entries.as_deref()).into());
         }
         return Ok(output.document(&document)?);
     }

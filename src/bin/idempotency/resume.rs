@@ -171,9 +171,12 @@ impl<'a> Checked<'a> {
     }
 
     /// Rules out a recovery if the key is marked `no-recovery`. Its record may name a recovery function that no service
-    /// has.
+    /// has. Warns if resuming would keep a result of the wrong type.
     pub(crate) fn note_stuck(&mut self, reason: Option<&str>) {
         self.outlook.recovery &= reason != Some("no-recovery");
+        if reason == Some("wrong-result") && self.change.step().is_none() {
+            self.warnings.push("a settled step keeps its result of the wrong type; repeat `settle-step`".to_owned());
+        }
     }
 
     /// Makes the change unless the step has been called since the check, and says what will continue the key.

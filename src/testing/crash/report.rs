@@ -19,6 +19,8 @@ const STUCK_IN_STEP: &str = "A retry repeats an unfinished step with the same ke
 const OUTSIDE: &str = "A retry repeats the code outside of steps and commits. Call other services in a step, and give \
                        them its key. Write to your database in `commit` or `commit_once`, or in transactional mode in \
                        the transaction of the run.";
+const CONFLICT: &str = "If your handler's own response is a 409, let `send` accept it, because `is_final` does not.";
+
 const STUCK: &str = "Each try repeats a step that returns `Err`, so return business errors as `Ok`, and respond to \
                      them with a non-retryable status. If your layer blocks retries with `OnAbandoned::Refuse`, let \
                      `send` accept that response. If it uses a connection pool, create that within `send`.";
@@ -93,7 +95,7 @@ impl Finding {
         let is_in_step = matches!(self.between, Some([Some(Write::Intent(_)), _] | [_, Some(Write::Step(_))]));
         match (&self.harm, &self.between) {
             (Harm::Escaped, _) | (Harm::FailedCheck(_), None) => &[],
-            (Harm::NoFinalResponse, None) => &[STUCK],
+            (Harm::NoFinalResponse, None) => &[CONFLICT, STUCK],
             _ if self.has_deployed => &[DEPLOYED],
             (Harm::NoFinalResponse, _) if is_in_step => &[STUCK_IN_STEP, STUCK],
             (Harm::NoFinalResponse, _) => &[OUTSIDE, STUCK],

@@ -110,3 +110,16 @@ async fn a_dry_run_reports_invalid_and_outdated_lines_and_quotes_the_names_of_st
     assert_eq!((ran.code, outcomes(&ran.error)), (Some(2), [0, 0, 1, 1, 0]), "{ran:?}");
     assert!(ran.out.contains(r"$'pay\033[2J': 1 retracted") && !ran.out.contains('\x1b'), "{ran:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_counts_successes_and_business_errors_separately() {
+    let (program, store, _folder) = on_sqlite().await;
+    let results = [r#"{"Ok": null}"#, r#"{ "Err": "declined" }"#, r#"{"Err": "closed"}"#, r#"{"Okay": 1}"#];
+    for key in 0..results.len() {
+        charge(store.clone(), &key.to_string()).await;
+    }
+    let settle = |(line, result)| finding(line, &format!(r#""action": "settle-step", "result": {result}"#));
+    let text = String::from_iter(listed(&program).iter().zip(results).map(settle));
+    let ran = program.feed(&["apply", "--dry-run"], &text);
+    assert!(has_all(&ran.out, &["1 settled as Ok\n", "2 settled as Err\n", "1 settled as an object\n"]), "{ran:?}");
+}

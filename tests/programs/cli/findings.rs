@@ -268,3 +268,37 @@ async fn resuming_the_key_of_a_plain_layer_warns_that_a_later_step_may_have_begu
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_has_what_it_takes_to_correct_a_settled_step_and_resume_warns_about_a_wrong_type() {
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store.clone(), "k").await;
+    let first = listed(&program).remove(0);
+    program.feed(&["apply", "--yes"], &finding(&first, r#""action": "settle-step", "result": "seven""#));
+    let mut second = listed(&program).remove(0);
+    assert_eq!((&first["settled"], &second["unfinished"]), (&json!([]), &json!([])));
+    for field in ["name", "key"] {
+        assert_eq!(second["settled"][0][field], first["unfinished"][0][field]);
+    }
+
+    for (stuck, warns) in [(Value::Null, false), ("wrong-result".into(), true)] {
+        second["stuck"] = stuck;
+        let ran = program.feed(&["apply", "--dry-run"], &finding(&second, r#""action": "resume""#));
+        assert_eq!((ran.code, ran.out.contains("`settle-step`")), (Some(0), warns), "{ran:?}");
+    }
+    program.feed(&["apply", "--yes"], &finding(&second, r#""action": "settle-step", "step": "charge", "result": 7"#));
+    assert_eq!(charge(store, "k").await, Some(7));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_is_json_even_if_a_file_has_its_name() {
+    let (program, store, folder) = on_sqlite().await;
+    fs::write(folder.path().join("7"), "8").unwrap();
+    for (key, command) in [("a", &["settle-step", "a", "charge"][..]), ("b", &["settle", "b"])] {
+        charge(store.clone(), key).await;
+        let mut command = program.command(&[command, &["--scope", "shop", "--yes", "--result", "7"]].concat());
+        let output = command.current_dir(folder.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(charge(store.clone(), key).await, Some(7));
+    }
+}
