@@ -303,14 +303,15 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ctrl_c_at_the_prompt_ends_the_command_at_once() {
+async fn a_signal_at_the_prompt_ends_the_command_at_once() {
     let (program, store, _folder) = on_sqlite().await;
     let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
     for arguments in [&["apply", "/dev/null"][..], &["resume", "k"], &["release", "k"]] {
         tokio::task::block_in_place(|| {
             let mut asking = AtTerminal::start(&program, arguments);
             asking.read_until("[y/N]");
-            send(Signal::SIGINT, &asking.process);
+            // A process that a shell has started in the background ignores SIGINT, and so do its children.
+            send(Signal::SIGTERM, &asking.process);
             assert_eq!(asking.end(), (None, String::new()));
         });
     }
