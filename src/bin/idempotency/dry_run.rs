@@ -6,17 +6,9 @@ use std::{
 };
 
 use serde_json::json;
-use sha2::{Digest, Sha256};
-use tower_idempotency::store::RecordId;
+use tower_idempotency::{listing::result_hash, store::RecordId};
 
 use crate::{findings::Finding, output::Output, quote::word, resume::Change};
-
-/// The library's canonical JSON, which is not part of its API.
-#[path = "../../fingerprint"]
-#[allow(dead_code, reason = "the CLI needs only the form with exact numbers")]
-mod library {
-    pub(super) mod json;
-}
 
 type Hash = [u8; 32];
 
@@ -40,7 +32,7 @@ impl DryRun {
         let kind = finding.null_as_text().or(change.result().map(kind));
         *self.counts.entry((change.step().map(str::to_owned), action, kind)).or_default() += 1;
         let Some(step) = change.step() else { return Ok(None) };
-        let hash = change.result().map(hash);
+        let hash = change.result().map(result_hash);
         let (first_line, first_hash) = *self.first.entry((id.clone(), step.to_owned())).or_insert((line, hash));
         if first_hash != hash {
             return Err(format!("this finding for the step {} contradicts line {first_line}", word(step)));
@@ -73,9 +65,4 @@ fn kind(result: &str) -> &'static str {
         [b'{', ..] => "an object",
         _ => "a number",
     }
-}
-
-/// Returns the same hash for all spellings of a JSON value.
-fn hash(result: &str) -> Hash {
-    Sha256::digest(library::json::exact(result.as_bytes()).as_deref().unwrap_or(result.as_bytes())).into()
 }

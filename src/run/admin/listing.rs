@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use uuid::Uuid;
 
-pub use crate::run::journal::last_calls::LookedUp;
+pub use crate::run::journal::last_calls::{LookedUp, result_hash};
 use crate::{
     response::StoredResponse,
     run::{

@@ -15,6 +15,7 @@
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use http::{HeaderName, StatusCode};
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     fingerprint::{Digest, json},
@@ -178,7 +179,7 @@ impl LookedUp {
             return Ok(is_retracted.then(|| format!("this result replaces the retraction of the step {name:?}")));
         };
         // The flag means that a recovery has found the settled result to have the wrong type.
-        if is_same_json(settled, result) || step.flags.has(Flag::Rejected) {
+        if result_hash(settled) == result_hash(result) || step.flags.has(Flag::Rejected) {
             return Ok(None);
         }
         // A retry sets no flag. If one has run and the result is still unread, its type is probably wrong.
@@ -213,6 +214,12 @@ impl FromStr for LookedUp {
     }
 }
 
+/// Returns the same hash for all spellings of a step's JSON result.
+#[must_use]
+pub fn result_hash(result: &str) -> [u8; 32] {
+    Sha256::digest(json::exact(result.as_bytes()).as_deref().unwrap_or(result.as_bytes())).into()
+}
+
 fn lookup_entry(name: &str) -> String {
     format!("={}", name_hash(name))
 }
@@ -222,10 +229,6 @@ fn series(record: &Record) -> u32 {
     let mut calls = LastCalls::assumed(record.token, u32::MAX);
     calls.read(record.steps.as_ref());
     calls.series
-}
-
-fn is_same_json(first: &str, second: &str) -> bool {
-    first == second || json::exact(first.as_bytes()).is_some_and(|first| Some(first) == json::exact(second.as_bytes()))
 }
 
 fn outdated(why: &str) -> String {
