@@ -2,11 +2,15 @@
 //!
 //! One server simulates both primaries: the pool's existing connections are read-only, and new connections can write.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 use futures_util::future::join_all;
 use sqlx::{Database, Pool, pool::PoolOptions};
 use support::{
+    calls::until,
     sockets::PATIENCE,
     sql::{Kind, SqlPool, SqlStore},
 };
@@ -25,14 +29,27 @@ enum Writer {
     Store,
 }
 
-async fn full_pool<DB: Database>(url: &str) -> Pool<DB> {
-    let pool = PoolOptions::new().max_connections(CONNECTIONS).acquire_timeout(PATIENCE).connect_lazy(url).unwrap();
+/// Also returns a counter of the connections that the pool has opened.
+async fn full_pool<DB: Database>(url: &str) -> (Pool<DB>, Arc<AtomicU32>) {
+    let opened = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&opened);
+    let options = PoolOptions::new().max_connections(CONNECTIONS).after_connect(move |_, _| {
+        counter.fetch_add(1, Relaxed);
+        Box::pin(async { Ok(()) })
+    });
+    let pool = options.acquire_timeout(PATIENCE).connect_lazy(url).unwrap();
     assert!(join_all((0..CONNECTIONS).map(|_| pool.acquire())).await.iter().all(Result::is_ok));
-    pool
+    (pool, opened)
 }
 
 /// Retries each order until it is booked, and returns how many requests have failed.
-async fn failures(shop: &Shop, pool: impl Driver + 'static, store: impl SqlStore, writer: Writer) -> usize {
+async fn failures(
+    shop: &Shop,
+    pool: impl Driver + 'static,
+    opened: &AtomicU32,
+    store: impl SqlStore,
+    writer: Writer,
+) -> usize {
     let (mut shop, pool, mut readers) = (shop.clone(), Arc::new(pool), JoinSet::new());
     let read = if pool.kind() == Kind::MySql { "select sleep(0.01)" } else { "select pg_sleep(0.01)" };
     for pool in vec![Arc::clone(&pool); CONNECTIONS as usize + 4] {
@@ -55,6 +72,8 @@ async fn failures(shop: &Shop, pool: impl Driver + 'static, store: impl SqlStore
         while order().await != 201 {
             failures += 1;
             assert!(failures <= 2 * CONNECTIONS as usize, "{writer:?} stays on the old primary");
+            // The store detects the switchover during the rollback, which may finish after the response.
+            until("a connection is replaced", async || (opened.load(Relaxed) > CONNECTIONS).then_some(())).await;
         }
     }
     assert_eq!(shop.other.column("select name from writes", 0).await, ["seat"; ORDERS]);
@@ -65,7 +84,7 @@ async fn failures(shop: &Shop, pool: impl Driver + 'static, store: impl SqlStore
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
-    use sqlx::{MySql, MySqlPool};
+    use sqlx::MySql;
     use support::{databases::Hosted, mysql};
     use tower_idempotency::MySqlStore;
 
@@ -79,14 +98,14 @@ async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
     for writer in [Writer::Commit, Writer::Transaction, Writer::Store] {
         let user = format!("user_{writer:?}");
         root.run(&format!("create user {user}; grant all on {}.* to {user}", database.name)).await;
-        let pool: MySqlPool = full_pool(&database.url().replace("root@", &format!("{user}@"))).await;
+        let (pool, opened) = full_pool::<MySql>(&database.url().replace("root@", &format!("{user}@"))).await;
         root.run(&format!("grant {right} on *.* to {user}")).await;
         let store = match writer {
             Writer::Commit => MySqlStore::new(root.clone()),
             Writer::Transaction => MySqlStore::new(pool.clone()),
             Writer::Store => MySqlStore::new(pool.clone()).own_connections(0),
         };
-        failed.push(failures(&shop, pool, store, writer).await);
+        failed.push(failures(&shop, pool, &opened, store, writer).await);
     }
     assert_eq!(failed, [0; 3]);
 }
@@ -94,7 +113,7 @@ async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_saturated_postgres_pool_leaves_the_old_primary_after_one_failed_request() {
-    use sqlx::PgPool;
+    use sqlx::Postgres;
     use support::postgres;
     use tower_idempotency::{Isolation, PostgresStore};
 
@@ -113,14 +132,14 @@ async fn a_saturated_postgres_pool_leaves_the_old_primary_after_one_failed_reque
         (Writer::Commit, Isolation::ReadCommitted, "?options[role]=shop"),
     ] {
         admin.run(&format!("{alter} set default_transaction_read_only = on")).await;
-        let pool: PgPool = full_pool(&format!("{}{parameters}", database.url())).await;
+        let (pool, opened) = full_pool::<Postgres>(&format!("{}{parameters}", database.url())).await;
         admin.run(&format!("{alter} reset default_transaction_read_only")).await;
         let store = match writer {
             Writer::Commit => PostgresStore::new(root.clone()),
             Writer::Transaction => PostgresStore::new(pool.clone()),
             Writer::Store => PostgresStore::new(pool.clone()).own_connections(0),
         };
-        failed.push(failures(&shop, pool, store.isolation(level), writer).await);
+        failed.push(failures(&shop, pool, &opened, store.isolation(level), writer).await);
         println!("{failed:?}");
     }
     assert!(failed.iter().all(|failures| *failures <= 1), "{failed:?}");
