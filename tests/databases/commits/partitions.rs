@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use support::{
     postgres::{Server, end_idle_sessions},
+    sockets::PATIENCE,
     sql::SqlPool,
 };
 use tower_idempotency::{PostgresStore, Store};
@@ -15,8 +16,13 @@ const PARTITIONS: i64 = 32;
 async fn neither_the_purge_nor_a_request_reads_every_partition() {
     let database = Server::shared().database().await;
     let admin = database.pool(1).await;
-    let part =
-        |n| format!("create table part_{n} partition of parts for values with (modulus {PARTITIONS}, remainder {n});");
+    // The pages that autovacuum reads would be counted too.
+    let part = |n| {
+        format!(
+            "create table part_{n} partition of parts for values with (modulus {PARTITIONS}, remainder {n})
+            with (autovacuum_enabled = off);"
+        )
+    };
     let (ddl, parts) = (PostgresStore::new(admin.clone()).ddl(), String::from_iter((0..PARTITIONS).map(part)));
     let set_up = format!(
         "{ddl} create table parts (like idempotency_keys including all) partition by hash (scope, idempotency_key); {parts}
@@ -39,8 +45,10 @@ async fn neither_the_purge_nor_a_request_reads_every_partition() {
             .await
     };
 
+    // On a busy machine, a batch could exceed the default purge time, and its pages would be read again.
+    let store = PostgresStore::new(database.pool(1).await).purge_time(PATIENCE);
     let before = pages().await;
-    assert_eq!(shop.store.purge(2000).await.unwrap(), 1000);
+    assert_eq!(store.purge(2000).await.unwrap(), 1000);
     let purged = pages().await;
     // Concurrent requests share batches.
     for concurrent in [1, 1, 1, 1, 8, 8, 8, 8] {
