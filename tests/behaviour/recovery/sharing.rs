@@ -171,3 +171,20 @@ async fn a_backlog_that_fails_quickly_takes_turns_with_another_function() {
     }
     assert!(orders.total() < 150, "the parcel has waited for {} orders", orders.total());
 }
+
+/// To a plain layer, a function in another process looks like one that has not started yet.
+#[tokio::test(start_paused = true)]
+async fn without_search_avoids_the_false_alarm_about_another_process_whose_recovery_runs_in_any_case() {
+    for (scans, marks) in [(true, &["no-recovery"][..]), (false, &[])] {
+        let store = Arc::<MemoryStore>::default();
+        let comments = layer(Arc::new(store.clone())).recommended();
+        let comments = if scans { comments } else { comments.without_search() };
+        assert_eq!(browse(&comments, "comment").await, 200);
+        fail(&hanging(resumable(&store), "remote").0, "remote", "k").await;
+        sleep(3 * HOUR).await;
+        assert_eq!(stuck(&store).await, marks);
+        let (_payments, calls) = prompt(resumable(&store), "remote", Ok(()));
+        sleep(2 * HOUR).await;
+        assert_eq!((calls.total(), stuck(&store).await.len()), (1, 0), "{scans}");
+    }
+}
