@@ -4,7 +4,7 @@ use std::{collections::HashMap, slice};
 
 use super::{
     records::identity_of,
-    session::{Session, Table},
+    session::{DUPLICATE_ENTRY, Session, Table, number_of},
     statements as sql,
 };
 use crate::store::{
@@ -65,6 +65,7 @@ impl Table {
     /// Claims one record outside of a batch, with statements that replace an expired or abandoned record.
     async fn take_over(&self, session: &mut Session, call: &Call, claim: &Claim) -> Result<Claimed, StoreError> {
         let mut insert = sql::INSERT_IGNORE;
+        let mut duplicate = None;
         for _ in 0..MAX_TRIES {
             // An expired record is deleted, because reusing its row would keep its receipts.
             let message = self
@@ -73,7 +74,15 @@ impl Table {
                 .takeover(sql::TAKE_OVER, &call.id, claim)
                 .claims(insert, slice::from_ref(call))
                 .about(sql::SELECT, &call.id);
-            let replies = self.transact(session, message).await?;
+            let replies = match self.transact(session, message).await {
+                // A concurrent claim has probably inserted the record, which the next try then reads.
+                Err(error) if number_of(&error) == Some(DUPLICATE_ENTRY) => {
+                    insert = sql::INSERT_IGNORE;
+                    duplicate = Some(error);
+                    continue;
+                }
+                outcome => outcome?,
+            };
             let affected = |at: usize| replies.get(at).map_or(0, |reply| reply.affected);
             let Some(row) = replies.get(3).and_then(|reply| reply.rows.first()) else {
                 // `ignore` may have hidden why the server rejects the row.
@@ -87,6 +96,8 @@ impl Table {
                 return Ok(Claimed::Existing(record));
             }
         }
-        Err(StoreError::unavailable("other sessions kept inserting and deleting the record during the claim"))
+        Err(duplicate.unwrap_or_else(|| {
+            StoreError::unavailable("other sessions kept inserting and deleting the record during the claim")
+        }))
     }
 }

@@ -220,6 +220,7 @@ const LOCK_NOWAIT: u16 = 3572;
 const DEADLOCK: u16 = 1213;
 const CHECKREAD: u16 = 1020;
 pub(super) const NO_SUCH_TABLE: u16 = 1146;
+pub(super) const DUPLICATE_ENTRY: u16 = 1062;
 const PACKET_TOO_LARGE: u16 = 1153;
 const DATA_TOO_LONG: u16 = 1406;
 const SIGNAL: u16 = 1644;

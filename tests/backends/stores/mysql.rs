@@ -60,6 +60,26 @@ async fn no_deadlock_reaches_the_caller_at_100_connections_on_adjacent_new_keys(
     concurrency::calls_of_every_kind_succeed(&stores, 12).await;
 }
 
+/// A concurrent claim can be a duplicate before a read finds it. A second unique index causes that without a race.
+#[tokio::test]
+async fn a_claim_outlasts_a_duplicate_that_it_cannot_read_and_reports_one_that_stays() {
+    let database = Server::shared().database().await;
+    let (store, pool) = migrated(&database, 1).await;
+    pool.run("alter table idempotency_keys add column slot int not null default 0 unique").await;
+    claimed(&store, "first").await;
+
+    let said = told(&store.claim(&id("second"), &claim()).await.unwrap_err());
+    assert!(said.contains("1062"), "{said}");
+
+    // The first three inserts of a session are duplicates, and the third one has no `ignore`.
+    pool.run(
+        "create trigger later before insert on idempotency_keys for each row
+         set @inserts = coalesce(@inserts, 0) + 1, new.slot = @inserts > 3",
+    )
+    .await;
+    claimed(&store, "second").await;
+}
+
 #[tokio::test]
 async fn a_store_that_gets_no_connection_of_its_own_takes_one_of_the_application() {
     let database = Server::shared().database().await;
