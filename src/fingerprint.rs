@@ -7,6 +7,9 @@ use std::fmt;
 use sha2::{Digest as _, Sha256};
 
 pub(crate) mod json;
+mod keyed;
+
+pub(crate) use keyed::FingerprintKeys;
 
 /// A SHA-256 hash of the parts of a request that a retry must repeat exactly.
 ///

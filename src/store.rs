@@ -42,7 +42,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 
-use crate::response::StoredResponse;
+use crate::{fingerprint::FingerprintKeys, response::StoredResponse};
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
 #[cfg_attr(shuttle, allow(dead_code, reason = "only its lanes are tried there"))]
@@ -368,6 +368,12 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     fn is_in_memory(&self) -> bool {
         false
     }
+
+    /// Only the wrappers of this crate can implement this method.
+    #[doc(hidden)]
+    fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
+        None
+    }
 }
 
 #[doc(hidden)]
@@ -460,6 +466,10 @@ macro_rules! forward {
 
             fn is_in_memory(&self) -> bool {
                 (**self).is_in_memory()
+            }
+
+            fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
+                (**self).fingerprint_keys()
             }
         }
     )*};

@@ -185,7 +185,7 @@ impl fmt::Display for Event<'_> {
             Self::PasswordHashed(_) => {
                 "this route's requests have a password field, so anyone who can read the store can guess passwords \
                  against their fingerprints, and can read any token in the responses. Move the route outside the \
-                 layer, or use a keyed fingerprint and `StatusOnly`, as `guide::production` shows for secrets"
+                 layer, or use an `EncryptedStore` and `keyed_fingerprint`, as `guide::production` shows"
             }
             Self::ScopeReplaced => {
                 "a preset (`webhook` or `agentic_commerce`) replaced the scope function that was set before it, so \

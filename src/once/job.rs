@@ -123,7 +123,7 @@ async fn perform(
         Some(nested) => Box::pin(nested.announce()).await,
         None => true,
     };
-    let mut run = match pending_claim.start(None, &|_, _| None, &keep_type).await {
+    let mut run = match pending_claim.start(None, &|_, _, _| None, &keep_type).await {
         Start::Run(run) => run,
         Start::Unprotected | Start::Nested if !may_begin().await => return Err(Rejection::StoreUnavailable.into()),
         Start::Unprotected | Start::Nested => {

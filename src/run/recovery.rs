@@ -240,7 +240,7 @@ impl Due {
 impl Recoverer {
     async fn perform(&self, mut pending_claim: PendingClaim) -> Tried {
         observe::identified(&pending_claim.id);
-        let mut run = match pending_claim.start(None, &|_, _| None, &*self.encode.0).await {
+        let mut run = match pending_claim.start(None, &|_, _, _| None, &*self.encode.0).await {
             Start::Run(run) => run,
             Start::Asked(_) => return Tried::Finished,
             // The callback of `ask` has probably failed to look the step up.

@@ -17,6 +17,7 @@ use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use crate::{
+    fingerprint::FingerprintKeys,
     response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
@@ -209,6 +210,10 @@ impl<S: Store> Store for CachedStore<S> {
 
     fn is_in_memory(&self) -> bool {
         self.store.is_in_memory()
+    }
+
+    fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
+        self.store.fingerprint_keys()
     }
 }
 

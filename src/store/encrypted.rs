@@ -11,6 +11,7 @@ use http::Extensions;
 use uuid::Uuid;
 
 use crate::{
+    fingerprint::{Fingerprint, FingerprintKeys},
     response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Lease, Page, ReceiptStatement, Record, RecordId,
@@ -41,7 +42,8 @@ use cipher::RecordCipher;
 ///
 /// These values are not encrypted: the scope, the idempotency key, the status, the attempt number, the timestamps, the
 /// response's length, the number of steps and the fingerprint. The fingerprint is a SHA-256 digest of the request, so
-/// an attacker who guesses the whole request can confirm the guess. A request's body is never stored, with or without
+/// an attacker who guesses the whole request can confirm the guess, unless the layer has a
+/// [`keyed_fingerprint`](crate::IdempotencyLayer::keyed_fingerprint). A request's body is never stored, with or without
 /// this wrapper. With write access to the database, an attacker can still delete records and forge claims.
 ///
 /// # Keys and rotation
@@ -207,6 +209,9 @@ impl<S: Store> Store for EncryptedStore<S> {
             // Only a retry needs the steps. A retry's first claim replaces no token, whereas the claim for settling
             // always does.
             Claimed::Existing(record) => {
+                if record.fingerprint != claim.fingerprint {
+                    self.keys.check_readable(record.fingerprint)?;
+                }
                 Claimed::Existing(self.decrypt_record(id, record, claim.replaces.is_none())?)
             }
             acquired @ Claimed::Acquired { .. } => acquired,
@@ -293,6 +298,20 @@ impl<S: Store> Store for EncryptedStore<S> {
 
     fn is_in_memory(&self) -> bool {
         self.store.is_in_memory()
+    }
+
+    fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
+        Some(self)
+    }
+}
+
+impl<S> FingerprintKeys for EncryptedStore<S> {
+    fn current(&self) -> Option<u32> {
+        (!self.write_plain).then_some(self.keys.writes)
+    }
+
+    fn keyed(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint> {
+        self.keys.fingerprint(number, id, plain)
     }
 }
 

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use http::Extensions;
 
 use crate::{
+    fingerprint::FingerprintKeys,
     response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Cursor, Fenced, Filter, Inspect, Keeping, Lease, Page, ReceiptStatement, Record,
@@ -296,6 +297,10 @@ impl<S: Store> Store for Faulty<S> {
 
     fn is_in_memory(&self) -> bool {
         self.inner.is_in_memory()
+    }
+
+    fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
+        self.inner.fingerprint_keys()
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Options {
     pub(crate) key_syntax: Option<KeySyntax>,
     pub(crate) require_key: bool,
     pub(crate) guard_keyless: bool,
+    /// The number of the store's current key.
+    pub(crate) keyed_fingerprint: Option<u32>,
     pub(crate) request_limit: Option<usize>,
     pub(crate) response_time: Option<Duration>,
     pub(crate) stream_grace_period: Option<Duration>,

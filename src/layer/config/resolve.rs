@@ -61,6 +61,7 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
         }
     }
     let default_fingerprint = if is_recommended { Fingerprinter::new().semantic() } else { Fingerprinter::new() };
+    let fingerprint = fingerprint.cloned().unwrap_or(default_fingerprint);
 
     let (mut never_replay, mut wants_cookies) = (vec![SET_COOKIE], false);
     for change in by_rank.iter().rev().flat_map(|said| &said.never_replay) {
@@ -84,7 +85,9 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
         guard_keyless: options.guard_keyless,
         scope: by_rank.iter().find_map(|said| said.scope.clone()),
         needs_scope: is_recommended,
-        fingerprint: fingerprint.cloned().unwrap_or(default_fingerprint),
+        // A constant hides nothing, and a key would only make its step keys change at each rotation.
+        keyed_fingerprint: options.keyed_fingerprint.filter(|_| !fingerprint.is_constant()),
+        fingerprint,
         request_limit: options.request_limit.or(preset.request_limit).unwrap_or(REQUEST_LIMIT),
         response_time: options.response_time.unwrap_or(stream_patience),
         stream_patience,

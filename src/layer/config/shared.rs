@@ -6,6 +6,7 @@ use std::{
 };
 
 use crate::{
+    fingerprint::Fingerprint,
     layer::config::{
         options::Options,
         resolve::{resolve, run_options},
@@ -14,7 +15,7 @@ use crate::{
     },
     observe,
     run::{Engine, EngineHandle},
-    store::{Store, TransactionalStore},
+    store::{RecordId, Store, TransactionalStore},
 };
 
 #[derive(Debug, Clone)]
@@ -62,6 +63,11 @@ impl Shared {
         let (rules, policy, recovery) = resolve(&self.options);
         self.rules = rules;
         self.engine = self.engine.with_policy(policy, recovery, run_options(&self.options).needs_scan());
+    }
+
+    /// Keys a fingerprint, if the store has a key with this number.
+    pub(crate) fn keyed(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint> {
+        self.engine.store.fingerprint_keys()?.keyed(number, id, plain)
     }
 
     /// Checks the rules, which are final now, and starts the background tasks.

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, request};
 
 use crate::{
+    fingerprint::Fingerprint,
     layer::{body::OwnBody, config::shared::Shared},
     run::{Attempt, Recognize},
-    store::Token,
+    store::{RecordId, Token},
 };
 
 pub(super) struct BufferedRequest {
@@ -23,10 +24,19 @@ impl BufferedRequest {
     }
 
     pub(super) fn recognize<'a>(&'a self, shared: &'a Shared) -> impl Recognize {
-        move |stored, own| {
+        move |id: &RecordId, stored: Fingerprint, own| {
+            // This does not depend on `keyed_fingerprint`, so that instances with and without it can run side by side.
+            let as_stored =
+                |plain| stored.key_number().and_then(|number| shared.keyed(number, id, plain)).unwrap_or(plain);
             let credentials = shared.rules.credentials(&self.head);
-            let recognized =
-                shared.rules.fingerprint.recognize(&self.head, credentials.as_ref(), &self.data, stored, own);
+            let recognized = shared.rules.fingerprint.recognize(
+                &self.head,
+                credentials.as_ref(),
+                &self.data,
+                stored,
+                own,
+                as_stored,
+            );
             if recognized.is_none() {
                 shared.warnings.of_mismatch(&shared.rules);
             }

@@ -106,12 +106,15 @@ pub(super) async fn read<X: Exchange + ?Sized>(
     }
     warn_of_key(shared, &head, id.as_ref());
 
-    let fingerprint = || hashing.finish(&rules.fingerprint, &head, &data);
+    let claim = |coordinator: &_, id| {
+        let plain = hashing.finish(&rules.fingerprint, &head, &data);
+        let keyed = |number| shared.keyed(number, &id, plain).expect("the store has its current key");
+        let fingerprint = rules.keyed_fingerprint.map_or(plain, keyed);
+        PendingClaim::new(coordinator, id, fingerprint, must_finish)
+    };
     let pending_claim = match id {
-        Some(id) => Some(PendingClaim::new(shared.engine.started(), id, fingerprint(), must_finish)),
-        None => keyless::identify(rules, &head)?.map(|id| {
-            PendingClaim::new(&keyless::coordinator(shared.engine.started()), id, fingerprint(), must_finish)
-        }),
+        Some(id) => Some(claim(shared.engine.started(), id)),
+        None => keyless::identify(rules, &head)?.map(|id| claim(&keyless::coordinator(shared.engine.started()), id)),
     };
     if pending_claim.is_some() {
         shared.warnings.of_password(rules, &head, &data);

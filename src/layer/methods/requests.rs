@@ -176,6 +176,48 @@ impl<S> IdempotencyLayer<S> {
         self.change(|options| options.own.fingerprints.push(fingerprinter))
     }
 
+    /// Stores an HMAC of each request's fingerprint, under the keys of the layer's
+    /// [`EncryptedStore`](crate::EncryptedStore). Someone who reads the store then cannot test guesses of a password
+    /// against it. Default: off.
+    ///
+    /// This does not change which retries match, so it combines with every [`fingerprint`](Self::fingerprint) and
+    /// preset, in any order. It does not cover the [`input`](crate::OnceKey::input) of a `Once`.
+    ///
+    /// Every layer with an `EncryptedStore` recognizes fingerprints with and without a key, so you can turn this option
+    /// on and off in a running service. While the store [writes plain](crate::EncryptedStore::write_plain), the option
+    /// has no effect. **Version 0.1.7 rejects a retry whose record has a keyed fingerprint as `key-reused`**, so
+    /// upgrade all instances first.
+    ///
+    /// The keys that [steps](crate::Attempt::step) pass to gateways stay the same for as long as the record exists. If
+    /// the record has expired, or was lost or released, and you have changed this option or the current encryption key
+    /// since, a retry passes new keys. [`stable_key`](crate::Attempt::stable_key) never changes. For that reason, a
+    /// retryable error after a failed step interrupts the run instead of releasing its key, as in a resumable layer.
+    ///
+    /// ```
+    /// # #[cfg(feature = "memory")] {
+    /// use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore};
+    ///
+    /// # let keys = EncryptionKeys::new(1, [1; 32]);
+    /// let store = EncryptedStore::new(MemoryStore::new(), keys);
+    /// let layer = IdempotencyLayer::new(store).keyed_fingerprint();
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// Panics if the layer's store is not an `EncryptedStore`. A `CachedStore`, an `Arc` or a `Box` may be around it,
+    /// but a wrapper of your own has to be inside it.
+    #[cfg(feature = "encryption")]
+    #[doc(alias = "hmac")]
+    #[must_use]
+    #[track_caller]
+    pub fn keyed_fingerprint(self) -> Self {
+        let keys = self.shared.engine.store.fingerprint_keys();
+        let number =
+            keys.expect("`keyed_fingerprint` needs an `EncryptedStore`, outside of any wrapper of your own").current();
+        self.change(|options| options.keyed_fingerprint = number)
+    }
+
     /// Sets the maximum size of a guarded request's body in bytes. A larger request is rejected with 413. Default:
     /// 2 MiB (2,097,152), as in axum. If you raise your framework's body limit, raise this limit too.
     ///

@@ -254,6 +254,10 @@ impl Fingerprinter {
         self.custom.is_none() && self.compares != Compares::Nothing
     }
 
+    pub(crate) fn is_constant(&self) -> bool {
+        self.compares == Compares::Nothing
+    }
+
     pub(crate) fn compares_bytes(&self) -> bool {
         self.custom.is_none() && self.compares == Compares::Bytes
     }
@@ -264,6 +268,8 @@ impl Fingerprinter {
     /// If the options have changed, that is the stored fingerprint, because an interrupted run has sent gateways keys
     /// that depend on it. For a record from the older release it is `own`, because the old format is never stored
     /// again.
+    ///
+    /// `as_stored` keys a fingerprint with the key of the stored one, if that has a key.
     pub(crate) fn recognize(
         &self,
         head: &Parts,
@@ -271,8 +277,13 @@ impl Fingerprinter {
         body: &Bytes,
         stored: Fingerprint,
         own: Fingerprint,
+        as_stored: impl Fn(Fingerprint) -> Fingerprint,
     ) -> Option<Fingerprint> {
         let body = &Whole::new(body);
+        let under = |policy: &Self| policy.start(head, credentials).whole(policy, head, body);
+        if stored.key_number() != own.key_number() && as_stored(under(self)) == stored {
+            return Some(stored);
+        }
         let is_older = |policy: &Self| Hashing::older(policy, head, body, credentials.is_none()) == stored;
         if self.custom.is_some() || self.compares == Compares::Bytes {
             return is_older(self).then_some(own);
@@ -280,20 +291,23 @@ impl Fingerprinter {
         if self.compares == Compares::Nothing {
             return Some(stored);
         }
-        let under = |policy: &Self| policy.start(head, credentials).whole(policy, head, body);
         // No body is both JSON and multipart, so these two cover all four combinations.
         let raw = Self { headers: self.headers.clone(), ..Self::default() };
         let stricter = [raw.clone(), raw.clone().canonical_json().multipart()];
         let semantic = (self.compares == Compares::MeaningOfBody).then(|| raw.semantic());
         let mut is_borrowed = false;
-        for fingerprint in stricter.iter().chain(&semantic).map(under) {
+        for fingerprint in stricter.iter().chain(&semantic).map(under).map(&as_stored) {
             if fingerprint == stored {
                 return Some(stored);
             }
             is_borrowed |= fingerprint == own;
         }
         // While it waited, the run may have adopted `own` from a record that has since been deleted.
-        if is_borrowed && under(self) == stored { Some(stored) } else { stricter.iter().any(is_older).then_some(own) }
+        if is_borrowed && as_stored(under(self)) == stored {
+            Some(stored)
+        } else {
+            stricter.iter().any(is_older).then_some(own)
+        }
     }
 }
 

@@ -71,9 +71,12 @@ pub(crate) struct PendingClaim {
 
 /// Receives the stored fingerprint and the run's own after a mismatch. If the record is nevertheless for the same work,
 /// returns the fingerprint that the run continues with. The run's step keys depend on that fingerprint.
-pub(crate) trait Recognize: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync {}
+pub(crate) trait Recognize:
+    Fn(&RecordId, Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync
+{
+}
 
-impl<F: Fn(Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
+impl<F: Fn(&RecordId, Fingerprint, Fingerprint) -> Option<Fingerprint> + Send + Sync> Recognize for F {}
 
 impl PendingClaim {
     /// The fingerprint distinguishes its work from other work with the same key.
@@ -240,7 +243,7 @@ impl PendingClaim {
     /// Adds what this process knows about a record, and notes how much of the owner's lease is left.
     fn interpret(&mut self, mut record: Record, recognize: &dyn Recognize) -> Record {
         if record.fingerprint != self.claim.fingerprint
-            && let Some(agreed) = recognize(record.fingerprint, self.claim.fingerprint)
+            && let Some(agreed) = recognize(&self.id, record.fingerprint, self.claim.fingerprint)
         {
             (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
         }

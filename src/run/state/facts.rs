@@ -45,6 +45,9 @@ impl RunContext {
         {
             report.final_write = FinalWrite::Abandon;
         }
+        if self.would_lose_step_keys(&state, &report) {
+            report.final_write = FinalWrite::Abandon;
+        }
         let journal = state.journal.as_deref();
         let is_error =
             matches!(&report.final_write, FinalWrite::Complete(response) if response.status().as_u16() >= 400);
@@ -95,6 +98,15 @@ impl RunContext {
             self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name));
         }
         (final_write, gets)
+    }
+
+    /// Returns whether a release could give the retry other keys for an unresolved step. The retry would key its
+    /// fingerprint anew, and the encryption keys may have been rotated by then. Resumable work is not released anyway.
+    fn would_lose_step_keys(&self, state: &RunState, report: &WorkReport) -> bool {
+        matches!((&report.final_write, report.response_kind), (FinalWrite::Release, ResponseKind::RetryableError))
+            && self.policy().mode != Mode::Resumable
+            && state.claim.fingerprint.key_number().is_some()
+            && state.journal.as_deref().is_some_and(Journal::has_unresolved_step)
     }
 
     /// Returns whether a resumable layer within this one would let a retry resume the steps or commits of this run.

@@ -6,9 +6,12 @@ use chacha20poly1305::{
     KeyInit, XChaCha20Poly1305, XNonce,
     aead::{Aead, Generate, Payload},
 };
+use hmac::{Hmac, Mac};
 use http::StatusCode;
+use sha2::Sha256;
 
 use crate::{
+    fingerprint::Fingerprint,
     response::StoredResponse,
     store::{RecordId, StoreError, Token},
 };
@@ -27,15 +30,22 @@ use crate::{
 #[doc(alias = "keyring")]
 #[derive(Clone)]
 pub struct EncryptionKeys {
-    writes: u32,
-    ciphers: BTreeMap<u32, XChaCha20Poly1305>,
+    pub(super) writes: u32,
+    keys: BTreeMap<u32, Key>,
+}
+
+#[derive(Clone)]
+struct Key {
+    cipher: XChaCha20Poly1305,
+    /// It has a subkey, from which the key cannot be computed.
+    fingerprints: Hmac<Sha256>,
 }
 
 impl EncryptionKeys {
     /// Creates a set with one key, which encrypts new responses and decrypts them again. `number` identifies the key.
     #[must_use]
     pub fn new(number: u32, key: [u8; 32]) -> Self {
-        Self { writes: number, ciphers: BTreeMap::from([(number, cipher(key))]) }
+        Self { writes: number, keys: BTreeMap::from([(number, Key::new(key))]) }
     }
 
     /// Adds a key that is used only for decrypting, such as the previous key during a rotation.
@@ -46,19 +56,44 @@ impl EncryptionKeys {
     #[must_use]
     #[track_caller]
     pub fn also_read(mut self, number: u32, key: [u8; 32]) -> Self {
-        let before = self.ciphers.insert(number, cipher(key));
+        let before = self.keys.insert(number, Key::new(key));
         assert!(before.is_none(), "there are two encryption keys with the number {number}");
         self
     }
+
+    /// Keys a fingerprint. It is bound to its record, or anyone who can read the store could see which users have the
+    /// same password, and could test guesses by sending them from an account of their own.
+    pub(super) fn fingerprint(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint> {
+        let mut mac = self.keys.get(&number)?.fingerprints.clone().chain_update(plain.as_bytes());
+        for text in [id.scope().as_str(), id.key().as_str()] {
+            mac.update(&(text.len() as u64).to_be_bytes());
+            mac.update(text.as_bytes());
+        }
+        Some(Fingerprint::keyed(mac.finalize().into_bytes().into(), number))
+    }
+
+    /// Fails if the key of a fingerprint is missing. A mismatch would tell the client to start again with a new key.
+    pub(super) fn check_readable(&self, stored: Fingerprint) -> Result<(), StoreError> {
+        match stored.key_number().filter(|number| !self.keys.contains_key(number)) {
+            Some(number) => {
+                Err(StoreError::damaged(format!("the fingerprint needs the key {number}, which is missing")))
+            }
+            None => Ok(()),
+        }
+    }
 }
 
-fn cipher(key: [u8; 32]) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(&key.into())
+impl Key {
+    fn new(key: [u8; 32]) -> Self {
+        let mac = |key: &[u8]| Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
+        let subkey = mac(&key).chain_update(b"tower-idempotency fingerprint").finalize().into_bytes();
+        Self { cipher: XChaCha20Poly1305::new(&key.into()), fingerprints: mac(&subkey) }
+    }
 }
 
 impl fmt::Debug for EncryptionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reads: Vec<_> = self.ciphers.keys().collect();
+        let reads: Vec<_> = self.keys.keys().collect();
         f.debug_struct("EncryptionKeys").field("writes", &self.writes).field("reads", &reads).finish()
     }
 }
@@ -84,7 +119,7 @@ pub(super) struct RecordCipher {
 impl RecordCipher {
     pub(super) fn encrypt(&self, response: &StoredResponse) -> Result<StoredResponse, StoreError> {
         let number = self.keys.writes;
-        let cipher = self.keys.ciphers.get(&number).expect("`new` puts it there, and nothing is taken away");
+        let Key { cipher, .. } = self.keys.keys.get(&number).expect("`new` puts it there, and nothing is taken away");
         let nonce = XNonce::try_generate().map_err(StoreError::unavailable)?;
         let aad = self.associated_data(number, response.status());
         let payload = Payload { msg: response.as_encoded(), aad: &aad };
@@ -107,7 +142,7 @@ impl RecordCipher {
         }
         let field = content[NUMBER..NONCE].try_into().expect("the range is four bytes long");
         let number = u32::from_be_bytes(field);
-        let Some(cipher) = self.keys.ciphers.get(&number) else {
+        let Some(Key { cipher, .. }) = self.keys.keys.get(&number) else {
             return Err(StoreError::damaged(format!(
                 "the stored response is encrypted with the key {number}, which is missing"
             )));

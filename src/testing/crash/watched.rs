@@ -7,6 +7,7 @@ use http::Extensions;
 
 use super::process::{ENDED, Process, Write};
 use crate::{
+    fingerprint::FingerprintKeys,
     response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Fenced, Inspect, Lease, ReceiptStatement, Record, RecordId, State, Store,
@@ -155,6 +156,10 @@ impl<S: Store> Store for Watched<S> {
 
     fn is_in_memory(&self) -> bool {
         self.store.is_in_memory()
+    }
+
+    fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
+        self.store.fingerprint_keys()
     }
 }
 

@@ -19,6 +19,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("scope_async", "none"),
     ("scope_cookie", "none"),
     ("fingerprint", "Fingerprinter::new()"),
+    ("keyed_fingerprint", "off"),
     ("request_limit", "2 MiB"),
     ("response_limit", "1 MiB"),
     ("response_time", "30 s, or a shorter lease"),
@@ -138,6 +139,7 @@ fn every_documented_default_is_the_real_one() {
             // It sets the field of `scope`.
             ("scope_async" | "scope_cookie", "none") if defaults.contains(" scope: None") => continue,
             ("recover", "none") if defaults.contains(" recovered: []") => continue,
+            ("keyed_fingerprint", "off") => "None",
             (_, "off") => "false",
             (_, "none") | ("outcome", "Outcome::of") => "None",
             ("response_time", "30 s, or a shorter lease") => "30s",

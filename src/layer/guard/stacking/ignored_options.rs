@@ -38,6 +38,7 @@ impl Shared {
             key_syntax: _,
             require_key: _,
             guard_keyless: _,
+            keyed_fingerprint: _,
             request_limit: _,
             profile: _,
             rejection_response: _,
@@ -103,6 +104,7 @@ impl Shared {
             ("never_replay", self.rules.never_replay.iter().any(|name| !outer.rules.never_replay.contains(name))),
             ("outcome", self.rules.outcome.is_some() && outer.rules.outcome.is_none()),
             ("fingerprint", has_fingerprint && fingerprint(self) != fingerprint(outer)),
+            ("keyed_fingerprint", self.rules.keyed_fingerprint.is_some() && outer.rules.keyed_fingerprint.is_none()),
             ("repeat_steps_for", !is_resumable && own.repeat_steps_for < other.repeat_steps_for),
             ("recover_from or recover", !recovers),
         ];

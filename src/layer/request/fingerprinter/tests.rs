@@ -224,8 +224,8 @@ fn a_semantic_fingerprint_recognizes_the_format_of_the_older_release_and_does_no
     let (semantic, own) = (Fingerprinter::new().semantic(), Fingerprint::from_bytes([1; 32]));
     for before in [Fingerprinter::new(), Fingerprinter::new().canonical_json()] {
         let stored = Hashing::older(&before, &head, &Whole::new(&body), true);
-        assert_eq!(semantic.recognize(&head, None, &body, stored, own), Some(own));
-        assert_eq!(semantic.recognize(&head, None, &Bytes::from("[]"), stored, own), None);
+        assert_eq!(semantic.recognize(&head, None, &body, stored, own, |plain| plain), Some(own));
+        assert_eq!(semantic.recognize(&head, None, &Bytes::from("[]"), stored, own, |plain| plain), None);
     }
 }
 
@@ -235,7 +235,7 @@ fn a_run_that_has_taken_the_fingerprint_of_an_older_record_still_recognizes_each
     let semantic = Fingerprinter::new().semantic();
     let policies = [Fingerprinter::new(), Fingerprinter::new().canonical_json(), semantic.clone()];
     for own in policies.iter().map(|policy| run(policy, &head, body, true)) {
-        let recognize = |stored| semantic.recognize(&head, None, &body.into(), stored, own);
+        let recognize = |stored| semantic.recognize(&head, None, &body.into(), stored, own, |plain| plain);
         for policy in &policies {
             let stored = run(policy, &head, body, true);
             assert!(stored == own || recognize(stored) == Some(stored));

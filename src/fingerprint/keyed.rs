@@ -1,0 +1,36 @@
+//! Keyed fingerprints, which nobody can compute without the secret of an `EncryptedStore`.
+//!
+//! The layer keys a fingerprint before its claim, so the stored value is still the only one that step keys depend on.
+//! A recovery, the CLI and older releases therefore derive the same step keys without knowing of it. That would not be
+//! true if the store encrypted the fingerprint.
+
+use super::Fingerprint;
+use crate::store::RecordId;
+
+/// The layout: a truncated HMAC (20 bytes), the number of its key (4, big-endian), and this mark (8).
+const MARK: &[u8; 8] = b"idk-hmac";
+const NUMBER: usize = 20;
+
+/// The keys of a store. No other crate can name this trait, so it may still change.
+#[allow(unreachable_pub, reason = "a hidden method of `Store` returns it")]
+pub trait FingerprintKeys {
+    /// Returns the number of the key for new records, or `None` while the store writes them unencrypted.
+    fn current(&self) -> Option<u32>;
+
+    /// Returns `None` if there is no key with this number.
+    fn keyed(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint>;
+}
+
+impl Fingerprint {
+    #[cfg(feature = "encryption")]
+    pub(crate) fn keyed(mut mac: [u8; 32], number: u32) -> Self {
+        mac[NUMBER..NUMBER + 4].copy_from_slice(&number.to_be_bytes());
+        mac[NUMBER + 4..].copy_from_slice(MARK);
+        Self(mac)
+    }
+
+    /// Returns the number of its key, if it has one.
+    pub(crate) fn key_number(&self) -> Option<u32> {
+        self.0[NUMBER..].strip_suffix(MARK)?.try_into().ok().map(u32::from_be_bytes)
+    }
+}
