@@ -1,6 +1,6 @@
 //! Reads the keys that the application uses to encrypt its responses.
 
-use std::{collections::BTreeSet, fs, sync::Arc};
+use std::{collections::BTreeSet, env, fs, sync::Arc};
 
 use hex::FromHex;
 use tower_idempotency::{EncryptedStore, EncryptionKeys, store::Inspect};
@@ -18,8 +18,16 @@ pub(crate) fn wrap(store: Arc<dyn Inspect>, keys: EncryptionKeys) -> Arc<dyn Ins
     Arc::new(EncryptedStore::new(store, keys).accept_plain())
 }
 
-/// Reads the keys from the options.
+/// Reads the keys from the options, or else from the environment.
 pub(crate) fn keys(options: &Options) -> Result<Option<Keys>, Failure> {
+    if options.encryption_key.is_empty()
+        && let Some(all) = env::var_os("IDEMPOTENCY_ENCRYPTION_KEYS")
+    {
+        let parse =
+            |text: &str| text.parse().map_err(|error| Failure::Usage(format!("IDEMPOTENCY_ENCRYPTION_KEYS: {error}")));
+        let all = all.to_string_lossy();
+        return Ok(Some(Keys { first: parse(all.split(',').next().unwrap_or_default())?, all: parse(&all)? }));
+    }
     let (mut keys, mut numbers) = (None, BTreeSet::new());
     for text in &options.encryption_key {
         let (number, key) = read(text).map_err(Failure::Usage)?;

@@ -53,7 +53,8 @@ pub(crate) struct Options {
     pub(crate) prefix: Option<String>,
 
     /// A key that the application uses to encrypt responses: its number, and a file with 32 bytes or 64 hexadecimal
-    /// digits. Can be repeated. The first key encrypts, and all of them decrypt.
+    /// digits. Can be repeated. The first key encrypts, and all of them decrypt. Without this option, the keys are read
+    /// from IDEMPOTENCY_ENCRYPTION_KEYS, in the form NUMBER:DIGITS,NUMBER:DIGITS.
     #[cfg(feature = "encryption")]
     #[arg(long, global = true, value_name = "NUMBER:FILE")]
     pub(crate) encryption_key: Vec<String>,

@@ -1,6 +1,6 @@
 //! Encryption keys, and the format of an encrypted response.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, io, str::FromStr, sync::Arc};
 
 use chacha20poly1305::{
     KeyInit, XChaCha20Poly1305, XNonce,
@@ -88,6 +88,30 @@ impl Key {
         let mac = |key: &[u8]| Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
         let subkey = mac(&key).chain_update(b"tower-idempotency fingerprint").finalize().into_bytes();
         Self { cipher: XChaCha20Poly1305::new(&key.into()), fingerprints: mac(&subkey) }
+    }
+}
+
+/// Reads a list such as `2:KEY,1:KEY`, in which each key has 64 hexadecimal digits, as `openssl rand -hex 32` prints
+/// them. The first key encrypts, and all of them decrypt. An error never contains any part of the text.
+impl FromStr for EncryptionKeys {
+    type Err = io::Error;
+
+    fn from_str(text: &str) -> io::Result<Self> {
+        let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
+        let read = |item: &str| {
+            let (number, key) = item.trim().split_once(':')?;
+            Some((number.parse().ok()?, hex::FromHex::from_hex(key).ok()?))
+        };
+        let (mut writes, mut keys) = (None, BTreeMap::new());
+        for item in text.split(',') {
+            let (number, key) = read(item)
+                .ok_or_else(|| invalid("each encryption key must be a number, a colon and 64 hexadecimal digits"))?;
+            if keys.insert(number, Key::new(key)).is_some() {
+                return Err(invalid("two encryption keys have the same number"));
+            }
+            writes.get_or_insert(number);
+        }
+        Ok(Self { writes: writes.expect("`split` returns at least one item"), keys })
     }
 }
 
