@@ -243,6 +243,8 @@ pub(crate) enum Event<'a> {
     ScopeReplaced,
     /// The list for `never_replay` lacks `Set-Cookie`.
     CookiesReplayed,
+    /// A recommended layer has stored a success without its `Set-Cookie`.
+    CookieLost,
     /// A webhook got a non-retryable rejection. The texts are the rejection's name and detail.
     DeliveryRefused(&'static str, &'a str),
     /// A request may be lost or run twice, because of how it was sent.

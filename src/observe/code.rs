@@ -61,6 +61,7 @@ impl Event<'_> {
             Self::PasswordHashed(_) => "password_in_fingerprint",
             Self::ScopeReplaced => "scope_replaced",
             Self::CookiesReplayed => "cookies_replayed",
+            Self::CookieLost => "cookie_not_replayed",
             Self::DeliveryRefused(..) => "webhook_rejected",
             Self::Sent(Sent::BadSignature) => "webhook_signature_invalid",
             Self::Sent(Sent::UncheckedSignature(_)) => "webhook_signature_unchecked",

@@ -165,6 +165,7 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         | Event::Unscoped
         | Event::ScopeReplaced
         | Event::CookiesReplayed
+        | Event::CookieLost
         | Event::DeliveryWithoutId
         | Event::EndpointsShareScope
         | Event::ForgetfulStore

@@ -197,6 +197,11 @@ impl fmt::Display for Event<'_> {
                  stored and replayed. Unless you want that, add `Set-Cookie` to the list, or pass each header name in \
                  a separate call"
             }
+            Self::CookieLost => {
+                "this route sets a cookie, but a retry gets the response without it. If the client needs the cookie, \
+                 add `never_replay([])` to this route's layer, with an `EncryptedStore` and `keyed_fingerprint`. If \
+                 not, add `never_replay(SET_COOKIE)`"
+            }
             Self::DeliveryRefused(..) => {
                 "a webhook was rejected for a reason that its sender cannot correct, so the event may be lost. Raise \
                  `request_limit` for a large body, use `Once` for a batch, or else check the layer's key source, scope \

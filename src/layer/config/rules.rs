@@ -64,6 +64,7 @@ pub(crate) struct Rules {
     pub(crate) warns_of_risks: bool,
     pub(crate) warns_of_replaced_scope: bool,
     pub(crate) warns_of_cookies: bool,
+    pub(crate) warns_of_lost_cookies: bool,
     pub(crate) deprecated: DeprecatedRules,
 }
 

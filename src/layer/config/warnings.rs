@@ -8,12 +8,13 @@ use std::{
     },
 };
 
-use http::{StatusCode, request, response};
+use http::{StatusCode, header::SET_COOKIE, request, response};
 
 use crate::{
     key,
     layer::{
         config::{rules::Rules, sampling::Sampler},
+        framing::has,
         outcome::{StatusOnly, is_failure, stated},
         request::fingerprinter::{Credentials, has_password, sent_uri},
     },
@@ -44,6 +45,7 @@ pub(crate) struct Warnings {
     /// Any client can invent paths, so requests without a route pattern have their own table.
     paths: Sampler,
     password_without_route: AtomicBool,
+    routes_with_cookies: Sampler,
     in_flight: Throttle,
     only_status: Throttle,
     error_over_steps: Throttle,
@@ -167,10 +169,25 @@ impl Warnings {
         }
     }
 
-    /// Warns of a stored error that its handler probably meant to be retryable.
+    /// Warns once for each route whose replays lack a cookie, or once for all that have no route pattern.
+    fn of_lost_cookie(&self, rules: &Rules, head: &response::Parts) {
+        if rules.warns_of_lost_cookies
+            && has(&head.headers, &SET_COOKIE)
+            && !StatusOnly::is_in(&head.extensions)
+            && let Some(is_logged) =
+                Route::with_current_pattern(|pattern| self.routes_with_cookies.sample("", pattern.into_iter()))
+        {
+            once_if(true, is_logged, &Event::CookieLost);
+        }
+    }
+
+    /// Warns of a stored success that loses a cookie, or an error that its handler probably meant to be retryable.
     pub(crate) fn of_stored(&self, rules: &Rules, id: &RecordId, head: &response::Parts, progress: Progress) {
         let status = rules.status(head);
-        if status.as_u16() < 400 || stated(head).is_some() {
+        if status.as_u16() < 400 {
+            return self.of_lost_cookie(rules, head);
+        }
+        if stated(head).is_some() {
             return;
         }
         // In a resumable layer, an error after finished steps is normal, for example for a declined card.

@@ -96,7 +96,7 @@ fn rules(setters: &[Setter]) -> BTreeMap<String, String> {
 fn each_set_up_and_preset_changes_these_rules_and_no_other() {
     let recommended = "wait: Some(35s); max_waiters: Some(1000); mode: Tracked; expects_durable_store: true; \
         purges: true; searches: true; needs_scope: true; fingerprint: Meaning,; resumes_after_failure: true; \
-        allows_corrections: true; stores_service_errors: true; warns_of_risks: true";
+        allows_corrections: true; stores_service_errors: true; warns_of_risks: true; warns_of_lost_cookies: true";
     let resumable =
         "is_resumable: true; mode: Resumable; enforces_shape: true; run_timeout: Some(1800s); refuses_old_steps: true";
     let recover = "recovered: [Kind; mode: Tracked; searches: true; searches_unused: true; \
@@ -109,7 +109,7 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
         final_statuses: AllBut5xx; rejection_format: FlatJson";
     let grpc = "request_limit: 4194309; reads_grpc_status: true; distrusts_503: true; rejection_format: GrpcStatus";
     let form = "key_source: Form(\"key\"); require_key: true; never_replay: []; \
-        serves_browsers: true; rejection_format: Html";
+        serves_browsers: true; rejection_format: Html; warns_of_lost_cookies: false";
     // Each row lists parts of the values. A later entry replaces an earlier one.
     let table: [(&[Setter], &[&str]); 14] = [
         (&[WITHOUT_PURGE, WITHOUT_SEARCH], &[]),
