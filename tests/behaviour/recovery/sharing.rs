@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use futures_util::FutureExt;
 use support::log::Log;
 use tower_idempotency::{
     listing,
@@ -170,6 +171,32 @@ async fn a_backlog_that_fails_quickly_takes_turns_with_another_function() {
         sleep(Duration::from_secs(1)).await;
     }
     assert!(orders.total() < 150, "the parcel has waited for {} orders", orders.total());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_that_fails_at_once_leaves_half_of_the_recoveries_to_a_healthy_function() {
+    const PARCELS: usize = 80;
+    const CALL: Duration = Duration::from_secs(2);
+    let (once, orders) = prompt(resumable(&Arc::default()).recover_after(MINUTE / 3), "order", Err("refused"));
+    let parcels = Runs::default();
+    let own = parcels.clone();
+    let once = once.recover_from("parcel", async move |attempt, ()| {
+        own.count();
+        attempt.step("charge", |_| sleep(CALL).map(Ok::<_, &str>)).await
+    });
+    for key in 0..2000 {
+        fail(&once, "order", key).await;
+    }
+    for key in 0..PARCELS {
+        fail(&once, "parcel", format!("parcel-{key}")).await;
+    }
+    while parcels.total() == 0 {
+        sleep(CALL / 2).await;
+    }
+    let orders_before = orders.total();
+    sleep(CALL * (PARCELS as u32 / 8 + 2)).await;
+    assert_eq!(parcels.total(), PARCELS);
+    assert!(orders.total() > orders_before + PARCELS, "the failing function keeps its turns");
 }
 
 /// To a plain layer, a function in another process looks like one that has not started yet.

@@ -53,6 +53,8 @@ struct Share {
     ready: BTreeMap<(u8, Instant, u64), Entry>,
     running: usize,
     last_start: Option<Instant>,
+    /// Whether the recovery that ended last has finished its work.
+    is_healthy: bool,
 }
 
 /// A recovery, and the cell of its ticket.
@@ -85,13 +87,17 @@ impl Queue {
                 let name = Arc::clone(&due.name);
                 let gap = &queue.gap_millis;
                 // The recovery runs in its own task, so that a panic counts as an ordinary failure.
-                match tokio::spawn(due.recover()).await {
+                let tried = tokio::spawn(due.recover()).await;
+                match tried {
                     Ok(Tried::Finished) => gap.store(gap.load(Relaxed) * 15 / 16, Relaxed),
                     Ok(Tried::Failed) | Err(_) => gap.store(LONGEST_GAP_MILLIS, Relaxed),
                     Ok(Tried::NotBegun) => {}
                 }
                 drop(ticket);
-                queue.lock().shares.entry(name).or_default().running -= 1;
+                queue.lock().shares.entry(name).and_modify(|share| {
+                    share.running -= 1;
+                    share.is_healthy = matches!(tried, Ok(Tried::Finished));
+                });
                 queue.has_news.notify_one();
             });
             let gap = self.gap_millis.load(Relaxed);
@@ -141,13 +147,18 @@ impl Waiting {
     }
 
     /// Returns the function that may start a recovery now, and has the fewest running. Equals take turns.
+    ///
+    /// A function that fails at once always has the fewest, and would get every start. So healthy functions go first,
+    /// as long as they leave enough places for the others to draw level.
     fn next_share(&mut self, functions: usize) -> Option<&mut Share> {
         let free = RECOVERIES - self.shares.values().map(|share| share.running).sum::<usize>();
         let busy = self.shares.values().filter(|share| share.running > 0).count();
         let reserved = functions.saturating_sub(busy).min(MOST_RESERVED);
-        let has_room = |share: &Share| free > if share.running == 0 { 0 } else { reserved };
+        let backlogs = Vec::from_iter(self.shares.values().filter(|it| !it.ready.is_empty()).map(|it| it.running));
+        let lead = |share: &Share| backlogs.iter().map(|other| share.running.saturating_sub(*other)).sum::<usize>();
+        let has_room = |share: &Share| free > if share.running == 0 { 0 } else { reserved + lead(share) };
         let candidates = self.shares.values_mut().filter(|share| !share.ready.is_empty() && has_room(share));
-        candidates.min_by_key(|share| (share.running, share.last_start))
+        candidates.min_by_key(|share| (!share.is_healthy, share.running, share.last_start))
     }
 }
 
