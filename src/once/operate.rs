@@ -89,7 +89,8 @@ impl Once {
     /// Releases an abandoned key, after you have checked that its work had no side effect.
     ///
     /// The next call runs as attempt 1, **and runs finished steps again**. If the key has finished steps, this method
-    /// logs a warning that names them. It also warns if the work had nested runs, whose old results a retry can get.
+    /// logs a warning that names them. If the work had nested runs, start it over under a new key, because a retry can
+    /// get their old results. This method warns of them only in resumable work, and only outside of steps.
     ///
     /// # Errors
     ///

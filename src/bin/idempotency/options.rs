@@ -134,6 +134,8 @@ pub(crate) enum Command {
     /// Only an abandoned key can be released. The command fails if the request is still running, or if the key has a
     /// response, because its retries would run again. A key with finished steps needs --erase-steps. A key with a
     /// committed transaction (a receipt) is never released.
+    ///
+    /// If the work had nested runs, start it over under a new key, because the old key can still get their old results.
     Release(Release),
     /// Erase the stored response of one key, or of every key in a scope. The keys stay, so retries do not run the
     /// handler.

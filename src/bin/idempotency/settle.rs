@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use serde_json::json;
 use tower_idempotency::{
-    IdempotencyKey, IdempotencyLayer, Settled, listing,
+    IdempotencyLayer, Settled, listing,
     store::{Inspect, Phase, Record, RecordId, State, StoreError},
 };
 
@@ -18,7 +18,7 @@ use crate::{
     quote,
     read::{absent, stored_receipts},
     sealing::check_encryption,
-    store::{self, Backend},
+    store,
 };
 
 /// The shortest retention that `settle` chooses by itself.
@@ -64,13 +64,13 @@ pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &
 
 pub(crate) async fn release(options: &Options, release: &Release, output: &mut Output) -> Result<(), Failure> {
     let id = release.key.id.record();
-    let Backend { store, without_keys, .. } = store::open(options).await?;
+    let store = store::open(options).await?.store;
     let record = looked_up(&store, &release.key).await?;
     let key = quote::key(id.key());
     if !stored_receipts(&*store, &id, &record).await?.is_empty() {
         return Err(unchanged(&id, Settled::HasReceipt));
     }
-    if had_nested_runs(&*without_keys, &id, &record).await? {
+    if record.decode_steps().is_ok_and(|steps| steps.iter().any(|step| step.name() == "(nested Once)")) {
         print_error(format_args!("warning: {NESTED_RUNS}"));
     }
     let (repeats, doubt) = match finished_steps(&record) {
@@ -84,7 +84,8 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
         }
     };
     let effect = format!("next request with {key} runs as attempt 1{repeats}");
-    confirm(options, &format!("The {effect}. Are you sure that {doubt}?"))?;
+    let advice = "If the work had nested runs, start it over under a new key instead of retrying this one";
+    confirm(options, &format!("The {effect}. {advice}. Are you sure that {doubt}?"))?;
     interrupt::defer()?;
     expect_same(&store, &id, &record).await?;
     let outcome = if store.keeps_receipts().await? {
@@ -97,13 +98,6 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
     expect_done(&id, outcome)?;
     let document = json!({ "scope": id.scope().as_str(), "key": id.key().as_str(), "outcome": "released" });
     Ok(output.print(&format!("released: the {effect}"), &document)?)
-}
-
-/// Returns whether the record's steps, or the mark that the engine writes next to its key, show nested runs.
-async fn had_nested_runs(store: &dyn Inspect, id: &RecordId, record: &Record) -> Result<bool, StoreError> {
-    let mark = IdempotencyKey::new(&format!("~nested:{}", id.key_hash())).expect("it is short and printable");
-    Ok(record.decode_steps().is_ok_and(|steps| steps.iter().any(|step| step.name() == "(nested Once)"))
-        || store.lookup(&RecordId::new(id.scope().clone(), mark)).await?.is_some())
 }
 
 /// Describes the finished steps of a record, if it may have any.

@@ -209,6 +209,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// the results of the key's steps, and logs a warning that names the finished ones. To keep those results, use
     /// [`retract_step`](Self::retract_step). A key that has a [receipt](Settled::HasReceipt) is not released.
     ///
+    /// If the work had nested runs, start it over under a new key, because a retry can get their old results.
+    ///
     /// By default, this method does not check which run was the last one. With
     /// [`OnAbandoned::Rerun`](crate::OnAbandoned::Rerun), a retry may have run and been interrupted since you
     /// investigated. Use [`as_of`](Self::as_of) to rule that out.

@@ -12,6 +12,7 @@ use crate::{
         journal::{
             Journal,
             last_calls::{LastCalls, LookedUp},
+            nested,
         },
         rules::final_write::FinalWrite,
         state::coordinator::Coordinator,
@@ -214,7 +215,8 @@ impl Coordinator {
         if let Some(steps) = finished_steps(&abandoned).filter(|_| settled == Settled::Done) {
             self.warnings.emit(&Event::StepsErased(id, &steps));
         }
-        if settled == Settled::Done && self.had_nested_runs(id, &abandoned).await {
+        let steps = abandoned.decode_steps().unwrap_or_default();
+        if settled == Settled::Done && steps.iter().any(|step| step.name() == nested::NAME) {
             self.warnings.emit(&Event::NestedReleased(id));
         }
         Ok(settled)

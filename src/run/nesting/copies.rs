@@ -6,21 +6,17 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use futures_util::{
-    StreamExt,
-    future::{join, join3},
-    stream,
-};
+use futures_util::{StreamExt, future::join, stream};
 use http::StatusCode;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::links::{SHARED_TOKEN, copy_id, link_ids, mark_id};
+use super::links::{SHARED_TOKEN, copy_id, link_ids};
 use crate::{
     fingerprint::{Digest, Fingerprint},
     response::StoredResponse,
     run::{
-        journal::{Journal, nested},
+        journal::Journal,
         lifecycle::{claim::PendingClaim, run::Run},
         rules::final_write::{Effects, FinalWrite, WorkReport},
         state::{
@@ -96,7 +92,7 @@ impl Keeper {
     /// Stores the copy of a result that the store has already. Only that copy can keep the key from running twice, so
     /// it is written even if its link is not.
     pub(crate) async fn keep(&self, result: &StoredResponse) {
-        let _ = join3(self.mark(), self.link(), self.write(self.copy.clone(), result)).await;
+        let _ = join(self.link(), self.write(self.copy.clone(), result)).await;
     }
 
     /// Copies the result before the nested run ends, so that a crash cannot leave a result without its copy. If the
@@ -113,8 +109,7 @@ impl Keeper {
     /// Returns whether the outer work can do without the original. If it cannot, the original is kept longer, which is
     /// better than a copy that `forget` would miss.
     async fn keep_if_linked(&self, result: &StoredResponse) -> bool {
-        let ((), linked) = join(self.mark(), self.link()).await;
-        linked.is_ok() && matches!(self.write(self.copy.clone(), result).await, Ok(Fenced::Applied))
+        self.link().await.is_ok() && matches!(self.write(self.copy.clone(), result).await, Ok(Fenced::Applied))
     }
 
     /// Writes the copy's link into the first free slot. If other work has taken all slots, the copy has no link.
@@ -128,24 +123,6 @@ impl Keeper {
             }
         }
         Ok(())
-    }
-
-    /// Writes the outer key's mark, unless its steps show that it has nested runs.
-    async fn mark(&self) {
-        let engine = Arc::clone(&self.outer.engine);
-        let mark = NestedCopy { engine, id: mark_id(&self.outer.id), ..self.copy.clone() };
-        {
-            let mut state = self.outer.state();
-            if state.journal.as_deref().is_some_and(|journal| journal.find(nested::NAME).is_some()) {
-                return;
-            }
-            let kept = &mut state.copies.get_or_insert_default().kept;
-            if kept.iter().any(|other| other.id == mark.id) {
-                // The mark has to stay for as long as this copy does.
-                return kept.push(mark);
-            }
-        }
-        let _ = self.write(mark, &StoredResponse::not_replayable(StatusCode::OK)).await;
     }
 
     /// Writes a record that the outer work removes when it no longer needs the copy.

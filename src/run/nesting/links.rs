@@ -4,8 +4,6 @@
 //! therefore has a *link*, a record whose key derives from the nested key alone, and whose fencing token is the copy's
 //! hash. Unlike a header of the result, a link survives `erase`, is readable without the encryption key, and also
 //! serves a result that other work has stored.
-//!
-//! A *mark* is a record next to the outer key. It tells `release` of nested runs that the outer key's steps do not show.
 
 use futures_util::future::try_join_all;
 use uuid::Uuid;
@@ -13,12 +11,12 @@ use uuid::Uuid;
 use crate::{
     fingerprint::Digest,
     key::IdempotencyKey,
-    run::{journal::nested, state::engine::Engine},
-    store::{Record, RecordId, StoreError, Token},
+    run::state::engine::Engine,
+    store::{RecordId, StoreError, Token},
 };
 
-/// No work runs under the claim of a copy or a mark, so they all share one fencing token. Any attempt can then finish
-/// an interrupted write.
+/// No work runs under the claim of a copy, so they all share one fencing token. Any attempt can then finish an
+/// interrupted write.
 pub(super) const SHARED_TOKEN: Uuid = Uuid::from_u128(0x636f_7079_0000_4000_8000_0000_0000_0000);
 
 /// How many unfinished outer keys can link their copies to one nested key. `forget` reads that many records.
@@ -33,11 +31,6 @@ pub(super) fn copy_id(nested: &RecordId, hash: &Uuid) -> RecordId {
 pub(super) fn link_ids(nested: &RecordId) -> impl Iterator<Item = RecordId> {
     let hash = Digest::of(nested.key().as_str().as_bytes()).digits(32);
     (0..MOST_LINKS).map(move |slot| next_to(nested, &format!("{hash}:{slot}")))
-}
-
-/// Returns the ID of an outer key's mark. The CLI derives the same ID.
-pub(super) fn mark_id(outer: &RecordId) -> RecordId {
-    next_to(outer, &outer.key_hash())
 }
 
 fn next_to(id: &RecordId, name: &str) -> RecordId {
@@ -60,11 +53,5 @@ impl Engine {
             self.with_timeout("release", self.store.forget(&link, token)).await.map(drop)
         };
         try_join_all(link_ids(id).map(forget)).await.map(drop)
-    }
-
-    /// Returns whether the work of this record has had nested runs, whose copies may still exist.
-    pub(in crate::run) async fn had_nested_runs(&self, id: &RecordId, record: &Record) -> bool {
-        record.decode_steps().is_ok_and(|steps| steps.iter().any(|step| step.name() == nested::NAME))
-            || matches!(self.look_up(&mark_id(id)).await, Ok(Some(_)))
     }
 }

@@ -191,7 +191,7 @@ async fn released_work_whose_nested_keys_were_forgotten_starts_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn releasing_work_warns_if_and_only_if_it_had_nested_runs() {
+async fn releasing_work_warns_if_and_only_if_its_steps_show_nested_runs() {
     for is_resumable in [true, false] {
         for place in ["nowhere", "in the work", "in a step"] {
             for crashes in [true, false] {
@@ -214,8 +214,25 @@ async fn releasing_work_warns_if_and_only_if_it_had_nested_runs() {
                 }
                 assert_eq!(Once::new(store).release(&id("k")).await.unwrap(), Settled::Done);
                 let warnings = log.events("nested_work_released", &["WARN", &id("k").key_hash()]).len();
-                assert_eq!(warnings, usize::from(place != "nowhere"), "{is_resumable}, {place}, {crashes}");
+                let is_shown = is_resumable && place == "in the work";
+                assert_eq!(warnings, usize::from(is_shown), "{is_resumable}, {place}, {crashes}");
             }
         }
     }
+}
+
+#[cfg(feature = "sqlite")]
+#[tokio::test]
+async fn a_nested_run_with_its_own_store_does_not_wait_for_the_transaction_of_the_work_around_it() {
+    let (log, _guard) = Log::start();
+    let folder = support::sqlite::Folder::new();
+    let jobs = Once::new(folder.store().await).recommended();
+    let pool = folder.pool().await;
+    let work = jobs.key("jobs", "k").run(async move |_| {
+        let transaction = pool.begin_with("begin immediate").await?;
+        let seat = Seats::new(Once::new(MemoryStore::new())).reserve().await;
+        transaction.commit().await.map(|()| seat)
+    });
+    assert_eq!(work.await.unwrap().into_result(), Some(1));
+    assert_eq!(log.events("store_call_failed", &[]), Vec::<String>::new());
 }

@@ -104,11 +104,17 @@ async fn a_forgotten_nested_key_runs_again_with_or_without_encryption_and_its_ke
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn releasing_work_that_had_nested_runs_warns_of_their_copies() {
-    for mode in [Once::recommended, Once::resumable] {
+async fn release_always_advises_a_new_key_for_nested_runs_and_warns_if_the_steps_show_them() {
+    for is_resumable in [false, true] {
         let (program, store, _folder) = on_sqlite().await;
-        fail_after_reserving(&mode(Once::new(store)).store_timeout(PATIENCE), &Runs::default()).await;
+        let jobs = Once::new(store).recommended().store_timeout(PATIENCE);
+        fail_after_reserving(&if is_resumable { jobs.resumable() } else { jobs }, &Runs::default()).await;
+        let help = program.says(&["release", "--help"]);
+        let prompt = program.run(&["release", "job", "--scope", "jobs", "--erase-steps"]).error;
+        for text in [&help, prompt.lines().last().unwrap()] {
+            assert!(has_all(text, &["nested", "new key"]), "{text}");
+        }
         let ran = program.run(&["release", "job", "--scope", "jobs", "--erase-steps", "--yes"]);
-        assert!(ran.code == Some(0) && has_all(&ran.error, &["warning", "nested", "new key"]), "{ran:?}");
+        assert_eq!((ran.code, has_all(&ran.error, &["warning", "nested", "new key"])), (Some(0), is_resumable));
     }
 }
