@@ -35,6 +35,13 @@ const LEASE: Lease = Lease { term: Duration::from_secs(60), unsettled: Duration:
 /// How many copies are removed at the same time.
 const REMOVALS: usize = 8;
 
+/// What a write of a copy or a link has met.
+enum Written {
+    New,
+    Found,
+    Lost,
+}
+
 /// Keeps the result of one nested run for the work around it.
 pub(crate) struct Keeper {
     outer: Arc<RunContext>,
@@ -92,7 +99,9 @@ impl Keeper {
     /// Stores the copy of a result that the store has already. Only that copy can keep the key from running twice, so
     /// it is written even if its link is not.
     pub(crate) async fn keep(&self, result: &StoredResponse) {
-        let _ = join(self.link(), self.write(self.copy.clone(), result)).await;
+        if let (Ok(Some(slot)), Ok(Written::Found)) = join(self.link(), self.write(self.copy.clone(), result)).await {
+            self.unlink_after(slot).await;
+        }
     }
 
     /// Copies the result before the nested run ends, so that a crash cannot leave a result without its copy. If the
@@ -109,30 +118,45 @@ impl Keeper {
     /// Returns whether the outer work can do without the original. If it cannot, the original is kept longer, which is
     /// better than a copy that `forget` would miss.
     async fn keep_if_linked(&self, result: &StoredResponse) -> bool {
-        self.link().await.is_ok() && matches!(self.write(self.copy.clone(), result).await, Ok(Fenced::Applied))
+        let Ok(slot) = self.link().await else { return false };
+        let written = self.write(self.copy.clone(), result).await;
+        if let (Some(slot), Ok(Written::Found)) = (slot, &written) {
+            self.unlink_after(slot).await;
+        }
+        matches!(written, Ok(Written::New | Written::Found))
     }
 
-    /// Writes the copy's link into the first free slot. If other work has taken all slots, the copy has no link.
-    async fn link(&self) -> Result<(), StoreError> {
-        for id in link_ids(&self.nested) {
-            let link = NestedCopy { id, token: Token::from_uuid(self.hash), ..self.copy.clone() };
+    /// Writes the copy's link into the first free slot, and returns that slot if the link is new. If other work has
+    /// taken all slots, the copy has no link.
+    async fn link(&self) -> Result<Option<usize>, StoreError> {
+        for (slot, link) in self.links().enumerate() {
             match self.write(link, &StoredResponse::not_replayable(StatusCode::OK)).await {
-                Ok(Fenced::Applied) => break,
+                Ok(Written::New) => return Ok(Some(slot)),
+                Ok(Written::Found) => break,
                 Err(error) if !error.is_damaged() => return Err(error),
-                Ok(Fenced::Lost) | Err(_) => {}
+                Ok(Written::Lost) | Err(_) => {}
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Removes the earlier link of a copy that has got a new one. The token protects the links of other work.
+    async fn unlink_after(&self, slot: usize) {
+        stream::iter(self.links().skip(slot + 1)).for_each_concurrent(REMOVALS, remove).await;
+    }
+
+    fn links(&self) -> impl Iterator<Item = NestedCopy> {
+        link_ids(&self.nested).map(|id| NestedCopy { id, token: Token::from_uuid(self.hash), ..self.copy.clone() })
     }
 
     /// Writes a record that the outer work removes when it no longer needs the copy.
-    async fn write(&self, record: NestedCopy, content: &StoredResponse) -> Result<Fenced, StoreError> {
+    async fn write(&self, record: NestedCopy, content: &StoredResponse) -> Result<Written, StoreError> {
         let is_over = || self.outer.state().copies.as_ref().is_some_and(|copies| copies.is_over);
         if is_over() {
-            return Ok(Fenced::Applied);
+            return Ok(Written::Found);
         }
         let written = self.complete(&record, content).await;
-        if !matches!(written, Ok(Fenced::Lost)) {
+        if !matches!(written, Ok(Written::Lost)) {
             self.outer.state().copies.get_or_insert_default().kept.push(record.clone());
             if is_over() {
                 remove(record).await;
@@ -141,15 +165,16 @@ impl Keeper {
         written
     }
 
-    async fn complete(&self, record: &NestedCopy, content: &StoredResponse) -> Result<Fenced, StoreError> {
+    async fn complete(&self, record: &NestedCopy, content: &StoredResponse) -> Result<Written, StoreError> {
         let NestedCopy { engine, id, token, .. } = record;
         let claim = Claim { likely_retention: None, ..Claim::new(*token, self.fingerprint, LEASE) };
         match engine.with_timeout("claim", engine.store.claim(id, &claim)).await? {
-            Claimed::Existing(existing) if existing.token != *token => Ok(Fenced::Lost),
-            Claimed::Existing(Record { state: State::Completed(_), .. }) => Ok(Fenced::Applied),
+            Claimed::Existing(existing) if existing.token != *token => Ok(Written::Lost),
+            Claimed::Existing(Record { state: State::Completed(_), .. }) => Ok(Written::Found),
             _ => {
                 let write = engine.store.complete(id, *token, content, NESTED_RETENTION);
-                engine.with_write_timeout(Some(content), "complete", write).await
+                let fenced = engine.with_write_timeout(Some(content), "complete", write).await?;
+                Ok(if fenced == Fenced::Applied { Written::New } else { Written::Lost })
             }
         }
     }

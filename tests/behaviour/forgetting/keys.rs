@@ -185,3 +185,33 @@ async fn a_forgotten_nested_key_runs_again_and_the_finished_work_leaves_only_the
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_work_that_shares_a_nested_key_leaves_no_link_and_forget_still_finds_the_copies() {
+    on_each_store(async |store| {
+        let once = Once::from(layer(Arc::clone(&store))).recommended();
+        // Returns whether the nested key has run. Only the second attempt of an order succeeds.
+        let order = async |key: &str| {
+            let own = once.clone();
+            let ran = once.key("orders", key).run(async move |attempt| {
+                let is_new = matches!(work(&own, "customers", "7").await.unwrap(), Ran::Now(_));
+                if attempt.is_rerun() { Ok(is_new) } else { Err(()) }
+            });
+            let ran = ran.await.ok().map(Ran::into_result);
+            assert_eq!(once.drain(PATIENCE).await, 0);
+            ran
+        };
+        for pair in 0..7 {
+            for name in ["a", "b", "a", "b"] {
+                order(&format!("{name}{pair}")).await;
+            }
+        }
+        let records = store.as_inspect().unwrap().list(&Filter::new(), None, 100).await.unwrap().records;
+        assert_eq!(records.len(), 2 * 7 + 1, "{records:?}");
+
+        assert_eq!([order("first").await, order("second").await], [None, None]);
+        assert_eq!(once.forget(&once.key("customers", "7").id().unwrap()).await.unwrap(), Settled::Done);
+        assert_eq!(order("second").await, Some(true));
+    })
+    .await;
+}
