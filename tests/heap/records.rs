@@ -69,3 +69,24 @@ async fn a_record_takes_at_most_256_bytes_of_overhead_and_gives_them_back() {
         assert!(left * 10 < full, "{left} of {full} bytes are left");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_records_hold_no_memory_until_they_would_have_expired() {
+    let _alone = alone().await;
+    let scope = Scope::new("tenant");
+    let store = MemoryStore::new();
+    let before = held();
+    for number in 0..RECORDS {
+        let id = id(&scope, number);
+        settle(&store, &id).await;
+        // One in a thousand stays, and has to expire in spite of the clean-ups.
+        if !number.is_multiple_of(1000) {
+            let token = store.lookup(&id).await.unwrap().unwrap().token;
+            assert_eq!(store.forget(&id, token).await.unwrap(), Fenced::Applied);
+        }
+    }
+    let left = held().saturating_sub(before);
+    assert!(left < 4 * RECORDS, "{left} bytes are left");
+    tokio::time::advance(RETENTION).await;
+    assert_eq!(store.purge(usize::MAX).await.unwrap(), RECORDS / 1000);
+}

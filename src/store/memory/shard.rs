@@ -164,7 +164,7 @@ impl Shard {
         Fenced::Applied
     }
 
-    /// Removes a completed record. Its expiry stays in the heap, and matches no record when it is due.
+    /// Removes a completed record. Its expiry stays in the heap until it is due, or the heap is rebuilt.
     pub(super) fn remove_completed(&mut self, id: &RecordId, token: Token, now: Moment, room: &Room) -> Fenced {
         if self.held(id, token, now).is_none_or(|entry| !entry.content.is_completed()) {
             return Fenced::Lost;
@@ -198,6 +198,11 @@ impl Shard {
                 }
                 next => self.quiet_until = next.map_or(Moment::MAX, |(at, _)| at),
             }
+        }
+        // The expiry of a forgotten record may be a year away, so drop those when they are the majority.
+        if self.completed.len() > (2 * self.records.len()).max(MIN_CAPACITY) {
+            let completed = self.records.iter().filter(|(_, entry)| entry.content.is_completed());
+            self.completed = completed.map(|(hash, entry)| Reverse((entry.expires_at, *hash))).collect();
         }
         if self.completed.capacity() > (4 * self.completed.len()).max(MIN_CAPACITY) {
             self.completed.shrink_to(2 * self.completed.len());
