@@ -11,16 +11,45 @@ mod support {
     pub(crate) mod servers;
 }
 
-use std::{env, fs, os::unix::fs::PermissionsExt, process::Command};
+use std::{
+    env, fs,
+    mem::ManuallyDrop,
+    net::TcpStream,
+    os::{fd::FromRawFd, unix::fs::PermissionsExt},
+    process::Command,
+};
 
 use bb8_redis::{RedisConnectionManager, bb8};
 use recipes::{with_bb8, with_deadpool};
 use support::{
-    calls::{answer, claimed, completed, kept},
+    calls::{LONG, answer, claimed, completed, kept},
     proxy::Proxy,
     redis_server::Server,
     servers::{free_port, wait_until},
 };
+use tower_idempotency::RedisStore;
+
+/// Returns whether each connection of this process to a server has `TCP_NODELAY`.
+fn nodelay_of_connections_to(server: &Server) -> Vec<bool> {
+    let descriptors = fs::read_dir("/dev/fd").unwrap().filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+    // SAFETY: The socket is never closed, and is only asked for its settings, which fails for any other descriptor.
+    let sockets = descriptors.map(|descriptor| ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(descriptor) }));
+    sockets.filter(|it| it.peer_addr().ok() == Some(server.address())).map(|it| it.nodelay().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_connections_that_the_store_configures_have_tcp_nodelay() {
+    let primary = Server::start(&[]);
+    let _replica = primary.replica();
+    let sentinel = primary.sentinel();
+    let direct = RedisStore::connect(primary.url()).await.unwrap();
+    let followed = RedisStore::connect_sentinel([sentinel.url()], "redis://shop").await.unwrap();
+    let stores = [direct, followed].map(|it| it.clone().wait_for_replicas(1, LONG.term, it.new_connection()));
+    claimed(&stores[0], "direct").await;
+    claimed(&stores[1], "followed").await;
+    let settings = nodelay_of_connections_to(&primary);
+    assert!(settings.len() >= 4 && !settings.contains(&false), "{settings:?}");
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipes_survive_broken_and_silent_connections_while_their_pools_are_exhausted() {

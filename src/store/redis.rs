@@ -124,17 +124,15 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisConnection for C {}
 /// fingerprint, the attempt number and the response. In the scope and the key, `%`, `:`, `{` and `}` are
 /// percent-encoded. Redis expires records itself, so [`purge`](crate::Store::purge) does nothing.
 ///
-/// # Replicas and clusters
+/// # Replicas
 ///
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use redis::cluster::ClusterClient;
 /// use tower_idempotency::RedisStore;
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// let nodes = ClusterClient::new(["redis://node-1", "redis://node-2"])?;
-/// let store = RedisStore::connect_cluster(nodes).await?.prefix("payments:");
+/// let store = RedisStore::connect("redis://primary").await?.prefix("payments:");
 /// let for_writes = store.new_connection();
 /// let store = store.wait_for_replicas(1, Duration::from_millis(300), for_writes);
 /// # Ok(())
@@ -195,8 +193,8 @@ impl<C: RedisConnection> RedisStore<C> {
     /// its own primary.
     ///
     /// The `WAIT` command blocks its connection, so pass a separate `connection` to the same server or cluster, such as
-    /// one from [`new_connection`](RedisStore::new_connection). If you open the connection yourself, set its response
-    /// timeout above `timeout`, because redis-rs times out after 500 ms by default.
+    /// one from [`new_connection`](RedisStore::new_connection). If you open the connection yourself, set `TCP_NODELAY`,
+    /// and a response timeout above `timeout`, because redis-rs times out after 500 ms by default.
     ///
     /// # Panics
     ///

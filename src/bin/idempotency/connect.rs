@@ -130,7 +130,7 @@ pub(crate) mod postgres {
 pub(crate) mod redis {
     use std::error::Error;
 
-    use redis::{ConnectionInfo, IntoConnectionInfo, RedisError, cluster::ClusterClient};
+    use redis::{ConnectionInfo, IntoConnectionInfo, RedisError, cluster::ClusterClient, io::tcp::TcpSettings};
     use tower_idempotency::{ManagedRedis, RedisStore, store::StoreError};
 
     const MALFORMED: &str = "the Redis URL is invalid; write redis://USER:PASSWORD@HOST:PORT, and escape \
@@ -152,7 +152,8 @@ pub(crate) mod redis {
         let nodes: Vec<_> =
             nodes.split(',').map(|node| parse(scheme, &format!("{credentials}{node}"))).collect::<Result<_, _>>()?;
         let name = format!("the Redis cluster at {}", nodes[0].addr());
-        let client = ClusterClient::builder(nodes).connection_timeout(super::TIMEOUT / 2).build();
+        let tcp = TcpSettings::default().set_nodelay(true);
+        let client = ClusterClient::builder(nodes).tcp_settings(tcp).connection_timeout(super::TIMEOUT / 2).build();
         let client = client.map_err(|error| format!("cannot use {name}: {error}"))?;
         RedisStore::connect_cluster(client).await.map_err(|error| explain(&name, scheme, &error))
     }

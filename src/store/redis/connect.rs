@@ -12,7 +12,7 @@ impl<C: RedisConnection> RedisStore<C> {
     /// Creates a store that uses your own connection to one server. This sends nothing to the server.
     ///
     /// Prefer [`connect`](RedisStore::connect) or one of its variants, because the store cannot replace a connection
-    /// that you pass in.
+    /// that you pass in. Set `TCP_NODELAY` on it, as the example of [`connect_with`](RedisStore::connect_with) does.
     #[must_use]
     pub fn new(connection: C) -> Self {
         Self::with(connection, None)
@@ -39,7 +39,21 @@ impl RedisStore<ManagedRedis> {
 
     /// Connects to a cluster. The store [reconnects](ManagedRedis) automatically.
     ///
-    /// If a slot migrates or a replica is promoted, calls go to the new node.
+    /// If a slot migrates or a replica is promoted, calls go to the new node. The store cannot change the client's
+    /// settings, so set `TCP_NODELAY` yourself. Without it, concurrent calls wait for up to another round trip.
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// use redis::{cluster::ClusterClient, io::tcp::TcpSettings};
+    /// use tower_idempotency::RedisStore;
+    ///
+    /// let client = ClusterClient::builder(["redis://node-1", "redis://node-2"])
+    ///     .tcp_settings(TcpSettings::default().set_nodelay(true))
+    ///     .build()?;
+    /// let store = RedisStore::connect_cluster(client).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -122,13 +136,18 @@ impl RedisStore<ManagedRedis> {
     /// For Sentinel, use [`connect_sentinel`](Self::connect_sentinel) instead, because an ordinary connection does not
     /// detect a failover in time.
     ///
+    /// Set `TCP_NODELAY`, also in a pool's settings. Without it, concurrent calls wait for up to another round trip.
+    ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// use redis::{IntoConnectionInfo, io::tcp::TcpSettings};
     /// use tower_idempotency::RedisStore;
     ///
     /// let store = RedisStore::connect_with(async || {
     ///     let url = std::fs::read_to_string("/run/secrets/redis-url")?;
-    ///     redis::Client::open(url.trim())?.get_multiplexed_async_connection().await
+    ///     let tcp = TcpSettings::default().set_nodelay(true);
+    ///     let address = url.trim().into_connection_info()?.set_tcp_settings(tcp);
+    ///     redis::Client::open(address)?.get_multiplexed_async_connection().await
     /// })
     /// .await?;
     /// # Ok(())
@@ -166,7 +185,7 @@ impl RedisStore<ClusterConnection> {
     /// Creates a store that uses your own connection to a cluster.
     ///
     /// Prefer [`connect_cluster`](RedisStore::connect_cluster), because the store cannot replace a connection that you
-    /// pass in, even if it stops responding.
+    /// pass in, even if it stops responding. Set `TCP_NODELAY` on it, as the example of that method does.
     ///
     /// Each record is one Redis key, so each call affects one slot. If a slot migrates to another node, calls follow
     /// it. If a primary fails, calls to its slots fail until a replica is promoted.

@@ -41,6 +41,8 @@ impl From<ClusterConnection> for ServerOrCluster {
 pub(super) async fn open_server(address: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
     // After an unresponsive connection is closed, the OS must not deliver its buffered writes after newer ones.
     let tcp = address.tcp_settings().clone().set_linger_time(Duration::ZERO);
+    // Otherwise a command waits until the one before it is acknowledged, which takes up to a whole round trip.
+    let tcp = tcp.set_nodelay(true);
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     Client::open(address.set_tcp_settings(tcp))?.get_multiplexed_async_connection_with_config(&config).await
 }
