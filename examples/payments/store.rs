@@ -45,7 +45,8 @@ pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn E
         }
         #[cfg(feature = "redis")]
         Some("redis+cluster") => {
-            let client = redis::cluster::ClusterClient::new(cluster_nodes(url))?;
+            let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
+            let client = redis::cluster::ClusterClient::builder(cluster_nodes(url)).tcp_settings(tcp).build()?;
             serve_with_redis(options, tower_idempotency::RedisStore::connect_cluster(client).await?).await
         }
         _ => Err("`--store` takes memory:, sqlite:FILE, postgres://…, mysql://…, redis://… and redis+cluster://…; each but the \

@@ -64,8 +64,8 @@ pub trait Inspect: Store {
     /// [`Page::next`] is `None`.
     ///
     /// A record that exists throughout the listing is returned exactly once, regardless of concurrent writes. Redis is
-    /// an exception: it may return a record twice while its hash table shrinks, and may miss a record while a cluster
-    /// migrates the record's slot.
+    /// an exception: it may return a record twice while its hash table shrinks, and has [further
+    /// limits](crate::guide::stores#redis-listings).
     ///
     /// Requests keep running during a listing. The SQL stores take no locks for it. With the memory store and Redis, a
     /// claim may have to wait while a few hundred records are read.
@@ -73,7 +73,8 @@ pub trait Inspect: Store {
     /// # Errors
     ///
     /// Fails if the store cannot be read. If the cursor does not belong to this store, the error [is a
-    /// rejection](StoreError::is_rejected).
+    /// rejection](StoreError::is_rejected). Redis also rejects a cursor from before a restart, a failover or a
+    /// resharding, so start such a listing again.
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError>;
 
     /// Sets a record to expire `unsettled` after the end of its lease, if it is abandoned and has this token. Unlike a
@@ -273,6 +274,10 @@ pub struct Filter {
     least_age: Duration,
     #[allow(dead_code, reason = "only some stores know parts")]
     pub(crate) part: Part,
+    /// Whether the recovery scan lists. It finds in its next pass what a failover has hidden, and has no use for
+    /// records that the store's user may only read.
+    #[allow(dead_code, reason = "only Redis can omit records")]
+    pub(crate) for_recovery: bool,
 }
 
 impl Filter {

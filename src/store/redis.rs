@@ -39,6 +39,7 @@ mod listing;
 mod managed;
 mod nudge;
 mod record;
+mod scan;
 mod scripts;
 mod sentinel;
 

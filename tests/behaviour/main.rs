@@ -105,6 +105,8 @@ mod recovery {
     #[cfg(any(feature = "sql", feature = "redis"))]
     mod large_stores;
     mod lifetimes;
+    #[cfg(feature = "redis")]
+    mod redis_listings;
     mod reports;
     mod search;
     mod sharing;

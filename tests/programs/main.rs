@@ -13,6 +13,7 @@ mod cli {
     mod half_done;
     mod outage;
     pub(crate) mod program;
+    mod redis_listings;
     mod runbook;
     mod safeguards;
     mod signals;

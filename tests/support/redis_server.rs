@@ -6,6 +6,7 @@ use std::{
     collections::HashMap,
     ffi::OsString,
     net::SocketAddr,
+    ops::Range,
     sync::{Mutex, OnceLock, PoisonError},
     time::Duration,
 };
@@ -189,14 +190,29 @@ pub struct Cluster {
     pub replicas: Vec<Server>,
 }
 
+/// Starts a node, and returns it with the port of its cluster bus.
+#[track_caller]
+fn node() -> (Server, String) {
+    let bus = free_port().to_string();
+    let settings = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000", "--cluster-port", &bus];
+    (Server::start(&settings), bus)
+}
+
+fn meet(node: &Server, other: &Server, bus: &str) {
+    let id: String = other.command(&["CLUSTER", "MYID"]);
+    // Repeated, because a handshake expires with the node timeout.
+    wait_until("the nodes have met", || {
+        let has_met = node.command::<String>(&["CLUSTER", "NODES"]).contains(&id);
+        if !has_met {
+            node.command::<()>(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string(), bus]);
+        }
+        has_met
+    });
+}
+
 impl Cluster {
     #[track_caller]
     pub fn start(with_replicas: bool) -> Self {
-        let node = || {
-            let bus = free_port().to_string();
-            let settings = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000", "--cluster-port", &bus];
-            (Server::start(&settings), bus)
-        };
         let primaries = (0..3).map(|_| node()).collect::<Vec<_>>();
         let replicas = (0..if with_replicas { 3 } else { 0 }).map(|_| node()).collect::<Vec<_>>();
         for ((primary, _), slots) in primaries.iter().zip([["0", "5460"], ["5461", "10922"], ["10923", "16383"]]) {
@@ -206,17 +222,7 @@ impl Cluster {
             node.command::<()>(&["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()]);
         }
         for (other, bus) in primaries.iter().chain(&replicas) {
-            let id: String = other.command(&["CLUSTER", "MYID"]);
-            for (node, _) in primaries.iter().chain(&replicas) {
-                // Repeated, because a handshake expires with the node timeout.
-                wait_until("the nodes have met", || {
-                    let has_met = node.command::<String>(&["CLUSTER", "NODES"]).contains(&id);
-                    if !has_met {
-                        node.command::<()>(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string(), bus]);
-                    }
-                    has_met
-                });
-            }
+            primaries.iter().chain(&replicas).for_each(|(node, _)| meet(node, other, bus));
         }
         let cluster = Self {
             primaries: primaries.into_iter().map(|(node, _)| node).collect(),
@@ -234,6 +240,57 @@ impl Cluster {
         // The short timeout spreads news quickly, but would take a slow node for a dead one.
         cluster.set_node_timeout(Duration::from_secs(15));
         cluster
+    }
+
+    /// Adds a primary without slots.
+    pub fn add_primary(&mut self) {
+        let (new, bus) = node();
+        new.command::<()>(&["CONFIG", "SET", "cluster-node-timeout", "15000"]);
+        for node in &self.primaries {
+            let (_, own_bus): (String, String) = node.command(&["CONFIG", "GET", "cluster-port"]);
+            meet(node, &new, &bus);
+            meet(&new, node, &own_bus);
+        }
+        self.primaries.push(new);
+        self.wait("cluster_state:ok");
+    }
+
+    /// Migrates slots with their keys from one primary to another, and returns how many keys have moved.
+    pub fn reshard(&self, slots: Range<u16>, from: usize, to: usize) -> usize {
+        let (from, to) = (&self.primaries[from], &self.primaries[to]);
+        let [from_id, to_id] = [from, to].map(|node| node.command::<String>(&["CLUSTER", "MYID"]));
+        let set = |node: &Server, state: &str, id: &str| {
+            let mut all = redis::pipe();
+            slots.clone().for_each(|slot| _ = all.cmd("CLUSTER").arg(("SETSLOT", slot, state, id)));
+            all.exec(&mut node.connection()).unwrap();
+        };
+        set(to, "IMPORTING", &from_id);
+        set(from, "MIGRATING", &to_id);
+        let mut names: Vec<String> = from.command(&["KEYS", "*"]);
+        names.retain(|name| slots.contains(&from.command(&["CLUSTER", "KEYSLOT", name])));
+        for name in &names {
+            from.command::<()>(&["MIGRATE", "127.0.0.1", &to.port.to_string(), name, "0", "60000"]);
+        }
+        [to].into_iter().chain(&self.primaries).for_each(|node| set(node, "NODE", &to_id));
+        names.len()
+    }
+
+    /// Lets a primary and its replica swap their roles, and waits until all nodes know of it.
+    pub fn fail_over(&mut self, shard: usize) {
+        std::mem::swap(&mut self.primaries[shard], &mut self.replicas[shard]);
+        let successor = &self.primaries[shard];
+        let has_own_address = format!(":{}@", successor.port);
+        let is_promoted = |line: &str| line.contains(&has_own_address) && line.contains("master");
+        let knows = |node: &Server| node.command::<String>(&["CLUSTER", "NODES"]).lines().any(is_promoted);
+        // Repeated, because a failover gives up after five seconds. It is an error after one has succeeded.
+        wait_until("the replica is promoted", || {
+            let _ = redis::cmd("CLUSTER").arg("FAILOVER").exec(&mut successor.connection());
+            (0..50).any(|_| {
+                std::thread::sleep(Duration::from_millis(100));
+                knows(successor)
+            })
+        });
+        wait_until("all nodes know the successor", || self.primaries.iter().chain(&self.replicas).all(knows));
     }
 
     /// Sets after how long a silent node counts as failed.

@@ -33,7 +33,7 @@ const SILENCE: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout of a command. A layer's store timeout is shorter, and the store sets a pipeline's timeout itself.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest time between two attempts to connect.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
@@ -308,7 +308,10 @@ fn check_usable(reply: &Value) -> RedisResult<()> {
 }
 
 // An `async fn` would hold `reply` twice, which makes each command allocate and copy twice as much.
-fn within<T>(limit: Duration, reply: impl Future<Output = RedisResult<T>>) -> impl Future<Output = RedisResult<T>> {
+pub(super) fn within<T>(
+    limit: Duration,
+    reply: impl Future<Output = RedisResult<T>>,
+) -> impl Future<Output = RedisResult<T>> {
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "Redis did not reply in time");
     timeout(limit, reply).map(move |reply| reply.map_err(timed_out)?)
 }

@@ -32,6 +32,8 @@ pub(super) struct Paged<S> {
     pub(super) most_full_pages: usize,
     /// The keys on all pages so far.
     pub(super) listed: Mutex<Vec<String>>,
+    /// While a test holds this lock, only the first page of a listing is read.
+    pub(super) later_pages: tokio::sync::Mutex<()>,
 }
 
 impl<S> Paged<S> {
@@ -49,6 +51,7 @@ impl<S> Paged<S> {
             full_pages,
             most_full_pages,
             listed,
+            later_pages: tokio::sync::Mutex::default(),
         }
     }
 
@@ -102,6 +105,10 @@ impl<S: Inspect> Store for Paged<S> {
         self.inner.purge(limit).await
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        self.inner.erase(id, token, replacement).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }
@@ -112,6 +119,9 @@ impl<S: Inspect> Inspect for Paged<S> {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, _: usize) -> Result<Page, StoreError> {
         if self.full_pages.load(SeqCst) >= self.most_full_pages {
             return std::future::pending().await;
+        }
+        if after.is_some() {
+            drop(self.later_pages.lock().await);
         }
         sleep(self.delay).await;
         let mut page = self.inner.list(filter, after, self.size).await?;

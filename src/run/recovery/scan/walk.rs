@@ -106,7 +106,8 @@ impl Walk {
             (self.pass, self.begun, self.pages, self.has_skipped) = (self.pass + 1, start, 0, false);
         }
         let after = if let Next::After(cursor) = &self.next { Some(cursor) } else { None };
-        let filter = Filter::new().abandoned().part(self.part(retention));
+        let mut filter = Filter::new().abandoned().part(self.part(retention));
+        filter.for_recovery = true;
         let listed = with_timeout(warnings, || PAGE_TIMEOUT, "list", store.list(&filter, after, PAGE)).await;
         let page = listed.inspect_err(|_| self.fail(pause))?;
         (self.pages, self.failures) = (self.pages.saturating_add(1), 0);
@@ -150,7 +151,9 @@ impl Walk {
         (self.due, self.failures) = (Instant::now() + pause, self.failures + 1);
         if self.failures >= TRIES {
             self.failures = 0;
-            if self.list == List::All { self.skip() } else { self.next = Next::First }
+            // A server may accept only the positions that it has returned, so a failed jump leads to the beginning.
+            let may_jump = self.list == List::All && !matches!(self.next, Next::Anywhere);
+            if may_jump { self.skip() } else { self.next = Next::First }
         }
     }
 

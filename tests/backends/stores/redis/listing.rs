@@ -106,3 +106,37 @@ async fn a_listing_skips_keys_of_other_types_and_keys_that_its_user_may_not_read
         assert_eq!((page.records.len(), page.unreadable), (1, 0));
     }
 }
+
+#[tokio::test]
+async fn a_user_who_may_only_read_lists_what_any_other_user_does() {
+    for rights in [&["resetkeys", "%R~idempotency:*"][..], &["-@all", "+@read"]] {
+        let server = Server::start(&[]);
+        let store = store(&server).await;
+        claimed(&store, "running").await;
+        completed(&store, "done", claimed(&store, "done").await, "paid").await;
+        let abandoned = Claim::new(Token::random(), claim().fingerprint, Lease { term: Duration::ZERO, ..LONG });
+        let _: Claimed = store.claim(&id("abandoned"), &abandoned).await.unwrap();
+        server.command::<()>(&["RPUSH", "idempotency:tenant:queue", "item"]);
+        server.command::<()>(&["SET", "idempotency:tenant:damaged", "text"]);
+        let count = async |filter| {
+            let stats = Stats::of(&store, &filter).await.unwrap();
+            ([stats.in_flight, stats.abandoned, stats.completed, stats.unreadable], stats.response_bytes)
+        };
+        let expected = [count(Filter::new()).await, count(Filter::new().abandoned()).await];
+        assert_eq!(expected[0].0, [1; 4]);
+        server.command::<()>(&[&["ACL", "SETUSER", "default"], rights].concat());
+        assert_eq!([count(Filter::new()).await, count(Filter::new().abandoned()).await], expected, "{rights:?}");
+    }
+}
+
+#[tokio::test]
+async fn erasing_a_scope_fails_if_its_user_may_not_read_or_change_the_records() {
+    for keys in ["~idempotency:other:*", "%R~idempotency:*"] {
+        let server = Server::start(&[]);
+        let store = store(&server).await;
+        completed(&store, "k", claimed(&store, "k").await, "Anna").await;
+        server.command::<()>(&["ACL", "SETUSER", "default", "resetkeys", keys]);
+        let error = Once::new(store).erase_scope(&Scope::new("tenant")).await.expect_err(keys);
+        assert!(error.is_unavailable(), "{}", told(&error));
+    }
+}

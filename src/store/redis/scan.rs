@@ -1,0 +1,198 @@
+//! Pages through the names of records with `SCAN`, one shard after the other.
+//!
+//! A cursor of `SCAN` has a meaning only for the process that returned it, and a resharding can move records into a
+//! shard that was already scanned. Redis reports neither. So the store's cursor has a checksum of the server's identity
+//! and of all shards' slots, and a listing fails if that checksum changes.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use redis::{
+    Pipeline, RedisResult, Value,
+    cluster_routing::{RoutingInfo, SingleNodeRoutingInfo, Slot},
+    from_redis_value,
+};
+
+use super::{
+    Cluster, RedisConnection, RedisStore,
+    adapter::store_error,
+    managed::{COMMAND_TIMEOUT, interruptible, within},
+    record::push_escaped,
+};
+use crate::{
+    random::random_uuid,
+    store::{Cursor, Filter, StoreError, search::Part},
+};
+
+/// The maximum number of keys that are read at once, because claims wait behind them on the connection.
+const MAX_NAMES: usize = 500;
+
+/// The cursor with which `SCAN` begins and ends.
+const START: &str = "0";
+
+const CHANGED: &str = "Redis has restarted, failed over or moved slots during the listing; start it again";
+
+/// The name of a primary, and its slots. A single server has neither.
+#[derive(Default)]
+struct Shard {
+    node: String,
+    slots: Vec<RangeInclusive<u16>>,
+}
+
+/// What a [`Cursor`] says: the cursor of `SCAN`, the number of its shard, and the checksum.
+struct Position {
+    scanned: String,
+    shard: usize,
+    checksum: Option<u32>,
+}
+
+type Names = Vec<Vec<u8>>;
+
+impl<C: RedisConnection> RedisStore<C> {
+    /// Returns the names of a page, and the cursor of the next one.
+    pub(super) async fn scan(
+        &self,
+        filter: &Filter,
+        after: Option<&Cursor>,
+        limit: usize,
+    ) -> Result<(Names, Option<Cursor>), StoreError> {
+        let mut position = after.map_or_else(|| Ok(Position::first(filter)), Position::parse)?;
+        let mut begin = self.writes.prefix.to_string();
+        if let Some(scope) = filter.wanted_scope() {
+            push_escaped(&mut begin, scope.as_str());
+            begin.push(':');
+        }
+        let shards = match &self.cluster {
+            Some(cluster) => shards(cluster, &begin).await?,
+            None => vec![Shard::default()],
+        };
+        let number = position.shard.checked_rem(shards.len()).ok_or_else(|| StoreError::unavailable(CHANGED))?;
+        let (run_id, reply) = loop {
+            let mut commands = shards[number].routed(&begin);
+            if !filter.for_recovery {
+                commands.cmd("INFO").arg("server");
+            }
+            commands.cmd("SCAN").arg((&position.scanned, "MATCH", pattern(&begin), "COUNT", limit.clamp(1, MAX_NAMES)));
+            let mut replies = self.query_together(&commands).await.map_err(store_error)?;
+            match replies.pop().unwrap_or(Value::Nil).extract_error() {
+                // Redis accepts any number as a position in its hash table, but does not promise that.
+                Err(_) if after.is_none() && position.scanned != START => position.scanned = START.to_owned(),
+                reply => break (replies.pop().and_then(run_id), reply.map_err(store_error)?),
+            }
+        };
+        let slots = Vec::from_iter(shards.iter().map(|shard| &shard.slots));
+        let checksum = |scanned: &str| {
+            let server = (scanned != START).then_some((&shards[number].node, &run_id));
+            crc32fast::hash(format!("{slots:?} {server:?}").as_bytes())
+        };
+        if !filter.for_recovery && position.checksum.is_some_and(|earlier| earlier != checksum(&position.scanned)) {
+            return Err(StoreError::rejected(CHANGED));
+        }
+        let (scanned, mut names): (String, Names) = from_redis_value(reply).map_err(StoreError::unavailable)?;
+        // While its hash table is resized, Redis may return a key twice.
+        names.sort();
+        names.dedup();
+        let next = number + usize::from(scanned == START);
+        Ok((names, (next < shards.len()).then(|| Cursor::new(format!("{scanned} {next} {}", checksum(&scanned))))))
+    }
+
+    /// Sends commands to one server, and resends them once if the connection broke. Each reply may be an error.
+    async fn query_together(&self, commands: &Pipeline) -> RedisResult<Vec<Value>> {
+        let mut connection = self.connection.clone();
+        let mut send =
+            async || within(COMMAND_TIMEOUT, connection.req_packed_commands(commands, 0, commands.len())).await;
+        match interruptible(true, send()).await {
+            Err(error) if error.is_connection_dropped() => send().await,
+            replies => replies,
+        }
+    }
+}
+
+impl Position {
+    fn first(filter: &Filter) -> Self {
+        let random = if let Part::FromAnywhere { random, .. } = filter.part { random } else { 0 };
+        Self { scanned: (random >> 32).to_string(), shard: random as u32 as usize, checksum: None }
+    }
+
+    /// Also reads the bare cursor of a single server, which earlier versions return.
+    fn parse(cursor: &Cursor) -> Result<Self, StoreError> {
+        let (scanned, shard, checksum) = match Vec::from_iter(cursor.as_str().split(' '))[..] {
+            [scanned, shard, checksum] => (scanned, shard.parse(), checksum.parse().map(Some)),
+            _ => (cursor.as_str(), Ok(0), Ok(None)),
+        };
+        let is_number = !scanned.is_empty() && scanned.bytes().all(|byte| byte.is_ascii_digit());
+        match (shard, checksum) {
+            (Ok(shard), Ok(checksum)) if is_number => Ok(Self { scanned: scanned.to_owned(), shard, checksum }),
+            _ => Err(StoreError::rejected("the cursor belongs to another store")),
+        }
+    }
+}
+
+impl Shard {
+    fn has(&self, name: &str) -> bool {
+        let slot = Some(Slot::for_key(name));
+        self.slots.iter().cloned().flatten().any(|own| Slot::new(own) == slot)
+    }
+
+    /// Starts a pipeline that only this shard's primary executes. The driver's routes may be outdated, and no node
+    /// redirects `SCAN`, but the driver follows the redirection of any command in the pipeline.
+    fn routed(&self, begin: &str) -> Pipeline {
+        let mut commands = Pipeline::new();
+        if !self.slots.is_empty() {
+            // The slot is random, so that one whose migration hangs cannot block all listings.
+            let mut names = (u64::from(random_uuid().as_fields().0)..).map(|number| format!("{begin}{number}"));
+            let name = names.find(|name| self.has(name)).expect("the names do not end");
+            // A node that only imports the slot accepts one read, but not two. A script keeps them from a replica.
+            commands.pttl(&name).pttl(&name).cmd("EVAL").arg(("return 0", 1, &name));
+        }
+        commands
+    }
+}
+
+/// Returns the shards that can have names with this beginning, in the order of their slots.
+async fn shards(cluster: &Cluster, begin: &str) -> Result<Vec<Shard>, StoreError> {
+    let route = RoutingInfo::SingleNode(SingleNodeRoutingInfo::RandomPrimary);
+    let reply = cluster.route(redis::cmd("CLUSTER").arg("SLOTS").clone(), route).await.map_err(store_error)?;
+    let ranges: Vec<Vec<Value>> = from_redis_value(reply).map_err(StoreError::unavailable)?;
+    let mut by_node = BTreeMap::<String, Vec<_>>::new();
+    for range in ranges {
+        // The first slot, the last slot, the primary, and its replicas. A node is its host, port and name, and more in
+        // newer versions.
+        let Some([Value::Int(first), Value::Int(last), Value::Array(node)]) = range.get(..3) else { continue };
+        let Some(Ok(name)) = node.get(2).cloned().map(from_redis_value) else { continue };
+        by_node.entry(name).or_default().push(*first as u16..=*last as u16);
+    }
+    let mut shards = Vec::from_iter(by_node.into_iter().map(|(node, slots)| Shard { node, slots }));
+    shards.iter_mut().for_each(|shard| shard.slots.sort_by_key(|slots| *slots.start()));
+    shards.sort_by_key(|shard| *shard.slots[0].start());
+    // Without a hash tag, names that differ in their last bit never share a slot.
+    let has_tag = Slot::for_key(format!("{begin}0")) == Slot::for_key(format!("{begin}1"));
+    shards.retain(|shard| !has_tag || shard.has(begin));
+    Ok(shards)
+}
+
+/// Returns the line of `INFO` that identifies the server's process, unless the server withholds it.
+fn run_id(info: Value) -> Option<String> {
+    from_redis_value::<String>(info).ok()?.lines().find(|line| line.starts_with("run_id:")).map(str::to_owned)
+}
+
+/// Returns the `SCAN` pattern that matches all names with this prefix.
+fn pattern(begin: &str) -> String {
+    let mut pattern = String::with_capacity(begin.len() + 1);
+    for character in begin.chars() {
+        if matches!(character, '*' | '?' | '[' | ']' | '\\') {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern + "*"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_means_its_text_and_nothing_else() {
+        assert_eq!(pattern(r"a*b?[c]\:"), r"a\*b\?\[c\]\\:*");
+    }
+}
