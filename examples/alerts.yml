@@ -54,3 +54,11 @@ groups:
             unless sum by (job) (increase(idempotency_store_duration_seconds_count{operation="purge", error_type=""}[1h])) > 0
         for: 10m
         labels: { severity: warning }
+      - alert: IdempotencyListingFails
+        # The recovery scan cannot list records. So it finds no new work to recover,
+        # and `IdempotencyWorkHalfDone` and `IdempotencyWorkStuck` cannot fire for that work.
+        expr: |
+          sum by (job) (increase(idempotency_store_duration_seconds_count{operation="list", error_type!=""}[10m])) > 0
+            unless sum by (job) (increase(idempotency_store_duration_seconds_count{operation="list", error_type=""}[10m])) > 0
+        for: 10m
+        labels: { severity: critical }
