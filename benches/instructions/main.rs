@@ -47,7 +47,7 @@ enum Case {
     Replay,
     /// A first request with a `recommended` layer.
     Recommended,
-    /// The same with `scope_from`, as in the README's production setup.
+    /// The same with `scope_from`.
     Production,
     /// A resumable request with a loop of 100 items.
     HundredItems,

@@ -5,6 +5,7 @@
 
 mod charge;
 mod database;
+mod latency;
 mod measured;
 mod messages;
 mod network;
@@ -90,6 +91,10 @@ impl Options {
     fn time(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
+
+    fn is_production(&self) -> bool {
+        matches!(self.question, Question::Production | Question::Latency)
+    }
 }
 
 fn milliseconds(text: &str) -> Outcome<Duration> {
@@ -100,9 +105,11 @@ fn milliseconds(text: &str) -> Outcome<Duration> {
 enum Question {
     /// A whole payment, compared with a hand-written baseline. Needs PostgreSQL or MariaDB.
     Payment,
-    /// The README's production setup, compared with the crate `idempotent` and a hand-written baseline. Needs memory,
+    /// `recommended` with `scope_from`, compared with the crate `idempotent` and a hand-written baseline. Needs memory,
     /// Redis or PostgreSQL, where the handler inserts a row.
     Production,
+    /// The round trips that a request of `production` takes if clients send at random times. Needs a `--delay`.
+    Latency,
     /// First requests, each with a new key.
     First,
     /// Retries that get a stored response.
@@ -150,8 +157,11 @@ fn main() -> Outcome<()> {
     if options.question == Question::Payment && !matches!(options.store, Kind::Postgres | Kind::Mysql) {
         return Err("`payment` needs --store postgres or --store mysql".into());
     }
-    if options.question == Question::Production && matches!(options.store, Kind::Mysql | Kind::Sqlite) {
-        return Err("`production` needs --store memory, redis or postgres".into());
+    if options.is_production() && matches!(options.store, Kind::Mysql | Kind::Sqlite) {
+        return Err("`production` and `latency` need --store memory, redis or postgres".into());
+    }
+    if options.question == Question::Latency && options.delay.iter().any(Duration::is_zero) {
+        return Err("`latency` needs a --delay, such as 20".into());
     }
     if options.question == Question::Purge && matches!(options.store, Kind::Memory | Kind::Redis) {
         return Err("`purge` needs --store postgres, mysql or sqlite".into());
@@ -169,6 +179,7 @@ fn main() -> Outcome<()> {
                     database.servers = production::names(options.store);
                     requests::compare(&mut database, &options).await?;
                 }
+                Question::Latency => latency::compare(&mut database, &options, delay).await?,
                 Question::First | Question::Replay => requests::compare(&mut database, &options).await?,
                 Question::Growth => records::compare(&mut database, &options).await?,
                 Question::Purge => purge::compare(&mut database, &options).await?,

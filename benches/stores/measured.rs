@@ -6,7 +6,7 @@ use crate::Outcome;
 
 pub struct Measured {
     pub rate: f64,
-    p50_us: f64,
+    pub p50_us: f64,
     p99_us: f64,
     /// The process's CPU time and memory growth per operation.
     cpu_us: f64,

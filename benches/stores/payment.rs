@@ -1,7 +1,7 @@
 //! Measures a whole payment on a database server: with the layer, with a hand-written baseline, and unprotected.
 //!
 //! Each flow authenticates the user, charges the card and books the payment. The ticket shop is the successful path of
-//! the README's handler, so it also reads a price and takes a seat. `--gateway` sets the gateway's latency. A handler
+//! the handler of `examples/tickets`, so it also reads a price and takes a seat. `--gateway` sets the gateway's latency. A handler
 //! with a single commit is measured too, and its baseline saves the key in the same transaction.
 
 use std::{
@@ -34,15 +34,15 @@ const NAMES: [&str; 11] = [
     "a payment in a step and transactional mode",
     "the ticket shop, baseline",
     "the ticket shop without protection",
-    "the ticket shop of the README",
+    "the ticket shop with this layer",
     "one commit, baseline",
     "one commit",
     "the ticket shop on dbos",
     "the ticket shop on durare",
 ];
 
-/// The numbers of the README's shop, and of the first server that is a program of `benches/peers`.
-pub const README: usize = 6;
+/// The numbers of the ticket shop with this layer, and of the first server that is a program of `benches/peers`.
+pub const TICKET_SHOP: usize = 6;
 const FIRST_PEER: usize = 9;
 
 /// The numbers of the ticket shop's baseline, and of that shop without protection.

@@ -1,8 +1,6 @@
-//! The README's production setup, the crate `idempotent`, and the usual flow by hand.
+//! The layer with `recommended` and `scope_from`, the crate `idempotent`, and the usual flow by hand.
 //!
 //! Each of them scopes keys by user, hashes the request and stores the response. On PostgreSQL, the handler inserts a row.
-
-use std::time::Duration;
 
 use axum::{
     Extension,
@@ -14,7 +12,7 @@ use axum::{
     routing::{MethodRouter, post},
 };
 use idempotent::{memory::MemoryStore as PeerMemory, middleware::IdempotencyLayer as PeerLayer, valkey::ValkeyStore};
-use redis::aio::{ConnectionManager, ConnectionManagerConfig};
+use redis::aio::ConnectionManager;
 use sha2::{Digest, Sha256};
 use sqlx::{PgPool, query};
 use tower_idempotency::{IdempotencyLayer, MemoryStore, PostgresStore, RedisStore, Store};
@@ -24,12 +22,13 @@ use crate::{
     charge::{Failed, charge, created},
     database::Kind,
     sql,
+    store::empty_redis,
 };
 
 const UNPROTECTED: &str = "without protection";
 const BY_HAND: &str = "the baseline";
 const PEER: &str = "the crate idempotent";
-const README: &str = "this layer, as in the README";
+const LAYER: &str = "this layer, with recommended and scope_from";
 
 const LIMIT: usize = 2 << 20;
 const DAY: u32 = 86_400;
@@ -56,9 +55,9 @@ struct Identity {
 /// Names the servers that are compared on a store. `idempotent` has no SQL store.
 pub fn names(store: Kind) -> Vec<&'static str> {
     match store {
-        Kind::Memory => vec![UNPROTECTED, PEER, README],
-        Kind::Redis => vec![UNPROTECTED, BY_HAND, PEER, README],
-        Kind::Postgres | Kind::Mysql | Kind::Sqlite => vec![UNPROTECTED, BY_HAND, README],
+        Kind::Memory => vec![UNPROTECTED, PEER, LAYER],
+        Kind::Redis => vec![UNPROTECTED, BY_HAND, PEER, LAYER],
+        Kind::Postgres | Kind::Mysql | Kind::Sqlite => vec![UNPROTECTED, BY_HAND, LAYER],
     }
 }
 
@@ -73,7 +72,7 @@ pub async fn open(url: &str, pool: u32, number: usize) -> Outcome<MethodRouter> 
     Ok(route.layer(Extension(UserId(7))))
 }
 
-fn as_in_readme(route: MethodRouter, store: impl Store) -> MethodRouter {
+fn recommended(route: MethodRouter, store: impl Store) -> MethodRouter {
     route.layer(IdempotencyLayer::new(store).recommended().scope_from((), |Extension(UserId(id))| id))
 }
 
@@ -85,26 +84,24 @@ fn in_memory(route: MethodRouter, name: &str) -> Outcome<MethodRouter> {
     Ok(match name {
         UNPROTECTED => route,
         PEER => route.layer(PeerLayer::new(PeerMemory::builder().try_build()?).scope(user_of)),
-        _ => as_in_readme(route, MemoryStore::new().max_records(4_000_000)),
+        _ => recommended(route, MemoryStore::new().max_records(4_000_000)),
     })
 }
 
 async fn on_redis(route: MethodRouter, url: &str, name: &str) -> Outcome<MethodRouter> {
-    let config = ConnectionManagerConfig::new().set_response_timeout(Some(Duration::from_secs(10)));
-    let mut connection = ConnectionManager::new_with_config(redis::Client::open(url)?, config).await?;
-    redis::cmd("FLUSHALL").exec_async(&mut connection).await?;
+    let connection = empty_redis(url).await?;
     Ok(match name {
         UNPROTECTED => route,
         BY_HAND => route.layer(from_fn_with_state(connection, by_hand_on_redis)),
         PEER => {
             route.layer(PeerLayer::new(ValkeyStore::with_url(url).prefix("peer").try_build().await?).scope(user_of))
         }
-        _ => as_in_readme(route, RedisStore::connect(url).await?),
+        _ => recommended(route, RedisStore::connect(url).await?),
     })
 }
 
 async fn on_postgres(url: &str, size: u32, name: &str) -> Outcome<MethodRouter> {
-    let pool = sql::postgres::pool(url, size, name != README).await?;
+    let pool = sql::postgres::pool(url, size, name != LAYER).await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
     let route = post(add_comment).with_state(pool.clone());
     Ok(match name {
@@ -113,7 +110,7 @@ async fn on_postgres(url: &str, size: u32, name: &str) -> Outcome<MethodRouter> 
         _ => {
             let store = PostgresStore::new(pool);
             store.migrate().await?;
-            as_in_readme(route, store)
+            recommended(route, store)
         }
     })
 }

@@ -1,4 +1,4 @@
-//! Measures how fast a purge removes expired payments and their receipts, and how much it slows the README's shop.
+//! Measures how fast a purge removes expired payments and their receipts, and how much it slows the ticket shop.
 //!
 //! The records are copies of one record that the shop has written, with random scopes and keys.
 
@@ -14,7 +14,7 @@ use crate::{
     Options, Outcome,
     database::{Database, Kind},
     measured::{median, print},
-    payment::README,
+    payment::TICKET_SHOP,
     requests::Clients,
     server::{PAYMENT, Server},
     sql::DEFAULT_POOL,
@@ -41,7 +41,7 @@ enum Tables {
 
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
     let url = database.fresh();
-    let server = Server::start(PAYMENT, &url, options.pool.unwrap_or(DEFAULT_POOL), README)?;
+    let server = Server::start(PAYMENT, &url, options.pool.unwrap_or(DEFAULT_POOL), TICKET_SHOP)?;
     drop(Clients::connect(&server, options, false).await?);
     let tables = Tables::connect(options.store, &url).await?;
     tables.run(format!("{MODEL}; {NUMBERS}")).await?;

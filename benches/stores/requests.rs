@@ -14,7 +14,7 @@ use crate::{
     charge::order,
     database::{Database, Kind},
     measured::{Measured, print, print_added_latency},
-    payment::{README, SHOP_BY_HAND, SHOP_UNPROTECTED, gateway_latency},
+    payment::{SHOP_BY_HAND, SHOP_UNPROTECTED, TICKET_SHOP, gateway_latency},
     server::{PAYMENT, PRODUCTION, REQUESTS, Server},
     sql::{DEFAULT_POOL, UNPROTECTED},
     written::Written,
@@ -75,7 +75,7 @@ async fn compare_payments(
         }
     }
     print(cases);
-    for number in [SHOP_BY_HAND, README] {
+    for number in [SHOP_BY_HAND, TICKET_SHOP] {
         print_added_latency(&cases[number], &cases[SHOP_UNPROTECTED].1);
     }
     for (number, _, _, written) in shops {
@@ -116,6 +116,12 @@ impl Clients {
         Ok(Self(clients))
     }
 
+    /// Lets each client pause for a random time before each request.
+    pub fn pausing_for_up_to(mut self, longest: Duration) -> Self {
+        self.0.iter_mut().for_each(|client| client.longest_pause = longest);
+        self
+    }
+
     pub async fn measure(&mut self, server: &Server, time: Duration) -> Outcome<Measured> {
         // Clients that start together would return from a slow gateway together, and queue for the pool in bursts.
         let gap = gateway_latency() / u32::try_from(self.0.len())?;
@@ -135,13 +141,20 @@ struct Client {
     /// Keys to repeat; if there are none, each request has a new one.
     sent: Vec<Uuid>,
     received: Vec<u8>,
+    longest_pause: Duration,
 }
 
 impl Client {
     async fn connect(server: &Server, replays: bool, bytes: usize) -> Outcome<Self> {
         let stream = TcpStream::connect(server.addr).await?;
         stream.set_nodelay(true)?;
-        let mut client = Self { stream, body: order(bytes), sent: Vec::new(), received: Vec::with_capacity(4096) };
+        let mut client = Self {
+            stream,
+            body: order(bytes),
+            sent: Vec::new(),
+            received: Vec::with_capacity(4096),
+            longest_pause: Duration::ZERO,
+        };
         let keys: Vec<_> = (0..if replays { REPEATED_KEYS } else { 0 }).map(|_| Uuid::new_v4()).collect();
         for key in &keys {
             client.request(*key).await?;
@@ -154,6 +167,10 @@ impl Client {
     async fn run(&mut self, time: Duration) -> Outcome<Vec<f64>> {
         let (start, mut latencies) = (Instant::now(), Vec::new());
         while start.elapsed() < time {
+            if !self.longest_pause.is_zero() {
+                let random = Uuid::new_v4().as_bytes()[0];
+                tokio::time::sleep(self.longest_pause * u32::from(random) / 255).await;
+            }
             let repeated = self.sent.get(latencies.len() % REPEATED_KEYS).copied();
             let sent = Instant::now();
             self.request(repeated.unwrap_or_else(Uuid::new_v4)).await?;

@@ -12,7 +12,11 @@ use axum::{
     response::Response,
     routing::{MethodRouter, post},
 };
-use redis::aio::{ConnectionManager, ConnectionManagerConfig};
+use redis::{
+    IntoConnectionInfo,
+    aio::{ConnectionManager, ConnectionManagerConfig},
+    io::tcp::TcpSettings,
+};
 use tower_idempotency::{IdempotencyLayer, MemoryStore, RedisStore, Store};
 
 use crate::{
@@ -84,12 +88,19 @@ async fn by_hand_in_memory(
 }
 
 async fn in_redis(url: &str) -> Outcome<Opened> {
-    // A disk that is busy with the log makes Redis wait for longer than the half second that is usual.
-    let config = ConnectionManagerConfig::new().set_response_timeout(Some(Duration::from_secs(10)));
-    let mut connection = ConnectionManager::new_with_config(redis::Client::open(url)?, config).await?;
-    redis::cmd("FLUSHALL").exec_async(&mut connection).await?;
+    let connection = empty_redis(url).await?;
     let store = RedisStore::connect(url).await?;
     Ok(Opened::new(|| store.clone(), post(by_hand_in_redis).with_state(connection)))
+}
+
+/// Empties the server, and returns a connection for a baseline. It has `TCP_NODELAY`, as the store's connection has.
+pub async fn empty_redis(url: &str) -> Outcome<ConnectionManager> {
+    let address = url.into_connection_info()?.set_tcp_settings(TcpSettings::default().set_nodelay(true));
+    // A disk that is busy with the log makes Redis wait for longer than the half second that is usual.
+    let config = ConnectionManagerConfig::new().set_response_timeout(Some(Duration::from_secs(10)));
+    let mut connection = ConnectionManager::new_with_config(redis::Client::open(address)?, config).await?;
+    redis::cmd("FLUSHALL").exec_async(&mut connection).await?;
+    Ok(connection)
 }
 
 async fn by_hand_in_redis(
