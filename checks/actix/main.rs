@@ -17,15 +17,6 @@ mod release_0_1_3;
 #[rustfmt::skip]
 #[path = "../../tests/api/release_0_1_4_actix.rs"]
 mod release_0_1_4;
-#[rustfmt::skip]
-#[path = "../../tests/api/release_0_1_5_actix.rs"]
-mod release_0_1_5;
-#[rustfmt::skip]
-#[path = "../../tests/api/release_0_1_6_actix.rs"]
-mod release_0_1_6;
-#[rustfmt::skip]
-#[path = "../../tests/api/release_0_1_7_actix.rs"]
-mod release_0_1_7;
 mod outer;
 mod passwords;
 mod recommended;

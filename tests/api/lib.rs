@@ -3,8 +3,8 @@
 //! They call each function with its signature, require each trait of each type, match each enum, and implement each
 //! trait. Nothing here runs.
 //!
-//! From 0.1.3 on, `scripts/freeze-api` generates the files of a release. Those of 0.1.3 have all its items, and each later
-//! one has what its release adds. No script reproduces the earlier files, which also cover the hidden names of 0.1.0 and
+//! From 0.1.3 on, `scripts/freeze-api` generates the files of a release. Those of 0.1.3 have all its items, and a later
+//! release has files only for what it adds. No script reproduces the earlier files, which also cover the hidden names of 0.1.0 and
 //! the calls that the generator has to leave out.
 
 #![allow(dead_code, deprecated, unused_imports, clippy::all, reason = "frozen code that is only compiled")]

@@ -269,8 +269,13 @@ def main() -> None:
         }
         file = Path("tests/api") / f"release_{version.replace('.', '_')}{suffix}.rs"
         earlier = "".join(other.read_text() for other in file.parent.glob("release_*.rs") if other != file)
-        file.write_text(program(heading, additions(part, earlier)))
-        print(f"wrote {file}")
+        added = additions(part, earlier)
+        if any(added.values()):
+            file.write_text(program(heading, added))
+            print(f"wrote {file}")
+        else:
+            file.unlink(missing_ok=True)
+            print(f"no new names for {file}")
 
 
 if __name__ == "__main__":
