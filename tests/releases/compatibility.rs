@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, process::Command};
 
 use support::postgres;
 
-use super::program::{add_golden, read_golden, released, releases_since};
+use super::program::{add_golden, is_built, read_golden, released, releases_since};
 
 const RECORDED: &str = "configurations.txt";
 
@@ -79,7 +79,7 @@ async fn each_configuration_has_the_results_that_the_releases_had() {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases_since("0.1.1") {
+    for release in releases_since("0.1.1").into_iter().filter(is_built) {
         add_golden(release, RECORDED, &run(&released(release, "configurations")).await);
     }
 }

@@ -1,4 +1,5 @@
-//! The current source behaves like the previous release in generated scenarios, except where the changelog says so.
+//! The current source behaves like the previous release in generated scenarios, logs the same event codes, and needs no
+//! more store calls or records, except where the changelog says so.
 //!
 //! `TOWER_IDEMPOTENCY_SEED=7 scripts/check-releases` repeats one scenario, and a range such as `0..50000` runs more.
 
@@ -11,29 +12,51 @@ use std::{
 
 use serde::Deserialize;
 
-use crate::program::{released, releases};
+use crate::program::{previous_release, released};
 
 const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
 const SEEDS: &str = "0..6000";
 
-/// An intended change of behaviour. It explains a difference only if the scenario has none without the feature.
+/// An intended change.
 struct Accepted {
     /// The last release with the old behaviour.
     release: &'static str,
-    /// The name that the generator passes to `Dice::allows`.
-    feature: &'static str,
-    /// A part of the event with which the feature takes effect. Both transcripts have to agree until then.
-    trigger: &'static str,
+    change: Change,
     /// A part of the changelog's entry.
     changelog: &'static str,
 }
 
-const ACCEPTED: [Accepted; 1] = [Accepted {
-    release: "0.1.6",
-    feature: "forget of a nested key",
-    trigger: "forgets a nested key: Ok(Done)",
-    changelog: "`forget` lets a nested key run again",
-}];
+/// A `feature` is a name that the generator passes to `Dice::allows`. It explains a difference only if the scenario has
+/// no such difference without that feature.
+#[derive(Debug)]
+enum Change {
+    /// `trigger` is a part of the event with which the feature takes effect. Both transcripts have to agree until then.
+    Behaviour { feature: &'static str, trigger: &'static str },
+    /// The log gains or loses this event code.
+    Code(&'static str),
+    /// A feature needs more store calls, or more records.
+    #[allow(dead_code, reason = "not every release has such a change")]
+    Cost { feature: &'static str, aspect: Aspect },
+}
+
+const ACCEPTED: &[Accepted] = &[
+    Accepted {
+        release: "0.1.6",
+        change: Change::Behaviour { feature: "forget of a nested key", trigger: "forgets a nested key: Ok(Done)" },
+        changelog: "`forget` lets a nested key run again",
+    },
+    Accepted { release: "0.1.7", change: Change::Code("cookie_not_replayed"), changelog: "`cookie_not_replayed`" },
+    Accepted { release: "0.1.7", change: Change::Code("nested_work_released"), changelog: "`nested_work_released`" },
+];
+
+/// In what a scenario differs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Aspect {
+    Behaviour,
+    Code(String),
+    MoreCalls,
+    MoreRecords,
+}
 
 /// Parts of events that have to occur. Otherwise both builds could agree only because nothing happens.
 const EVENTS: [&str; 14] = [
@@ -56,12 +79,21 @@ const EVENTS: [&str; 14] = [
 /// How many differences are traced to their features. A change that causes more needs no such help.
 const MOST_TRACED: usize = 1000;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 struct Transcript {
     seed: u64,
     features: BTreeSet<String>,
     program: String,
     events: Vec<String>,
+    costs: Costs,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Costs {
+    codes: BTreeSet<String>,
+    calls: usize,
+    /// The records at the peak.
+    records: Vec<String>,
 }
 
 /// The paths of the old and the new build.
@@ -70,7 +102,8 @@ struct Builds([String; 2]);
 struct Difference {
     old: Transcript,
     new: Transcript,
-    /// The features without any one of which both builds agree.
+    aspect: Aspect,
+    /// The features without any one of which both builds agree in this aspect.
     causes: Vec<String>,
 }
 
@@ -80,12 +113,15 @@ fn a_build_of_0_1_6_or_later_and_this_version_behave_alike_in_generated_scenario
     let between = env::var("TOWER_IDEMPOTENCY_BETWEEN").ok();
     let (release, new) = match between.as_ref().and_then(|both| both.split_once(' ')) {
         Some((old, new)) => (old, released(new, "differential")),
-        None => (releases().last().unwrap(), env!("CARGO_BIN_EXE_differential").to_owned()),
+        None => (previous_release(), env!("CARGO_BIN_EXE_differential").to_owned()),
     };
     let builds = Builds([released(release, "differential"), new]);
     let seeds = env::var(SEED).ok();
     let pairs = builds.run(&[seeds.as_deref().unwrap_or(SEEDS).to_owned()]);
     let count = pairs.len();
+    let is_measured =
+        |(_, new): &(_, Transcript)| new.costs.codes.contains("store_call_failed") && new.costs.records.len() > 2;
+    assert!(seeds.is_some() || pairs.iter().any(is_measured), "no scenario has costs");
     let occurs = |part: &&str| pairs.iter().any(|(_, new)| new.events.iter().any(|event| event.contains(part)));
     let missing = Vec::from_iter(EVENTS.into_iter().filter(|part| seeds.is_none() && !occurs(part)));
 
@@ -93,11 +129,13 @@ fn a_build_of_0_1_6_or_later_and_this_version_behave_alike_in_generated_scenario
     let differences = builds.differences(pairs);
     let is_accepted = |difference: &&Difference| accepted.iter().any(|accepted| accepted.explains(difference));
     let unexplained = Vec::from_iter(differences.iter().filter(|difference| !is_accepted(difference)));
-    report(&unexplained);
-    assert!(unexplained.is_empty(), "{} of {count} scenarios differ from {release}", unexplained.len());
+    for aspect in BTreeSet::from_iter(unexplained.iter().map(|difference| &difference.aspect)) {
+        report(&Vec::from_iter(unexplained.iter().copied().filter(|difference| difference.aspect == *aspect)));
+    }
+    assert!(unexplained.is_empty(), "{count} scenarios have {} differences from {release}", unexplained.len());
     assert!(missing.is_empty(), "no scenario has {missing:?}");
     for accepted in accepted.iter().filter(|_| seeds.is_none()) {
-        assert!(differences.iter().any(|it| accepted.explains(it)), "{:?} changes no scenario", accepted.feature);
+        assert!(differences.iter().any(|it| accepted.explains(it)), "{:?} changes no scenario", accepted.change);
     }
 }
 
@@ -113,9 +151,27 @@ fn each_accepted_difference_is_in_the_changelog_of_the_next_version() {
 
 impl Accepted {
     fn explains(&self, difference: &Difference) -> bool {
-        let is_triggered = difference.common_events().iter().any(|event| event.contains(self.trigger));
-        is_triggered && difference.causes.iter().any(|cause| cause == self.feature)
+        let depends_on = |feature: &str| difference.causes.iter().any(|cause| cause == feature);
+        match (&self.change, &difference.aspect) {
+            (Change::Behaviour { feature, trigger }, Aspect::Behaviour) => {
+                difference.common_events().iter().any(|event| event.contains(trigger)) && depends_on(feature)
+            }
+            (Change::Code(accepted), Aspect::Code(code)) => accepted == code,
+            (Change::Cost { feature, aspect }, actual) => aspect == actual && depends_on(feature),
+            _ => false,
+        }
     }
+}
+
+/// Returns in what the new build differs. A scenario that behaves differently has other costs anyway.
+fn aspects(old: &Transcript, new: &Transcript) -> Vec<Aspect> {
+    if old.events != new.events {
+        return vec![Aspect::Behaviour];
+    }
+    let mut aspects = Vec::from_iter(old.costs.codes.symmetric_difference(&new.costs.codes).cloned().map(Aspect::Code));
+    aspects.extend((new.costs.calls > old.costs.calls).then_some(Aspect::MoreCalls));
+    aspects.extend((new.costs.records.len() > old.costs.records.len()).then_some(Aspect::MoreRecords));
+    aspects
 }
 
 impl Builds {
@@ -129,15 +185,20 @@ impl Builds {
     }
 
     fn differences(&self, pairs: Vec<(Transcript, Transcript)>) -> Vec<Difference> {
-        let differing = pairs.into_iter().filter(|(old, new)| old.events != new.events);
-        let mut differences = Vec::from_iter(differing.map(|(old, new)| Difference { old, new, causes: Vec::new() }));
+        let mut differences = Vec::new();
+        for (old, new) in pairs {
+            let difference = |aspect| Difference { old: old.clone(), new: new.clone(), aspect, causes: Vec::new() };
+            differences.extend(aspects(&old, &new).into_iter().map(difference));
+        }
         for feature in BTreeSet::from_iter(differences.iter().flat_map(|it| it.new.features.clone())) {
-            let traced = differences.iter_mut().take(MOST_TRACED);
+            // A code says by itself what it is about.
+            let traced = differences.iter_mut().filter(|it| !matches!(it.aspect, Aspect::Code(_))).take(MOST_TRACED);
             let suspects = Vec::from_iter(traced.filter(|it| it.new.features.contains(&feature)));
             let seeds = suspects.iter().map(|it| it.new.seed.to_string());
             let reduced = self.run(&Vec::from_iter(["--without".to_owned(), feature.clone()].into_iter().chain(seeds)));
             for (difference, (old, new)) in suspects.into_iter().zip(reduced) {
-                difference.causes.extend((old.events == new.events).then(|| feature.clone()));
+                let agrees = old.events == new.events && !aspects(&old, &new).contains(&difference.aspect);
+                difference.causes.extend(agrees.then(|| feature.clone()));
             }
         }
         differences
@@ -158,15 +219,20 @@ impl Difference {
     }
 }
 
-/// Prints the shortest difference, and counts the differences that each feature causes.
+/// Prints the shortest of the differences in one aspect, and counts those that each feature causes.
 fn report(differences: &[&Difference]) {
     let size = |difference: &&&Difference| difference.new.program.len();
     let Some(shortest) = differences.iter().min_by_key(size) else { return };
     let common = shortest.common_events();
     let next = |transcript: &Transcript| transcript.events.get(common.len()).cloned().unwrap_or("nothing".to_owned());
+    println!("\n{} scenarios differ in {:?}", differences.len(), shortest.aspect);
     println!("{SEED}={} repeats the shortest scenario that differs:\n{}", shortest.new.seed, shortest.new.program);
-    println!("both builds:\n{}", common.join("\n"));
-    println!("then the old build:\n{}\nbut the new build:\n{}\n", next(&shortest.old), next(&shortest.new));
+    if shortest.aspect == Aspect::Behaviour {
+        println!("both builds:\n{}", common.join("\n"));
+        println!("then the old build:\n{}\nbut the new build:\n{}\n", next(&shortest.old), next(&shortest.new));
+    } else {
+        println!("the old build has {:#?}\nbut the new build has {:#?}\n", shortest.old.costs, shortest.new.costs);
+    }
     let mut by_cause = BTreeMap::<&str, Vec<&&Difference>>::new();
     for difference in differences {
         let unknown = difference.causes.is_empty().then_some("no single feature");

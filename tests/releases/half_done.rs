@@ -1,4 +1,4 @@
-//! The README's handler is killed at each of its stages, and another process or version finishes the work.
+//! The ticket shop's handler is killed at each of its stages, and another process or version finishes the work.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, describe, report},
-    program::{Instance, SHOP, add_golden, builds_since, read_golden, released, releases_since},
+    program::{Instance, SHOP, add_golden, builds_since, is_built, read_golden, released, releases_since},
 };
 
 /// Where the first attempt hangs, what an operator then does, and who has made which result in the end.
@@ -140,7 +140,7 @@ async fn a_build_of_0_1_4_or_later_works_beside_the_function_for_receipts_and_le
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases_since("0.1.5") {
+    for release in releases_since("0.1.5").into_iter().filter(is_built) {
         for store in STORES {
             let (database, program) = (Database::empty(store).await, released(release, "shop"));
             let keys = kill(start(&program, &database), &all_cases()).await;

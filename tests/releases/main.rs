@@ -1,8 +1,8 @@
 //! Data that released versions stored still works, and programs behave as they did. `shop/`, `configurations/` and
 //! `differential/` are programs that these tests start.
 //!
-//! `versions.txt` lists the versions, oldest first, each with its commit once it is released. Every release's golden
-//! data is opened on each store whose feature is enabled.
+//! `versions.txt` lists the versions, oldest first. A released version has its commit, and then the name of its folder in
+//! `tests/golden` if it has golden data. That data is opened on each store whose feature is enabled.
 //!
 //! A test whose name starts with `a_build_of_` runs a release alongside the current source, so `scripts/check-releases`
 //! has to build that release first. By default, the script runs the tests with `_or_later_` in their name, on the
@@ -27,3 +27,4 @@ mod records;
 #[cfg(feature = "full")]
 mod rollback;
 mod values;
+mod versions;

@@ -7,7 +7,7 @@ use support::sockets::{Answer, Http, Version};
 use super::{
     dumps::{Database, sql_stores},
     orders::{assert_replays, describe},
-    program::{Instance, add_golden, builds_since, read_golden, released, releases},
+    program::{Instance, add_golden, builds_since, is_built, read_golden, released, releases},
 };
 
 const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
@@ -64,7 +64,7 @@ async fn share_payments_with(release: &str) {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases() {
+    for release in releases().filter(is_built) {
         for store in sql_stores() {
             let database = Database::empty(store).await;
             let example = start(&released(release, "payments"), &database);

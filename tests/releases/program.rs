@@ -25,34 +25,64 @@ impl Instance {
     }
 }
 
-/// Returns the released versions, oldest first.
+/// A line of `versions.txt`.
+pub(super) struct Release {
+    pub(super) version: &'static str,
+    /// `None` until the version is released.
+    pub(super) commit: Option<&'static str>,
+    /// Its folder in `tests/golden`. A version without a new stored format has none.
+    golden: Option<&'static str>,
+}
+
+/// Returns all versions, oldest first. The last one is the crate's own.
+pub(super) fn versions() -> Vec<Release> {
+    let release = |line: &'static str| {
+        let mut words = line.split(' ');
+        Release { version: words.next().unwrap(), commit: words.next(), golden: words.next() }
+    };
+    include_str!("versions.txt").lines().map(release).collect()
+}
+
+/// Returns the release before the crate's own version.
+pub(super) fn previous_release() -> &'static str {
+    versions().iter().nth_back(1).unwrap().version
+}
+
+/// Returns the releases that have golden data, oldest first.
 pub(super) fn releases() -> impl Iterator<Item = &'static str> {
-    versions_and_commits().map(|(version, _)| version)
+    versions().into_iter().filter(|release| release.golden.is_some()).map(|release| release.version)
 }
 
-/// Returns this release and the later ones.
+/// Returns those of [`releases`] from this one on.
 pub(super) fn releases_since(first: &str) -> Vec<&'static str> {
-    let since = Vec::from_iter(releases().skip_while(|release| *release != first));
-    assert!(!since.is_empty(), "versions.txt lacks {first}");
-    since
+    Vec::from_iter(releases().filter(|release| is_since(release, first)))
 }
 
-/// Returns the releases after this one. There are none while the next version has no commit.
+/// Returns those of [`releases`] after this one.
 pub(super) fn releases_after(previous: &str) -> Vec<&'static str> {
-    releases_since(previous).split_off(1)
+    Vec::from_iter(releases().filter(|release| !is_since(previous, release)))
 }
 
-/// Returns those of [`releases_since`] that `scripts/check-releases` has built, always with the previous release.
-pub(super) fn builds_since(first: &str) -> Vec<&'static str> {
+/// Returns whether `scripts/check-releases` has built a release.
+pub(super) fn is_built(release: &&str) -> bool {
     let built = env::var("TOWER_IDEMPOTENCY_BUILDS").expect("set by scripts/check-releases");
-    let mut since = releases_since(first);
-    since.retain(|release| built.split_whitespace().any(|version| version == *release));
-    assert_eq!(since.last().copied(), releases().last(), "the previous release has not been built");
-    since
+    built.split_whitespace().any(|version| version == *release)
+}
+
+/// Returns the releases from this one on that are built, always with the previous release.
+pub(super) fn builds_since(first: &str) -> Vec<&'static str> {
+    assert!(is_built(&previous_release()), "the previous release has not been built");
+    let all = versions().into_iter().map(|release| release.version);
+    all.filter(is_built).filter(|release| is_since(release, first)).collect()
 }
 
 pub(super) fn has_receipts(release: &str) -> bool {
-    releases_since("0.1.2").contains(&release)
+    is_since(release, "0.1.2")
+}
+
+fn is_since(version: &str, first: &str) -> bool {
+    let position = |wanted| versions().iter().position(|it| it.version == wanted).expect("versions.txt has it");
+    position(version) >= position(first)
 }
 
 /// Returns the path of a program that `scripts/check-releases` has built from a release.
@@ -76,10 +106,6 @@ pub(super) fn add_golden(release: &str, name: &str, text: &str) {
 }
 
 fn golden(release: &str, name: &str) -> PathBuf {
-    let (_, commit) = versions_and_commits().find(|(version, _)| *version == release).expect("it is a release");
-    root().join("tests/golden").join(commit).join(name)
-}
-
-fn versions_and_commits() -> impl Iterator<Item = (&'static str, &'static str)> {
-    include_str!("versions.txt").lines().filter_map(|line| line.split_once(' '))
+    let folder = versions().iter().find(|it| it.version == release).and_then(|it| it.golden);
+    root().join("tests/golden").join(folder.expect("the release has golden data")).join(name)
 }

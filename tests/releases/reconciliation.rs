@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, report},
-    program::{Instance, SHOP, add_golden, builds_since, read_golden, released, releases_after},
+    program::{Instance, SHOP, add_golden, builds_since, is_built, read_golden, released, releases_after},
 };
 
 /// The options of a payout whose charge fails, what happens next, and the start of its listing afterwards.
@@ -103,7 +103,7 @@ async fn add_missing_dumps() {
         let (database, lookups) = write(SHOP, store).await;
         assert_understood(&Database::load(store, &database.dump()).await, &lookups).await;
 
-        for release in releases_after("0.1.5") {
+        for release in releases_after("0.1.5").into_iter().filter(is_built) {
             let (database, lookups) = write(&released(release, "shop"), store).await;
             let lookups = serde_json::to_string_pretty(&lookups).unwrap() + "\n";
             add_golden(release, &format!("payouts-{store}.dump"), &database.dump());

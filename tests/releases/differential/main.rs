@@ -1,4 +1,5 @@
-//! Runs generated scenarios on simulated time, and prints what clients, handlers and gateways see in each.
+//! Runs generated scenarios on simulated time, and prints what clients, handlers and gateways see in each,
+//! and what it costs.
 //!
 //! `differential [--without FEATURE] SEEDS...` takes seeds such as `7` or `0..1000`, and prints one line of JSON for each.
 //! `../differences.rs` compares the output of two builds, so this program has to compile against the previous release too.
@@ -6,6 +7,7 @@
 #![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature for each later version")]
 
 mod client;
+mod costs;
 mod dice;
 mod handler;
 mod operator;
@@ -23,8 +25,10 @@ use tokio::{
     runtime::Builder,
     time::{advance, sleep},
 };
+use tracing_subscriber::{Registry, layer::SubscriberExt};
 
 use crate::{
+    costs::Costs,
     dice::Dice,
     scenario::{Event, Scenario},
     service::Process,
@@ -45,8 +49,12 @@ fn main() {
         let scenario = Scenario::generate(&mut dice);
         let program = scenario.to_string();
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let events = runtime.block_on(play(scenario));
-        println!("{}", json!({ "seed": seed, "features": dice.features, "program": program, "events": events }));
+        let (events, costs) = runtime.block_on(play(scenario));
+        let features = dice.features;
+        println!(
+            "{}",
+            json!({ "seed": seed, "features": features, "program": program, "events": events, "costs": costs })
+        );
     }
 }
 
@@ -55,8 +63,9 @@ fn range(text: &str) -> Range<u64> {
     text.split_once("..").map_or_else(|| number(text)..number(text) + 1, |(from, to)| number(from)..number(to))
 }
 
-async fn play(scenario: Scenario) -> Vec<String> {
+async fn play(scenario: Scenario) -> (Vec<String>, Costs) {
     let world = Arc::new(World::new(scenario));
+    let _logging = tracing::subscriber::set_default(Registry::default().with(world.meter.clone()));
     let mut process = Process::start(&world);
     for (number, (event, pause)) in world.scenario.script.iter().enumerate() {
         match event {
@@ -79,5 +88,5 @@ async fn play(scenario: Scenario) -> Vec<String> {
     }
     sleep(AFTERMATH).await;
     operator::note_records(&world).await;
-    world.transcript()
+    (world.transcript(), world.meter.read())
 }

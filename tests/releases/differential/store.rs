@@ -162,6 +162,7 @@ impl Connection {
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         self.hang_if_dead().await;
+        self.world.meter.count_call();
         match self.world.database.fault(operation) {
             Some((Fault::LostCalls, _)) => return Err(StoreError::unavailable("the call was lost")),
             Some((Fault::LostReplies, _)) => return call.await.and(Err(StoreError::unavailable("the reply was lost"))),
@@ -181,7 +182,9 @@ impl Store for Connection {
             if self.records().lookup(id).await?.is_none() {
                 self.world.database.receipts.lock().unwrap().remove(id);
             }
-            self.records().claim(id, claim).await
+            let claimed = self.records().claim(id, claim).await;
+            self.world.meter.see_records(&self.world.database);
+            claimed
         };
         self.send(Operation::Claim, id, call).await
     }
@@ -216,6 +219,8 @@ impl Store for Connection {
 
     /// An expired record counts as absent anyway.
     async fn purge(&self, _: usize) -> Result<usize, StoreError> {
+        self.hang_if_dead().await;
+        self.world.meter.count_call();
         Ok(0)
     }
 
@@ -265,6 +270,7 @@ impl Store for Connection {
 impl Inspect for Connection {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
         self.hang_if_dead().await;
+        self.world.meter.count_call();
         Ok(self.world.database.list(filter, after, limit))
     }
 

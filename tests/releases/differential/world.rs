@@ -4,12 +4,13 @@ use std::{collections::HashMap, fmt::Display, sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::{scenario::Scenario, store::Database};
+use crate::{costs::Meter, scenario::Scenario, store::Database};
 
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) database: Database,
+    pub(crate) meter: Meter,
     start: Instant,
     counts: Mutex<HashMap<String, usize>>,
     events: Mutex<Vec<(Duration, String)>>,
@@ -18,7 +19,8 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(scenario: Scenario) -> Self {
         let database = Database::default();
-        Self { scenario, database, start: Instant::now(), counts: Mutex::default(), events: Mutex::default() }
+        let meter = Meter::default();
+        Self { scenario, database, meter, start: Instant::now(), counts: Mutex::default(), events: Mutex::default() }
     }
 
     /// Returns how often this name was counted before.
