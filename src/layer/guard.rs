@@ -34,9 +34,10 @@ use crate::{
             stream,
         },
     },
-    observe::{self, Route},
+    observe::{self, ObservedCall, Route},
     reject::Rejection,
     run::{FinalState, PendingClaim, Reply, Start},
+    store::StoreError,
     task::MustFinish,
 };
 
@@ -143,6 +144,12 @@ async fn claim(
     let encode = |response: &mut Response<Bytes>| encode_verdict(&shared.rules, response);
     let start = pending_claim.start(request.outer_claim(), &request.recognize(shared), &encode).await;
     let is_mismatch = matches!(start, Start::Reply(Reply::Refused(Rejection::Mismatch, _)));
+    // This may be a retry, and a mismatch would tell its client to start again with a new key.
+    if is_mismatch && let Some(number) = request.missing_key.get() {
+        let error = StoreError::damaged(format!("the fingerprint needs the encryption key {number}, which is missing"));
+        ObservedCall::start(&shared.engine.warnings, "claim").end(Some(&error));
+        return Ok(Start::Reply(Reply::Refused(Rejection::RecordDamaged, Some(error))));
+    }
     if !(is_mismatch && shared.rules.protocol.serves_browsers) {
         return Ok(start);
     }

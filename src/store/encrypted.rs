@@ -26,7 +26,8 @@ use cipher::RecordCipher;
 
 /// A store wrapper that encrypts responses and the results of steps before the inner store saves them.
 ///
-/// Use it if your responses contain personal data.
+/// Use it if your responses contain tokens or personal data. If your requests contain passwords, also call
+/// [`keyed_fingerprint`](crate::IdempotencyLayer::keyed_fingerprint) on the layer.
 ///
 /// Each response is encrypted with XChaCha20-Poly1305 and a random 192-bit nonce. There is no counter to maintain, so
 /// any number of instances can share an encryption key. The ciphertext is bound to its scope, idempotency key and
@@ -41,23 +42,22 @@ use cipher::RecordCipher;
 /// # What it does not hide
 ///
 /// These values are not encrypted: the scope, the idempotency key, the status, the attempt number, the timestamps, the
-/// response's length, the number of steps and the fingerprint. The fingerprint is a SHA-256 digest of the request, so
-/// an attacker who guesses the whole request can confirm the guess, unless the layer has a
-/// [`keyed_fingerprint`](crate::IdempotencyLayer::keyed_fingerprint). A request's body is never stored, with or without
-/// this wrapper. With write access to the database, an attacker can still delete records and forge claims.
+/// response's length, the number of steps and the fingerprint. Unless the fingerprint is keyed, an attacker who guesses
+/// the whole request can confirm the guess. A request's body is never stored, with or without this wrapper. With write
+/// access to the database, an attacker can still delete records and forge claims.
 ///
 /// # Keys and rotation
 ///
 /// An encryption key is 32 random bytes, from a key management service or one of your deployment's secrets. Never
-/// derive it from a password. The key's number is stored in plain text with each response. To rotate keys, deploy three
-/// times:
+/// derive it from a password. To rotate keys, deploy these [lists](EncryptionKeys) one after the other:
 ///
-/// 1. Add the new key to all instances for decryption only, with [`EncryptionKeys::also_read`].
-/// 2. Encrypt with the new key, and keep the old key for decryption.
-/// 3. Remove the old key once the retention (TTL) has passed.
+/// 1. `1:OLD,2:NEW` lets all instances read the new key's records.
+/// 2. `2:NEW,1:OLD` encrypts with the new key.
+/// 3. `2:NEW` removes the old key, once every record that was created with it has expired.
 ///
-/// An abandoned record that is waiting to be settled can outlive the retention. If you remove the encryption key of its
-/// steps, retries get `record-damaged`, but you can still settle or release the record.
+/// An interrupted record can outlive the retention (TTL), and a keyed fingerprint keeps its first key even if the
+/// record is completed later. If you remove that key too early, retries get `record-damaged`, but you can still settle
+/// or release an interrupted record.
 ///
 /// # Enable encryption in a running service
 ///
@@ -71,12 +71,13 @@ use cipher::RecordCipher;
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
-/// use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore};
+/// use tower_idempotency::{EncryptedStore, IdempotencyLayer, MemoryStore};
 ///
-/// # let (new, old) = ([2; 32], [1; 32]);
-/// let keys = EncryptionKeys::new(2, new).also_read(1, old);
-/// let layer = IdempotencyLayer::new(EncryptedStore::new(MemoryStore::new(), keys));
-/// # let _ = layer;
+/// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let keys = std::env::var("IDEMPOTENCY_ENCRYPTION_KEYS")?.parse()?;
+/// let store = EncryptedStore::new(MemoryStore::new(), keys);
+/// let layer = IdempotencyLayer::new(store).keyed_fingerprint();
+/// # Ok(()) }
 /// # }
 /// ```
 ///
@@ -209,9 +210,6 @@ impl<S: Store> Store for EncryptedStore<S> {
             // Only a retry needs the steps. A retry's first claim replaces no token, whereas the claim for settling
             // always does.
             Claimed::Existing(record) => {
-                if record.fingerprint != claim.fingerprint {
-                    self.keys.check_readable(record.fingerprint)?;
-                }
                 Claimed::Existing(self.decrypt_record(id, record, claim.replaces.is_none())?)
             }
             acquired @ Claimed::Acquired { .. } => acquired,

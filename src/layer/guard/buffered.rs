@@ -1,5 +1,7 @@
 //! A request whose body is buffered, so the layer can both fingerprint it and pass it on.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use http::{HeaderMap, Request, request};
 
@@ -14,6 +16,8 @@ pub(super) struct BufferedRequest {
     pub(super) head: request::Parts,
     pub(super) data: Bytes,
     pub(super) trailers: Option<Box<HeaderMap>>,
+    /// The number of the encryption key that the store lacks to compare this request with its record.
+    pub(super) missing_key: OnceLock<u32>,
 }
 
 impl BufferedRequest {
@@ -24,21 +28,18 @@ impl BufferedRequest {
     }
 
     pub(super) fn recognize<'a>(&'a self, shared: &'a Shared) -> impl Recognize {
+        let Self { head, data, missing_key, .. } = self;
         move |id: &RecordId, stored: Fingerprint, own| {
             // This does not depend on `keyed_fingerprint`, so that instances with and without it can run side by side.
-            let as_stored =
-                |plain| stored.key_number().and_then(|number| shared.keyed(number, id, plain)).unwrap_or(plain);
-            let credentials = shared.rules.credentials(&self.head);
-            let recognized = shared.rules.fingerprint.recognize(
-                &self.head,
-                credentials.as_ref(),
-                &self.data,
-                stored,
-                own,
-                as_stored,
-            );
+            let as_stored = |plain| stored.key_number().and_then(|key| shared.keyed(key, id, plain)).unwrap_or(plain);
+            let credentials = shared.rules.credentials(head);
+            let recognized =
+                shared.rules.fingerprint.recognize(head, credentials.as_ref(), data, stored, own, as_stored);
             if recognized.is_none() {
-                shared.warnings.of_mismatch(&shared.rules);
+                match stored.key_number().filter(|key| shared.keyed(*key, id, own).is_none()) {
+                    Some(key) => _ = missing_key.set(key),
+                    None => shared.warnings.of_mismatch(&shared.rules),
+                }
             }
             recognized
         }

@@ -1,6 +1,6 @@
 //! Authenticates and buffers a guarded request, and computes its key and fingerprint.
 
-use std::pin::Pin;
+use std::{pin::Pin, sync::OnceLock};
 
 use bytes::Bytes;
 use http::{Response, request};
@@ -119,7 +119,7 @@ pub(super) async fn read<X: Exchange + ?Sized>(
     if pending_claim.is_some() {
         shared.warnings.of_password(rules, &head, &data);
     }
-    Ok((BufferedRequest { head, data, trailers }, pending_claim))
+    Ok((BufferedRequest { head, data, trailers, missing_key: OnceLock::new() }, pending_claim))
 }
 
 async fn verify(shared: &Shared, verify: &Verifier, head: &request::Parts, body: &Bytes) -> Result<(), Rejection> {

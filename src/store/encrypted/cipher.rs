@@ -6,6 +6,7 @@ use chacha20poly1305::{
     KeyInit, XChaCha20Poly1305, XNonce,
     aead::{Aead, Generate, Payload},
 };
+use hex::FromHex;
 use hmac::{Hmac, Mac};
 use http::StatusCode;
 use sha2::Sha256;
@@ -19,13 +20,18 @@ use crate::{
 /// The keys of an [`EncryptedStore`](crate::EncryptedStore): one key for encrypting, and any number for decrypting.
 ///
 /// Each key has a number, which is stored with the data that the key encrypted. `Debug` prints only these numbers,
-/// never a key. A key's memory is overwritten when it is dropped.
+/// never a key. A key's memory is overwritten when it is dropped, but its subkey for fingerprints is not.
+///
+/// To read the keys from a secret or an environment variable, parse a list such as `2:HEX,1:HEX`. Its first key
+/// encrypts, and all of its keys decrypt. `echo 1:$(openssl rand -hex 32)` prints a list with one new key.
 ///
 /// ```
 /// use tower_idempotency::EncryptionKeys;
 ///
-/// let keys = EncryptionKeys::new(8, [0x5a; 32]).also_read(7, [0x3c; 32]);
-/// assert_eq!(format!("{keys:?}"), "EncryptionKeys { writes: 8, reads: [7, 8] }");
+/// # let text = format!("2:{},1:{}", "5a".repeat(32), "3c".repeat(32));
+/// let keys: EncryptionKeys = text.parse()?;
+/// assert_eq!(format!("{keys:?}"), "EncryptionKeys { writes: 2, reads: [1, 2] }");
+/// # Ok::<_, std::io::Error>(())
 /// ```
 #[doc(alias = "keyring")]
 #[derive(Clone)]
@@ -37,7 +43,7 @@ pub struct EncryptionKeys {
 #[derive(Clone)]
 struct Key {
     cipher: XChaCha20Poly1305,
-    /// It has a subkey, from which the key cannot be computed.
+    /// It uses a subkey, so that no key serves two algorithms.
     fingerprints: Hmac<Sha256>,
 }
 
@@ -61,8 +67,8 @@ impl EncryptionKeys {
         self
     }
 
-    /// Keys a fingerprint. It is bound to its record, or anyone who can read the store could see which users have the
-    /// same password, and could test guesses by sending them from an account of their own.
+    /// Keys a fingerprint, and binds it to its record. Otherwise a reader of the store could see which requests are
+    /// equal, and could test guesses by sending them from another account.
     pub(super) fn fingerprint(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint> {
         let mut mac = self.keys.get(&number)?.fingerprints.clone().chain_update(plain.as_bytes());
         for text in [id.scope().as_str(), id.key().as_str()] {
@@ -70,16 +76,6 @@ impl EncryptionKeys {
             mac.update(text.as_bytes());
         }
         Some(Fingerprint::keyed(mac.finalize().into_bytes().into(), number))
-    }
-
-    /// Fails if the key of a fingerprint is missing. A mismatch would tell the client to start again with a new key.
-    pub(super) fn check_readable(&self, stored: Fingerprint) -> Result<(), StoreError> {
-        match stored.key_number().filter(|number| !self.keys.contains_key(number)) {
-            Some(number) => {
-                Err(StoreError::damaged(format!("the fingerprint needs the key {number}, which is missing")))
-            }
-            None => Ok(()),
-        }
     }
 }
 
@@ -91,28 +87,34 @@ impl Key {
     }
 }
 
-/// Reads a list such as `2:KEY,1:KEY`, in which each key has 64 hexadecimal digits, as `openssl rand -hex 32` prints
-/// them. The first key encrypts, and all of them decrypt. An error never contains any part of the text.
+/// Parses a list such as `2:HEX,1:HEX`, ignoring case and any whitespace around its parts. Fails if the list is empty
+/// or malformed, or repeats a number. The error never contains a key.
 impl FromStr for EncryptionKeys {
     type Err = io::Error;
 
     fn from_str(text: &str) -> io::Result<Self> {
-        let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
-        let read = |item: &str| {
-            let (number, key) = item.trim().split_once(':')?;
-            Some((number.parse().ok()?, hex::FromHex::from_hex(key).ok()?))
+        let invalid = |fault: String| {
+            let form = "expected NUMBER:HEX or NUMBER:HEX,NUMBER:HEX, where HEX is from `openssl rand -hex 32`";
+            io::Error::new(io::ErrorKind::InvalidInput, format!("invalid encryption keys: {fault}; {form}"))
         };
         let (mut writes, mut keys) = (None, BTreeMap::new());
-        for item in text.split(',') {
-            let (number, key) = read(item)
-                .ok_or_else(|| invalid("each encryption key must be a number, a colon and 64 hexadecimal digits"))?;
+        // Some editors start a file with a byte order mark.
+        for (entry, place) in text.trim_start_matches('\u{feff}').split(',').zip(1..) {
+            let (number, key) = parse_entry(entry).map_err(|fault| invalid(format!("entry {place} {fault}")))?;
             if keys.insert(number, Key::new(key)).is_some() {
-                return Err(invalid("two encryption keys have the same number"));
+                return Err(invalid(format!("entry {place} repeats a number")));
             }
             writes.get_or_insert(number);
         }
-        Ok(Self { writes: writes.expect("`split` returns at least one item"), keys })
+        Ok(Self { writes: writes.expect("`split` returns at least one entry"), keys })
     }
+}
+
+fn parse_entry(entry: &str) -> Result<(u32, [u8; 32]), &'static str> {
+    let fault = if entry.trim().is_empty() { "is empty" } else { "does not start with a number and a colon" };
+    let (number, key) = entry.split_once(':').ok_or(fault)?;
+    let number = number.trim().parse().map_err(|_| fault)?;
+    Ok((number, FromHex::from_hex(key.trim()).map_err(|_| "does not have exactly 64 hexadecimal digits")?))
 }
 
 impl fmt::Debug for EncryptionKeys {
