@@ -5,7 +5,13 @@ use std::{collections::BTreeSet, env, fs, sync::Arc};
 use hex::FromHex;
 use tower_idempotency::{EncryptedStore, EncryptionKeys, store::Inspect};
 
-use crate::{failure::Failure, options::Options, quote::word};
+use crate::{
+    failure::Failure,
+    options::{Command, Options},
+    quote::word,
+};
+
+const VARIABLE: &str = "IDEMPOTENCY_ENCRYPTION_KEYS";
 
 pub(crate) struct Keys {
     /// Only the key that encrypts.
@@ -20,13 +26,15 @@ pub(crate) fn wrap(store: Arc<dyn Inspect>, keys: EncryptionKeys) -> Arc<dyn Ins
 
 /// Reads the keys from the options, or else from the environment.
 pub(crate) fn keys(options: &Options) -> Result<Option<Keys>, Failure> {
-    if options.encryption_key.is_empty()
-        && let Some(all) = env::var_os("IDEMPOTENCY_ENCRYPTION_KEYS")
-    {
-        let parse =
-            |text: &str| text.parse().map_err(|error| Failure::Usage(format!("IDEMPOTENCY_ENCRYPTION_KEYS: {error}")));
-        let all = all.to_string_lossy();
-        return Ok(Some(Keys { first: parse(all.split(',').next().unwrap_or_default())?, all: parse(&all)? }));
+    // A bad variable must not stop a command that decrypts nothing, such as a nightly purge.
+    let needs_keys = match &options.command {
+        Command::List(listing) => listing.half_done,
+        command => !matches!(command, Command::Stats(_) | Command::Forget(_) | Command::Purge),
+    };
+    if let Some(list) = env::var_os(VARIABLE).filter(|_| needs_keys && options.encryption_key.is_empty()) {
+        let parse = |list: &str| list.parse().map_err(|error| Failure::Usage(format!("{VARIABLE}: {error}")));
+        let list = list.to_string_lossy();
+        return Ok(Some(Keys { all: parse(&list)?, first: parse(list.split(',').next().unwrap_or_default())? }));
     }
     let (mut keys, mut numbers) = (None, BTreeSet::new());
     for text in &options.encryption_key {

@@ -7,8 +7,12 @@ use tower_idempotency::{
 
 use crate::{failure::Failure, outcome::sample, output::print_error, store::Backend};
 
-const WRONG_FIRST: &str = "the first --encryption-key cannot decrypt the service's data, so the service may be unable \
-    to read what this command writes; pass the service's current key first";
+const WRONG_FIRST: &str = "the first key of --encryption-key or IDEMPOTENCY_ENCRYPTION_KEYS cannot decrypt the \
+    service's data, so the service may be unable to read what this command writes; put the service's current key first";
+const NO_KEY: &str = "the service encrypts its responses and cannot read a plain one; set IDEMPOTENCY_ENCRYPTION_KEYS \
+    or add --encryption-key";
+const NEEDLESS_KEY: &str = "the service does not encrypt its responses and cannot read an encrypted one; unset \
+    IDEMPOTENCY_ENCRYPTION_KEYS and omit --encryption-key";
 
 /// Fails if only one of the CLI and the service encrypts, or if their keys differ. While the service turns encryption
 /// on or rotates its keys, the store has several kinds of responses.
@@ -42,21 +46,15 @@ pub(crate) async fn check_encryption(backend: &Backend, scope: &Scope, key: Opti
     let is_sealed = stored.iter().map(|(_, response)| response).chain(&own).any(StoredResponse::is_sealed);
     let first = match (&backend.with_first_key, is_sealed) {
         (Some(first), true) => first,
-        (None, true) => {
-            return usage("the service encrypts its responses and cannot read a plain one; add --encryption-key");
-        }
+        (None, true) => return usage(NO_KEY),
         (None, false) => return Ok(()),
         (Some(_), false) if stored.is_empty() && own.is_empty() => {
             if key.is_some() {
-                print_error("warning: the store has no data to verify that the service uses this --encryption-key");
+                print_error("warning: the store has no data to verify that the service uses this encryption key");
             }
             return Ok(());
         }
-        (Some(_), false) => {
-            return usage(
-                "the service does not encrypt its responses and cannot read an encrypted one; omit --encryption-key",
-            );
-        }
+        (Some(_), false) => return usage(NEEDLESS_KEY),
     };
     if stored.is_empty() {
         return usage(WRONG_FIRST);

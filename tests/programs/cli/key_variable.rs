@@ -1,0 +1,110 @@
+//! The CLI reads a service's encryption keys from `IDEMPOTENCY_ENCRYPTION_KEYS`.
+
+use std::{fs, sync::Arc};
+
+use axum::{Router, http::StatusCode, routing::post};
+use support::sockets::{Answer, Http, PATIENCE, Version, serve};
+use tower_idempotency::{Attempt, EncryptedStore, IdempotencyLayer, StepError, Store};
+
+use crate::cli::{
+    commands::on_sqlite,
+    program::{Program, Ran, SCOPE, Service, has_all},
+};
+
+const VARIABLE: &str = "IDEMPOTENCY_ENCRYPTION_KEYS";
+const OLD: &str = "1:f1e2d3c4b5a69788fedcba0987654321abcdef0a1b2c3d4e5f6a7b8c9dae0bfc";
+const NEW: &str = "2:5ac3e1f09b7d2486a0cdef135792468ace0bdf1e2d3c4b5a69788796a5b4c3d2";
+
+/// Runs a command with this value in the variable, and checks that it prints no part of a key.
+#[track_caller]
+fn run(program: &Program, keys: &str, arguments: &[&str]) -> Ran {
+    let output = tokio::task::block_in_place(|| program.command(arguments).env(VARIABLE, keys).output());
+    let ran = Ran::from(output.unwrap());
+    let printed = format!("{}{}", ran.out, ran.error).to_lowercase();
+    let mut parts = [OLD, NEW].into_iter().flat_map(|key| (2..=54).map(move |start| &key[start..start + 12]));
+    assert_eq!(parts.find(|part| printed.contains(part)), None, "{ran:?}");
+    ran
+}
+
+#[track_caller]
+fn succeeds(program: &Program, keys: &str, arguments: &[&str]) -> String {
+    let ran = run(program, keys, arguments);
+    assert_eq!(ran.code, Some(0), "{arguments:?}: {ran:?}");
+    ran.out
+}
+
+/// Sends a request to a keyed service whose gateway times out. The response has the step's key or result.
+async fn charge(store: &Arc<dyn Store>, keys: &str, key: &str) -> Answer {
+    let layer = IdempotencyLayer::new(EncryptedStore::new(store.clone(), keys.parse().unwrap()));
+    let layer = layer.scope(|_| Some(SCOPE.into())).store_timeout(PATIENCE).recommended().keyed_fingerprint();
+    let handler = async |attempt: Attempt| match attempt.step("charge", async |key| Err::<String, _>(key)).await {
+        Ok(charge) => (StatusCode::CREATED, charge),
+        Err(StepError::Failed(key)) => (StatusCode::GATEWAY_TIMEOUT, key),
+        Err(other) => panic!("{other:?}"),
+    };
+    let server = serve(Router::new().route("/", post(handler)).route_layer(layer)).await;
+    Http::new(Version::Http1).post(&server, "/", key, "").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyed_records_are_listed_settled_shown_and_erased_with_the_keys_in_the_variable() {
+    let (program, store, _folder) = on_sqlite().await;
+    let rotated = format!("{NEW},{OLD}");
+    let pasted = format!(" {} ,\r\n {OLD}\r\n", NEW.to_uppercase().replace(':', " : "));
+    let sent = [charge(&store, OLD, "old").await, charge(&store, &rotated, "new").await];
+    let listed = succeeds(&program, &pasted, &["list", "--half-done"]);
+    assert!(sent.iter().all(|sent| sent.status == 504 && listed.contains(sent.text())), "{listed}");
+
+    let settle_step = ["settle-step", "new", "charge", "--scope", SCOPE, "--result", "\"ch_1\"", "--yes"];
+    program.refuses(&settle_step, 2, &[VARIABLE]);
+    succeeds(&program, &pasted, &settle_step);
+    assert_eq!(charge(&store, &rotated, "new").await.text(), "ch_1");
+
+    let settle = ["settle", "old", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    succeeds(&program, &pasted, &settle);
+    assert_eq!(charge(&store, &rotated, "old").await.text(), "charged");
+    // The response is encrypted with the first key of the list.
+    assert_eq!(succeeds(&program, NEW, &["show", "old", "--scope", SCOPE, "--body"]), "charged");
+
+    succeeds(&program, &pasted, &["erase", "old", "--scope", SCOPE, "--yes"]);
+    assert_eq!(charge(&store, &rotated, "old").await.problem(), "not-replayable");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_malformed_variable_stops_only_the_commands_that_would_use_it() {
+    let (program, store, folder) = on_sqlite().await;
+    let service = Service::start(store.clone()).await;
+    service.charge("interrupted").await;
+    service.charge("completed").await;
+    let show = ["show", "completed", "--scope", SCOPE];
+    for keys in ["", &NEW[2..], &NEW[..65], &format!("{NEW},"), &format!("{NEW},{NEW}"), &format!("{NEW} {OLD}")] {
+        for command in [&show[..], &["list", "--half-done", "--json"]] {
+            let ran = run(&program, keys, command);
+            assert!(ran.code == Some(2) && ran.out.is_empty() && has_all(&ran.error, &[VARIABLE, "entry"]), "{ran:?}");
+        }
+    }
+    assert!(succeeds(&program, NEW, &["--help"]).contains(VARIABLE));
+
+    let file = folder.path().join("key");
+    fs::write(&file, [1; 32]).unwrap();
+    let flag = format!("--encryption-key=1:{}", file.display());
+    let with_flag = [&show[..], &[&flag]].concat();
+    let forget = ["forget", "completed", "--scope", SCOPE, "--yes"];
+    for command in [&with_flag[..], &["migrate"], &["schema"], &["list"], &["stats"], &["purge", "--yes"], &forget] {
+        succeeds(&program, &NEW[2..], command);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_variable_of_another_service_writes_nothing_that_this_one_cannot_read() {
+    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    let (plain, store, _folder) = on_sqlite().await;
+    assert_eq!(Service::start(store).await.charge("k").await.status, 504);
+    let (encrypted, store, _folder) = on_sqlite().await;
+    assert_eq!(charge(&store, OLD, "k").await.status, 504);
+    for program in [plain, encrypted] {
+        let ran = run(&program, NEW, &settle);
+        assert!(ran.code == Some(2) && ran.error.contains(VARIABLE), "{ran:?}");
+        assert_eq!(program.json(&["stats"])[0]["abandoned"], 1);
+    }
+}
