@@ -50,7 +50,9 @@ fn multipart(disposition: &str, content: &str) -> String {
 #[tokio::test]
 async fn each_usual_name_is_found_in_json_and_in_forms() {
     let names = "password PASSWORD current_password newPassword password2 password_confirmation user[password] passwd \
-                 passphrase pass-phrase passcode pwd oldPwd pass pw";
+                 passphrase pass-phrase passcode pwd oldPwd pass pw newpassword NEWPASSWORD passwordconfirm passWord \
+                 PASS_CODE password_new password_again password_hash password[first] passwords txtPassword PINPassword \
+                 email_password one_time_password password_reset[password] forgot_password[password]";
     for name in names.split_whitespace() {
         for (kind, body) in [
             (JSON, format!(r#"{{"email":"a","{name}":"hunter2"}}"#)),
@@ -100,6 +102,20 @@ async fn values_flags_and_similar_names_are_not_passwords() {
     ] {
         assert_eq!(warnings(layer(), kind, body).await, 0, "{kind} {body}");
     }
+}
+
+#[tokio::test]
+async fn a_name_that_only_describes_a_password_or_splits_a_word_is_not_one() {
+    let names = "bypass_code bypassCode BYPASS_CODE compass_word password_changed_at passwordChangedAt password_hint \
+                 password_expires_on password_policy min_password_length password_reset_token password_reset[email] \
+                 passcode_required passwordless has_password showPassword user[generate_password]";
+    for name in names.split_whitespace() {
+        for (kind, body) in [(JSON, format!(r#"{{"{name}":"1"}}"#)), (FORM, format!("{name}=1"))] {
+            assert_eq!(warnings(layer(), kind, &body).await, 0, "{body}");
+        }
+    }
+    let both = r#"{"password_changed_at":"2020-01-01","password":"hunter2"}"#;
+    assert_eq!(warnings(layer(), JSON, both).await, 1);
 }
 
 #[tokio::test]
