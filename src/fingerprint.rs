@@ -11,7 +11,7 @@ mod keyed;
 
 pub(crate) use keyed::FingerprintKeys;
 
-/// A SHA-256 hash of the parts of a request that a retry must repeat exactly.
+/// A SHA-256 hash or an HMAC of the parts of a request that a retry must repeat exactly.
 ///
 /// If a request reuses a key but has a different fingerprint, it is rejected as a mismatch. A
 /// [`Fingerprinter`](crate::Fingerprinter) selects the parts that are hashed. A store only saves the 32 bytes, and

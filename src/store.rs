@@ -369,7 +369,7 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         false
     }
 
-    /// Only the wrappers of this crate can implement this method.
+    /// Returns the keys of an `EncryptedStore`. Only the wrappers of this crate can implement this method.
     #[doc(hidden)]
     fn fingerprint_keys(&self) -> Option<&dyn FingerprintKeys> {
         None

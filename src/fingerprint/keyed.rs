@@ -1,8 +1,7 @@
 //! Keyed fingerprints, which nobody can compute without the secret of an `EncryptedStore`.
 //!
-//! The layer keys a fingerprint before its claim, so the stored value is still the only one that step keys depend on.
-//! A recovery, the CLI and older releases therefore derive the same step keys without knowing of it. That would not be
-//! true if the store encrypted the fingerprint.
+//! The layer keys a fingerprint before its claim, so step keys depend only on the stored value. A recovery, the CLI and
+//! older releases therefore derive the same step keys without the secret.
 
 use super::Fingerprint;
 use crate::store::RecordId;

@@ -104,13 +104,14 @@ impl Outcome {
     }
 }
 
-/// Marks a response whose headers and body must not be stored, such as one that contains a new API key.
+/// Marks a response whose headers and body must not be stored at all, not even in an `EncryptedStore`.
 ///
 /// The first client gets the whole response, but the layer stores only the status. A retry gets
 /// [`NotReplayable`](crate::Rejection::NotReplayable), and the handler does not run again. This marker does not change
 /// the [`Outcome`], and the results of steps and commits are stored as usual.
 ///
-/// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response.
+/// Add it to the extensions of a response, or, with the feature `axum`, return it as a part of the response. A
+/// recovery function has to mark its own response, because that response passes through no middleware.
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {

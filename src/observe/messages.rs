@@ -184,8 +184,8 @@ impl fmt::Display for Event<'_> {
             }
             Self::PasswordHashed(_) => {
                 "this route's requests have a password field, so anyone who can read the store can guess passwords \
-                 against their fingerprints, and can read any token in the responses. Move the route outside the \
-                 layer, or use an `EncryptedStore` and `keyed_fingerprint`, as `guide::production` shows"
+                 against their fingerprints. Wrap the store in an `EncryptedStore` and call `keyed_fingerprint`, as \
+                 `guide::production` shows. If the route is a login, move it outside the layer"
             }
             Self::ScopeReplaced => {
                 "a preset (`webhook` or `agentic_commerce`) replaced the scope function that was set before it, so \
@@ -199,8 +199,8 @@ impl fmt::Display for Event<'_> {
             }
             Self::CookieLost => {
                 "this route sets a cookie, but a retry gets the response without it. If the client needs the cookie, \
-                 add `never_replay([])` to this route's layer, with an `EncryptedStore` and `keyed_fingerprint`. If \
-                 not, add `never_replay(SET_COOKIE)`"
+                 add `never_replay([])` to this route's layer, with an `EncryptedStore` and `keyed_fingerprint`. \
+                 Otherwise, add `never_replay(SET_COOKIE)` to silence this warning"
             }
             Self::DeliveryRefused(..) => {
                 "a webhook was rejected for a reason that its sender cannot correct, so the event may be lost. Raise \

@@ -74,13 +74,10 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
             }
         }
     }
-
-    // Naming `Set-Cookie` says that its loss is intended. An empty list cannot be an oversight either.
-    let names_cookies = by_rank.iter().flat_map(|said| &said.never_replay).any(|change| match change {
-        NeverReplay::Also(names) | NeverReplay::Only(names) => names.contains(&SET_COOKIE),
-        NeverReplay::ExceptCookies => false,
-    });
+    // An empty list is no oversight, and the store of a keyed layer encrypts the cookies.
     wants_cookies |= never_replay.is_empty() && options.keyed_fingerprint.is_some();
+    let keeps_default = |change: &_| matches!(change, NeverReplay::Also(names) if !names.contains(&SET_COOKIE));
+    let drops_cookies_by_default = by_rank.iter().flat_map(|said| &said.never_replay).all(keeps_default);
 
     let stream_patience = lease.min(LONGEST_RESPONSE_TIME);
     Rules {
@@ -109,7 +106,7 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
         warns_of_risks: is_recommended,
         warns_of_replaced_scope: own.scope.is_none() && preset.replaced.scope.is_some() && earlier.scope.is_some(),
         warns_of_cookies: !wants_cookies && !never_replay.contains(&SET_COOKIE),
-        warns_of_lost_cookies: is_recommended && !names_cookies && never_replay.contains(&SET_COOKIE),
+        warns_of_lost_cookies: is_recommended && drops_cookies_by_default,
         never_replay,
         protocol: preset.protocol,
         deprecated: options.deprecated.clone(),

@@ -176,32 +176,23 @@ impl<S> IdempotencyLayer<S> {
         self.change(|options| options.own.fingerprints.push(fingerprinter))
     }
 
-    /// Stores an HMAC of each request's fingerprint, under the keys of the layer's
-    /// [`EncryptedStore`](crate::EncryptedStore). Someone who reads the store then cannot test guesses of a password
-    /// against it. Default: off.
+    /// Stores an HMAC of each request's fingerprint, under the current key of the layer's
+    /// [`EncryptedStore`](crate::EncryptedStore), so that nobody who reads the store can guess a password offline.
+    /// Default: off. See that store for an example.
     ///
-    /// This does not change which retries match, so it combines with every [`fingerprint`](Self::fingerprint) and
-    /// preset, in any order. It does not cover the [`input`](crate::OnceKey::input) of a `Once`.
+    /// The same retries match as before, so this option combines with every [`fingerprint`](Self::fingerprint) and
+    /// preset, in any order. It does not cover the [`input`](crate::OnceKey::input) of a `Once`, and has no effect
+    /// while the store [writes plain](crate::EncryptedStore::write_plain). Keep logins outside the layer, because a
+    /// replay neither checks the password again nor counts towards a lockout.
     ///
-    /// Every layer with an `EncryptedStore` recognizes fingerprints with and without a key, so you can turn this option
-    /// on and off in a running service. While the store [writes plain](crate::EncryptedStore::write_plain), the option
-    /// has no effect. **Version 0.1.7 rejects a retry whose record has a keyed fingerprint as `key-reused`**, so
-    /// upgrade all instances first.
+    /// Every layer with an `EncryptedStore` recognizes both kinds of fingerprint, so you can turn this option on and
+    /// off in a running service. **Version 0.1.7 rejects the retry of a keyed record as `key-reused`**, so upgrade all
+    /// instances first.
     ///
-    /// The keys that [steps](crate::Attempt::step) pass to gateways stay the same for as long as the record exists. If
-    /// the record has expired, or was lost or released, and you have changed this option or the current encryption key
-    /// since, a retry passes new keys. [`stable_key`](crate::Attempt::stable_key) never changes. For that reason, a
-    /// retryable error after a failed step interrupts the run instead of releasing its key, as in a resumable layer.
-    ///
-    /// ```
-    /// # #[cfg(feature = "memory")] {
-    /// use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore};
-    ///
-    /// # let keys = EncryptionKeys::new(1, [1; 32]);
-    /// let store = EncryptedStore::new(MemoryStore::new(), keys);
-    /// let layer = IdempotencyLayer::new(store).keyed_fingerprint();
-    /// # }
-    /// ```
+    /// The keys that [steps](crate::Attempt::step) send to gateways stay the same for as long as the record exists. If
+    /// it has expired, or was lost, released or forgotten, a retry sends new keys if this option or the current
+    /// encryption key has changed since. So a retryable error after a failed step interrupts the run instead of
+    /// releasing its key, as in a resumable layer. A [`stable_key`](crate::Attempt::stable_key) never changes.
     ///
     /// # Panics
     ///
@@ -213,8 +204,8 @@ impl<S> IdempotencyLayer<S> {
     #[track_caller]
     pub fn keyed_fingerprint(self) -> Self {
         let keys = self.shared.engine.store.fingerprint_keys();
-        let number =
-            keys.expect("`keyed_fingerprint` needs an `EncryptedStore`, outside of any wrapper of your own").current();
+        let keys = keys.expect("`keyed_fingerprint` needs an `EncryptedStore`, outside of any wrapper of your own");
+        let number = keys.current();
         self.change(|options| options.keyed_fingerprint = number)
     }
 

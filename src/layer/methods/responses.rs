@@ -81,7 +81,7 @@ impl<S> IdempotencyLayer<S> {
     /// * A single `HeaderName` is added to the excluded headers.
     /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces the excluded headers. So **`Set-Cookie` is
     ///   replayed unless your list contains it**. The layer logs one warning if your list lacks `Set-Cookie`, unless
-    ///   the list is empty and the layer has a `keyed_fingerprint`, whose store is encrypted.
+    ///   the list is empty and the layer has `keyed_fingerprint`, which implies an encrypted store.
     ///
     /// A [`recommended`](Self::recommended) layer warns once for each route whose stored success loses a cookie. Pass
     /// `Set-Cookie` to this method if that loss is intended.

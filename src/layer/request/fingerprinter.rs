@@ -44,9 +44,9 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 /// The fingerprint does not include the host, or a client certificate that appears in no header. If you distinguish
 /// callers by either of them, you have to set a scope.
 ///
-/// The hash has no salt, so a route that receives a password needs a [keyed
-/// fingerprint](crate::guide::production#keep-secrets-out-of-the-store). The layer looks for a password field in the
-/// first 100 bodies of each route, and logs one warning for each such route, or one for all that have no route pattern.
+/// The hash has no salt, so a route that receives a password needs `keyed_fingerprint` (feature `encryption`). Without
+/// that option, the layer looks for a password field in the first 100 bodies of each route, and logs one warning for
+/// each such route, or one for all that have no route pattern.
 ///
 /// No other header is included, so `Date`, `User-Agent`, signatures and tracing headers may differ between retries. To
 /// include another header, use [`header`](Self::header).
@@ -92,8 +92,8 @@ impl Fingerprinter {
     /// the layer has no scope, and with each additional [`header`](Self::header). The other options have no effect on
     /// it.
     ///
-    /// After a mismatch, the function is called a second time, to check whether version 0.1.0 of this crate wrote the
-    /// record.
+    /// After a mismatch, the function is called again, to check whether version 0.1.0 of this crate or an instance with
+    /// another `keyed_fingerprint` setting wrote the record.
     ///
     /// ```
     /// use sha2::{Digest, Sha256};
@@ -269,7 +269,7 @@ impl Fingerprinter {
     /// that depend on it. For a record from the older release it is `own`, because the old format is never stored
     /// again.
     ///
-    /// `as_stored` keys a fingerprint with the key of the stored one, if that has a key.
+    /// `as_stored` keys a fingerprint in the same way as `stored`.
     pub(crate) fn recognize(
         &self,
         head: &Parts,
