@@ -2,7 +2,7 @@
 
 mod preset;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{Router, extract, routing::post};
 use futures_util::{StreamExt, stream};
@@ -16,7 +16,9 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 use tower::service_fn;
-use tower_idempotency::{IdempotencyLayer, MemoryStore};
+use tower_idempotency::{
+    EncryptedStore, EncryptionKeys, IdempotencyKey, IdempotencyLayer, MemoryStore, Store, store::RecordId,
+};
 
 const CHARGE: &str = "/payments.v1.Payments/Charge";
 const WATCH: &str = "/payments.v1.Payments/Watch";
@@ -48,7 +50,7 @@ async fn watch(
     Ok(Response::new(if for_ever { messages.chain(stream::pending()).boxed() } else { messages.boxed() }))
 }
 
-async fn serve(charges: &Charges, layer: IdempotencyLayer<MemoryStore>) -> SocketAddr {
+async fn serve(charges: &Charges, layer: IdempotencyLayer<impl Store>) -> SocketAddr {
     let charges = charges.clone();
     let unary = post(async move |request: extract::Request| {
         let charge = service_fn(move |request| charge(charges.clone(), request));
@@ -60,7 +62,7 @@ async fn serve(charges: &Charges, layer: IdempotencyLayer<MemoryStore>) -> Socke
     listen(Router::new().route(CHARGE, unary).route(WATCH, streaming), layer).await
 }
 
-async fn listen(methods: Router, layer: IdempotencyLayer<MemoryStore>) -> SocketAddr {
+async fn listen(methods: Router, layer: IdempotencyLayer<impl Store>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let server = Server::builder().layer(layer).add_routes(Routes::from(methods));
@@ -107,6 +109,24 @@ async fn a_unary_response_of_tonic_is_replayed_with_its_metadata_and_status() {
         assert_eq!(texts[0], texts[1]);
     }
     assert_eq!(charges.runs.total(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_with_a_keyed_fingerprint_is_replayed_after_a_rotation_and_another_message_is_rejected() {
+    let charges = Charges::free();
+    let store = Arc::new(MemoryStore::new());
+    let open = async |keys| {
+        let layer = IdempotencyLayer::new(EncryptedStore::new(store.clone(), keys)).scope(|_| Some("anna".into()));
+        connect(serve(&charges, layer.recommended().grpc().keyed_fingerprint()).await).await
+    };
+    call(&mut open(EncryptionKeys::new(1, [1; 32])).await, keyed("hunter2")).await.unwrap();
+    let record = store.lookup(&RecordId::new("anna".into(), IdempotencyKey::new("k").unwrap())).await.unwrap();
+    assert!(record.unwrap().fingerprint.as_bytes().ends_with(b"idk-hmac"));
+
+    let mut rotated = open(EncryptionKeys::new(2, [2; 32]).also_read(1, [1; 32])).await;
+    assert_eq!(call(&mut rotated, keyed("hunter2")).await.unwrap().get_ref(), "charge 1");
+    assert_eq!(call(&mut rotated, keyed("hunter3")).await.unwrap_err().code(), Code::InvalidArgument);
+    assert_eq!(charges.runs.total(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
