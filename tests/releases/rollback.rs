@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::Value;
-use support::calls::until;
+use support::{calls::until, sockets::Answer};
 
 use super::{
     dumps::{Database, STORES},
@@ -205,6 +205,43 @@ async fn a_build_of_0_1_3_or_later_sees_that_a_recovery_has_begun() {
         until("the lease has ended", async || status().await.text().starts_with("Interrupted").then_some(())).await;
         let retry = order.retry(&old, &[("x-options", "scoped steps")]).await;
         assert!(retry.status == 409 && retry.text().contains("in-flight"), "{retry:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn a_build_of_0_1_7_or_later_shares_a_table_with_keyed_fingerprints_and_no_step_changes_its_key() {
+    const KEYED: &str = "scoped encrypted recommended keyed steps";
+    let order = |name| Order::new(&format!("{KEYED} {name}"), "in-first-step");
+    let assert_resumed = |retry: &Answer, sent: &str| {
+        assert!(report(retry).starts_with(&format!("retry run 2, charge retry {sent},")), "{sent}: {retry:?}");
+    };
+    for (release, store) in on_each(builds_since("0.1.7"), STORES) {
+        // The shop of 0.1.7 ignores the option.
+        let (_database, new, old) = both_versions(release, store).await;
+
+        let from_old = order("from-old");
+        let sent = report(&from_old.first(&old).await);
+        let retry = from_old.retry(&new, &[]).await;
+        assert_resumed(&retry, &sent);
+        assert_replays(from_old.retry(&old, &[]).await, &describe(retry));
+
+        let from_new = order("from-new");
+        let sent = report(&from_new.first(&new).await);
+        if release == "0.1.7" {
+            assert_eq!(from_new.retry(&old, &[]).await.problem(), "key-reused");
+        }
+        assert_resumed(
+            &from_new.retry(&new, &[("x-options", "scoped encrypted rotated recommended steps")]).await,
+            &sent,
+        );
+
+        let recovered = order("recharging unsearched");
+        let sent = report(&recovered.first(&new).await);
+        recovered.retry(&old, &[("x-options", &format!("{KEYED} recharging")), ("x-operation", "search")]).await;
+        let status = async || recovered.retry(&new, &[("x-operation", "status")]).await;
+        until("it is recovered", async || status().await.text().starts_with("Completed").then_some(())).await;
+        assert_eq!(recovered.retry(&new, &[]).await.text(), format!("recovered {sent}"));
     }
 }
 

@@ -122,7 +122,11 @@ fn layer(store: Arc<dyn Store>, options: &str) -> Layer {
 
 fn configure(mut store: Arc<dyn Store>, options: &str) -> Layer {
     if options.contains("encrypted") {
-        store = Arc::new(EncryptedStore::new(store, EncryptionKeys::new(7, [0x5a; 32])));
+        let keys = match options.contains("rotated") {
+            true => EncryptionKeys::new(8, [0x3c; 32]).also_read(7, [0x5a; 32]),
+            false => EncryptionKeys::new(7, [0x5a; 32]),
+        };
+        store = Arc::new(EncryptedStore::new(store, keys));
     }
     let layer = IdempotencyLayer::new(store).lease(HOUR).store_timeout(HOUR / 30).response_limit(1024);
     options.split(' ').fold(layer, |layer, option| match option {

@@ -28,6 +28,7 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         "form-preset" => layer.form("id"),
         "recoverable" => layer.recover("orders", refund),
         "recovering" => layer.recover("refunds", refund).recover_after(Duration::from_millis(100)),
+        "recharging" => layer.recover("charges", charge_again).recover_after(Duration::from_millis(100)),
         #[cfg(not(feature = "before-0.1.4"))]
         "tickets" => super::tickets::configure(layer),
         #[cfg(not(feature = "before-0.1.4"))]
@@ -38,6 +39,8 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         "impatient" => layer.repeat_steps_for(Duration::from_millis(1)),
         #[cfg(not(feature = "before-0.1.6"))]
         kind if kind.starts_with("payout-") => super::payouts::configure(layer, kind),
+        #[cfg(not(feature = "before-0.1.8"))]
+        "keyed" => layer.keyed_fingerprint(),
         _ => layer,
     })
 }
@@ -109,6 +112,12 @@ async fn refund(attempt: Attempt) -> Result<http::Response<bytes::Bytes>, BoxErr
     };
     attempt.step("refund", hang).await?;
     unreachable!("the refund hangs")
+}
+
+/// Repeats the charge, and responds with the key that the gateway gets.
+async fn charge_again(attempt: Attempt) -> Result<http::Response<bytes::Bytes>, BoxError> {
+    let key = attempt.step("charge", async |key| Ok::<_, std::io::Error>(key)).await?;
+    Ok(http::Response::new(format!("recovered {key}").into()))
 }
 
 /// Goes on from the charge to a new step, and hangs in it.
