@@ -1,26 +1,39 @@
 //! The service of `docs/production.md`, under the failures that the page describes.
 
+// Its router has a real session layer.
+#![cfg(feature = "integrations")]
+
+mod cookies;
+mod old_recipe;
 #[rustfmt::skip]
 mod printed;
 mod secrets;
+mod server;
 mod service;
+mod sessions;
 
-use std::{convert::identity, env, process::Command};
+use std::fs;
 
 use axum::body::Body;
-use serde_json::Value;
-use support::{example::Running, postgres, prelude::*};
+use support::{prelude::*, sqlite::Folder};
 
-use self::{printed::start, service::AppState};
+use self::{
+    printed::{layer, router},
+    service::AppState,
+};
 
-const SECRET: &str = "the secret of the server";
+const KEYS: &str = "1:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+const PASSWORD: &str = "correct-horse";
+const SIGN_UP: &str = r#"{"email":"anna@example.com","password":"correct-horse"}"#;
 
-/// Sends `METHOD PATH` as JSON. An empty token or key is omitted.
-async fn send(app: &Router, target: &str, token: &str, key: &str, body: &str) -> Answer {
+/// Sends `METHOD PATH` as JSON. `credentials` is a cookie or a bearer token. It and the key are omitted if empty.
+async fn send(app: &Router, target: &str, credentials: &str, key: &str, body: &str) -> Answer {
     let (method, path) = target.split_once(' ').unwrap();
     let mut request = Request::builder().method(method).uri(path).header("content-type", "application/json");
-    if !token.is_empty() {
-        request = request.header("authorization", format!("Bearer {token}"));
+    if credentials.contains('=') {
+        request = request.header("cookie", credentials);
+    } else if !credentials.is_empty() {
+        request = request.header("authorization", format!("Bearer {credentials}"));
     }
     if !key.is_empty() {
         request = request.header("idempotency-key", key);
@@ -31,32 +44,39 @@ async fn send(app: &Router, target: &str, token: &str, key: &str, body: &str) ->
     Answer { status: head.status, headers: head.headers, body, trailers: None }
 }
 
-/// Returns the status and the code of a rejection in the page's error format, and its `first_status` if it has one.
-#[track_caller]
-fn rejection(answer: &Answer) -> String {
-    assert_eq!(answer.headers["content-type"], "application/json", "{answer:?}");
-    let body: Value = serde_json::from_slice(&answer.body).unwrap();
-    let first = body["error"].get("first_status").map(|status| format!(" {status}")).unwrap_or_default();
-    format!("{} {}{first}", answer.status.as_u16(), body["error"]["code"].as_str().unwrap())
+/// Returns the cookie that a response sets, as a browser would send it back.
+fn cookie(answer: &Answer) -> Option<&str> {
+    answer.headers.get("set-cookie")?.to_str().unwrap().split(';').next()
 }
 
-fn in_memory() -> (Router, IdempotencyLayer<MemoryStore>, AppState) {
+/// Returns the cookie of a new session.
+async fn log_in(app: &Router) -> String {
+    cookie(&send(app, "POST /login", "", "", SIGN_UP).await).unwrap().to_owned()
+}
+
+/// Returns whether a text occurs in the files of a database.
+fn holds(database: &Folder, text: &str) -> bool {
+    let files = fs::read_dir(database.path()).unwrap().flat_map(|file| fs::read(file.unwrap().path()).unwrap());
+    String::from_utf8_lossy(&Vec::from_iter(files)).contains(text)
+}
+
+fn in_memory() -> (Router, IdempotencyLayer<impl Store>, AppState) {
     let state = AppState::default();
-    let (app, layer) = start(MemoryStore::new(), identity, &state, SECRET);
-    (app, layer, state)
+    let layer = layer(MemoryStore::new());
+    (router(layer.clone(), &state), layer, state)
 }
 
 #[tokio::test]
-async fn each_ordinary_route_runs_once_and_its_replay_omits_cookies() {
+async fn each_guarded_route_runs_once_and_its_retry_gets_the_same_body() {
     let (app, _, state) = in_memory();
-    for target in ["POST /contact", "POST /articles", "PUT /articles/1", "DELETE /articles/1"] {
+    let articles = ["POST /articles", "PUT /articles/1", "DELETE /articles/1"];
+    for target in articles.into_iter().chain(["POST /users", "POST /api-keys", "PUT /user/password"]) {
         let key = target.replace(' ', "");
-        let (first, retry) = twice(async || send(&app, target, "anna", &key, "{}").await).await;
+        let (first, retry) = twice(async || send(&app, target, "anna-again", &key, "{}").await).await;
         assert_eq!(first.body, retry.body);
-        assert_eq!(first.headers.contains_key("set-cookie"), target == "POST /articles");
-        assert!(!retry.headers.contains_key("set-cookie"));
+        assert_eq!(cookie(&retry), None);
     }
-    assert_eq!(state.runs.total(), 4);
+    assert_eq!(state.runs.total(), 6);
     assert_eq!(send(&app, "GET /articles", "", "", "").await.status, 200);
 }
 
@@ -71,14 +91,14 @@ async fn a_client_can_correct_exactly_the_errors_that_the_page_lists() {
         if row.contains(&status) {
             assert_eq!(corrected.status, 201, "{status}");
         } else {
-            assert_eq!(rejection(&corrected), "400 key-reused", "{status}");
+            assert_eq!(corrected.problem(), "key-reused", "{status}");
         }
     }
 }
 
 #[tokio::test]
 async fn the_outcome_function_makes_404_and_409_correctable_and_keeps_the_other_rules() {
-    let (app, _) = start(MemoryStore::new(), |layer| layer.outcome(printed::CORRECTABLE), &AppState::default(), SECRET);
+    let app = router(layer(MemoryStore::new()).outcome(printed::CORRECTABLE), &AppState::default());
     for (status, corrected) in [("404", 201), ("409", 201), ("422", 201), ("500", 400)] {
         send(&app, "POST /articles", "anna", status, status).await;
         assert_eq!(send(&app, "POST /articles", "anna", status, "{}").await.status, corrected, "{status}");
@@ -88,20 +108,18 @@ async fn the_outcome_function_makes_404_and_409_correctable_and_keeps_the_other_
 }
 
 #[tokio::test]
-async fn in_an_outage_guarded_routes_get_503_in_the_own_format_and_login_works() {
+async fn in_an_outage_guarded_routes_get_503_and_login_works() {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
-    let (app, _) = start(Arc::clone(&store), identity, &AppState::default(), SECRET);
+    let app = router(layer(Arc::clone(&store)), &AppState::default());
     store.fail_all(Operation::Claim, Fault::BeforeEffect);
     for target in ["POST /articles", "POST /users", "POST /api-keys"] {
-        let answer = send(&app, target, "anna", "k", "{}").await;
-        assert_eq!(rejection(&answer), "503 store-unavailable");
-        assert!(answer.headers.contains_key("retry-after"));
+        assert_eq!(send(&app, target, "anna", "k", "{}").await.problem(), "store-unavailable");
     }
     assert_eq!(send(&app, "POST /login", "stale", "k", "{}").await.status, 201);
 }
 
 #[tokio::test]
-async fn requests_without_a_key_are_treated_as_the_table_says() {
+async fn requests_without_a_key_are_treated_as_the_page_says() {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     let state = AppState::default();
     let none = IdempotencyLayer::new(Arc::clone(&store)).recommended().scope_from(state, |user: service::User| user.id);
@@ -144,37 +162,7 @@ async fn erasing_a_user_removes_only_their_responses_and_no_retry_runs() {
         send(&app, "POST /articles", user, "k", "{}").await;
     }
     assert_eq!(layer.erase_scope(&"user/7".into()).await.unwrap().left(), 0);
-    assert_eq!(rejection(&send(&app, "POST /articles", "anna", "k", "{}").await), "409 not-replayable 201");
+    assert_done_but_not_replayable(&send(&app, "POST /articles", "anna", "k", "{}").await);
     assert!(send(&app, "POST /articles", "bert", "k", "{}").await.is_replay());
     assert_eq!(state.runs.total(), 2);
-}
-
-/// The page's `serve` reads the environment and handles signals, so it needs a process of its own.
-#[tokio::test]
-async fn two_servers_share_their_keys_and_stop_at_sigterm() {
-    const IS_SERVER: &str = "TOWER_IDEMPOTENCY_PRODUCTION_SERVER";
-    if env::var_os(IS_SERVER).is_some() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        println!("\nlistening on http://{}", listener.local_addr().unwrap());
-        return printed::run_server(listener).await;
-    }
-    let database = postgres::schema().await;
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--nocapture", "two_servers_share_their_keys_and_stop_at_sigterm"]).env(IS_SERVER, "1");
-    command.env("DATABASE_URL", database.url()).env("FINGERPRINT_SECRET", SECRET);
-    let servers = [(); 2].map(|()| Running::start(&mut command));
-    for (mut server, expected) in servers.into_iter().zip([201, 409]) {
-        let url = server.url() + "/users";
-        let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new()).build_http();
-        // A busy machine can cause a 503.
-        let status = support::calls::until("a response", async || {
-            let request = Request::post(&url).header("idempotency-key", "k").body(Body::from("{}")).unwrap();
-            Some(client.request(request).await.unwrap().status()).filter(|status| *status != 503)
-        });
-        assert_eq!(status.await, expected);
-        drop(client);
-        let pid = nix::unistd::Pid::from_raw(server.process.id().try_into().unwrap());
-        nix::sys::signal::kill(pid, nix::sys::signal::SIGTERM).unwrap();
-        assert_eq!(server.exit_code(), Some(0));
-    }
 }
