@@ -55,7 +55,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         App::new()
             .app_data(Data::new(pool))
             .service(web::resource("/v1/charges").post(pay).wrap(layer.clone()))
-            // Add your other middleware here. The last one is the outermost.
+            // Add your other middleware here, but any timeout after `RunToEndLayer`.
             .wrap(RunToEndLayer)
     });
 

@@ -6,7 +6,7 @@
 //! curl -i http://127.0.0.1:3000/v1/comments -H 'Authorization: Bearer anna' -H 'Idempotency-Key: key-1' -d 'Hello'
 //! ```
 //!
-//! `docs/production.md` adds a durable store, a graceful shutdown, and routes with passwords or tokens.
+//! `docs/production.md` adds a durable and encrypted store, sessions, and a graceful shutdown.
 
 use std::{env, error::Error};
 

@@ -11,9 +11,8 @@ use crate::task::{MustFinish, RunToEndFuture};
 /// A layer that keeps the middleware outside of [`IdempotencyLayer`] running when a client disconnects.
 ///
 /// When a client disconnects, `IdempotencyLayer` keeps the handler of a guarded request running. But the futures of
-/// outer layers are dropped, together with anything that they hold for the handler, such as a lock, a transaction or a
-/// task-local. If you have such a layer, move it inside `IdempotencyLayer`. If it has to stay outside, add
-/// `RunToEndLayer` as the outermost layer:
+/// outer layers are dropped, so a session layer saves nothing, and a lock or a task-local ends early. If such a layer
+/// has to stay outside, add `RunToEndLayer` around it. Keep timeouts further outside, because they drop futures too:
 ///
 /// ```
 /// # #[cfg(feature = "memory")] {
@@ -46,9 +45,9 @@ use crate::task::{MustFinish, RunToEndFuture};
 /// # }
 /// ```
 ///
-/// In actix-web, pass it to the last call of `wrap`.
-///
-/// Unguarded requests are still cancelled when their client disconnects.
+/// Unguarded requests are still cancelled when their client disconnects. [`drain`](crate::IdempotencyLayer::drain) does
+/// not wait for outer layers, so a shutdown or a crash can still [lose a session's
+/// write](crate::guide::production#sessions-and-cookies).
 ///
 /// [`IdempotencyLayer`]: crate::IdempotencyLayer
 #[doc(alias = "cancellation", alias = "disconnect")]

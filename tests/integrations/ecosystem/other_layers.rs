@@ -318,9 +318,9 @@ async fn without_run_to_end_a_client_that_disconnects_ends_what_outer_layers_hol
 fn layers_that_respond_by_themselves_stand_outside_in_one_builder() {
     let timeout = TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, Duration::from_secs(3));
     let stack = ServiceBuilder::new()
-        .layer(RunToEndLayer)
         .layer(CorsLayer::permissive())
         .layer(timeout)
+        .layer(RunToEndLayer)
         .layer(IdempotencyLayer::new(MemoryStore::new()));
     let _: Router = Router::new().route("/pay", post(async || "charged")).layer(stack);
 }
