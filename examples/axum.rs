@@ -8,7 +8,7 @@
 //!
 //! In your own application, add `tracing-subscriber`, and enable tokio's `signal` feature.
 
-use std::{env, error::Error, time::Duration};
+use std::{env, error::Error, io, time::Duration};
 
 use axum::{
     Router,
@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use tokio::{net::TcpListener, signal::ctrl_c};
+use tokio::net::TcpListener;
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, StepError};
 
 #[tokio::main]
@@ -30,10 +30,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // Call this after adding the routes, because it guards only existing routes.
         .route_layer(idempotency.clone());
 
+    let stop = stop_signal()?;
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
     println!("listening on http://{}", listener.local_addr()?);
-    // In a container, wait for SIGTERM too.
-    let stop = async { ctrl_c().await.expect("Ctrl-C can be awaited") };
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
 
     // All connections are closed now. Handlers whose clients disconnected may still be running.
@@ -83,4 +82,25 @@ impl<State: Sync> FromRequestParts<State> for User {
         };
         Ok(*head.extensions.get_or_insert(Self { name }))
     }
+}
+
+/// Waits for SIGINT or SIGTERM, because platforms stop an instance with either.
+#[cfg(unix)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// Waits for Ctrl-C.
+#[cfg(not(unix))]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
 }

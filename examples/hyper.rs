@@ -8,6 +8,8 @@ use std::{
     convert::Infallible,
     env,
     error::Error,
+    io,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -28,12 +30,13 @@ use tokio::net::TcpListener;
 use tower::{Layer, service_fn};
 use tower_idempotency::{Attempt, Body, IdempotencyLayer, MemoryStore, Scope};
 
-/// How long open requests may take after Ctrl-C.
+/// How long open requests may take at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // In a filter, keep `tower_idempotency=warn`.
+    let mut stop = pin!(stop_signal()?);
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
     let url = format!("http://{}", listener.local_addr()?);
     println!("listening on {url}\nSend this twice:");
@@ -51,7 +54,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let server = auto::Builder::new(TokioExecutor::new());
     let connections = GracefulShutdown::new();
-    let mut ctrl_c = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         let stream = tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -63,10 +65,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     continue;
                 }
             },
-            signal = &mut ctrl_c => {
-                signal?;
-                break;
-            }
+            () = &mut stop => break,
         };
         let service = TowerToHyperService::new(service.clone());
         let connection = server.serve_connection(TokioIo::new(stream), service).into_owned();
@@ -125,4 +124,25 @@ fn response(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>>
     let mut response = Response::new(Full::new(text.into()));
     *response.status_mut() = status;
     response
+}
+
+/// Waits for SIGINT or SIGTERM, because platforms stop an instance with either.
+#[cfg(unix)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// Waits for Ctrl-C.
+#[cfg(not(unix))]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
 }

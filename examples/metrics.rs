@@ -74,8 +74,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("  {order} -H 'Idempotency-Key: order-2' -d 'a rare book'");
     println!("and then look:");
     println!("  curl http://{address}/metrics");
-    axum::serve(listener, app).with_graceful_shutdown(stop()).await?;
-    Ok(())
+    Ok(axum::serve(listener, app).await?)
 }
 
 type Reply = (StatusCode, String);
@@ -110,8 +109,4 @@ impl<State: Sync> FromRequestParts<State> for User {
             _ => Err(StatusCode::UNAUTHORIZED),
         }
     }
-}
-
-async fn stop() {
-    tokio::signal::ctrl_c().await.expect("Ctrl-C can be listened for");
 }

@@ -22,3 +22,21 @@ async fn the_examples_for_axum_and_hyper_keep_users_apart_and_refuse_strangers()
         assert_eq!(seen, [(201, false), (201, true), (201, false), (401, false)], "{program}");
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn the_examples_for_axum_and_hyper_shut_down_gracefully_at_sigint_and_sigterm() {
+    use nix::{
+        sys::signal::{Signal, kill},
+        unistd::Pid,
+    };
+
+    for program in [env!("CARGO_BIN_EXE_axum"), env!("CARGO_BIN_EXE_hyper")] {
+        for signal in [Signal::SIGINT, Signal::SIGTERM] {
+            let mut running = Running::start(Command::new(program).arg("127.0.0.1:0"));
+            running.url();
+            kill(Pid::from_raw(running.process.id().cast_signed()), signal).unwrap();
+            assert_eq!(running.exit_code(), Some(0), "{program} {signal}");
+        }
+    }
+}
