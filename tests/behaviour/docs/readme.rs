@@ -114,11 +114,10 @@ fn no_page_names_a_file_that_the_package_lacks() {
 /// These examples are not doctests, because they need other libraries or a test that calls them.
 #[test]
 fn the_other_examples_are_parts_of_the_code_that_is_tested() {
-    let pages: [(&str, &[&str]); 7] = [
-        ("README.md", &["examples/tickets/main.rs", "tests/programs/examples/readme.rs"]),
+    let pages: [(&str, &[&str]); 6] = [
         ("docs/actix.md", &["checks/actix/existing/guide.rs"]),
         ("docs/existing.md", &["checks/drivers/existing/guide.rs", "checks/drivers/existing/shared.rs"]),
-        ("docs/payments.md", &["examples/postgres/main.rs"]),
+        ("docs/payments.md", &["examples/postgres/main.rs", "examples/tickets/main.rs"]),
         ("docs/production.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/webhooks.md", &["checks/senders/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
@@ -126,8 +125,8 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
     let unindented = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
     for (name, files) in pages {
         let (page, tested) = (read(name), unindented(&files.iter().map(read).collect::<String>()));
-        // The first example of these two pages is a doctest.
-        let doctests = usize::from(matches!(name, "README.md" | "docs/actix.md"));
+        // The first example of this page is a doctest.
+        let doctests = usize::from(name == "docs/actix.md");
         let examples = Vec::from_iter(rust_examples(&page).skip(doctests));
         assert!(!examples.is_empty(), "{name}");
         for example in examples {
@@ -201,12 +200,21 @@ fn the_index_of_the_examples_links_to_each_of_them() {
     }
 }
 
+/// In transactional mode, that outcome commits the writes of a handler that has failed.
 #[test]
-fn whatever_advises_the_outcome_done_says_that_it_commits() {
-    let others = ["README.md", "src/observe/messages.rs"].map(|name| (name.to_owned(), read(name)));
-    for (name, text) in pages().into_iter().chain(others) {
-        for paragraph in text.split("\n\n").filter(|paragraph| paragraph.contains("Outcome::Done")) {
-            assert!(paragraph.contains("commit"), "{name}: {paragraph}");
+fn whatever_advises_the_outcome_done_says_that_it_commits_the_writes() {
+    let messages = read("src/observe/messages.rs").replace(" => ", "\n\n");
+    // The handlers of these two pages write only in `commit`, which no outcome affects.
+    let texts = manual().filter(|(name, _)| name != "handlers" && name != "existing");
+    let mut mentions = 0;
+    for (name, text) in texts.chain([("messages".to_owned(), messages)]) {
+        for paragraph in text.split("\n\n").flat_map(|block| block.split("\n* ")) {
+            if paragraph.contains("`Outcome::Done`") {
+                let says_so = |sentence: &str| sentence.contains("commit") && sentence.contains("writes");
+                assert!(paragraph.split('.').any(says_so), "{name}: {paragraph}");
+                mentions += 1;
+            }
         }
     }
+    assert!(mentions > 0);
 }

@@ -1,4 +1,4 @@
-//! Runs the README's ticket shop under single failures. `shoppers.rs` combines them.
+//! Runs the ticket shop of `examples/tickets` under single failures. `shoppers.rs` combines them.
 
 use std::{process::Command, sync::Arc};
 

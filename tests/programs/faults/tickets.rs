@@ -1,4 +1,4 @@
-//! Fault injection for the README's ticket shop. Every charge must be booked or refunded exactly once, and every
+//! Fault injection for the ticket shop. Every charge must be booked or refunded exactly once, and every
 //! response must match what happened.
 //!
 //! There are more [buyers] than seats, and half of them never retry. The gateway of the [shop] loses replies, and kills

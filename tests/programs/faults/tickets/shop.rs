@@ -1,6 +1,6 @@
 //! An instance of the shop in `examples/tickets`, on PostgreSQL or MariaDB. It runs in a separate process.
 //!
-//! The handler is the README's, except that it takes its key from the header and has no rounds. `examples::shoppers`
+//! The handler is the example's, except that it takes its key from the header and has no rounds. `examples::shoppers`
 //! tests rounds. The handler also reports its progress to the gateway, so that a fault can be injected at each point.
 
 use std::{env, sync::Arc, time::Duration};
