@@ -3,6 +3,7 @@
 mod gateway;
 pub mod payments;
 mod payouts;
+mod runbook;
 mod shop;
 mod upgrade;
 

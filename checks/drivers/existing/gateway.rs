@@ -1,7 +1,7 @@
 //! A fake gateway that rejects a repeated reference, behind a client that turns each rejection into the same error.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard},
 };
 
@@ -18,6 +18,12 @@ pub struct Ledger {
     charges: Vec<Charge>,
     /// The recipient and the cents of each transfer, by reference.
     transfers: HashMap<String, (String, i64)>,
+    /// The charge that each refund has paid back, by the refund's reference.
+    refunds: HashMap<String, String>,
+    /// The references whose calls get a stored 500.
+    pub errors: HashSet<String>,
+    /// How many of the oldest charges have a reference that the gateway would accept again.
+    forgotten: usize,
     pub checkouts: Vec<String>,
     /// How many requests to charge have arrived.
     pub calls: usize,
@@ -40,6 +46,8 @@ pub enum Fault {
     Pending,
     /// Each request gets 503, and has no side effect.
     Down,
+    /// A call has no side effect, and its reference gets 500 from then on.
+    StoredError,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -60,10 +68,25 @@ impl Gateway {
         self.0.lock().unwrap()
     }
 
-    /// Returns the references under which money has moved.
+    /// Returns the references under which customers have paid.
     pub fn charges(&self) -> Vec<String> {
-        let paid = |charge: &Charge| (charge.status == "success").then(|| charge.reference.clone());
-        self.ledger().charges.iter().filter_map(paid).collect()
+        let ledger = self.ledger();
+        let is_incoming = |it: &String| !ledger.transfers.contains_key(it) && !ledger.refunds.contains_key(it);
+        let paid = ledger.charges.iter().filter(|charge| charge.status == "success");
+        paid.map(|charge| charge.reference.clone()).filter(is_incoming).collect()
+    }
+
+    /// Returns the reference of the charge that each refund has paid back.
+    pub fn refunded(&self) -> Vec<String> {
+        let ledger = self.ledger();
+        let made = ledger.charges.iter().filter(|refund| refund.status == "success");
+        made.filter_map(|refund| ledger.refunds.get(&refund.reference).cloned()).collect()
+    }
+
+    /// Accepts all references so far as new ones. A lookup still finds their calls.
+    pub fn forget_keys(&self) {
+        let mut ledger = self.ledger();
+        ledger.forgotten = ledger.charges.len();
     }
 
     pub async fn charge(&self, reference: &str, order: &Order) -> Result<Charge, ApiError> {
@@ -83,7 +106,7 @@ impl Gateway {
         .await
     }
 
-    /// Accepts a transfer as pending. It stays pending until [`Self::end_transfer`].
+    /// Accepts a transfer as pending. It stays pending until [`Self::end`].
     pub async fn transfer(&self, reference: &str, order: &Order) -> Result<Charge, ApiError> {
         self.call(|ledger| {
             ledger.validate(reference, order)?;
@@ -95,12 +118,27 @@ impl Gateway {
         .await
     }
 
-    /// Gives the newest transfer this status, and returns its reference.
-    pub fn end_transfer(&self, status: &str) -> String {
-        let mut ledger = self.ledger();
-        let transfer = ledger.charges.last_mut().unwrap();
-        transfer.status = status.into();
-        transfer.reference.clone()
+    /// Pays a charge back, and returns the refund's reference.
+    pub async fn refund(&self, reference: &str, charge: &str, order: &Order) -> Result<String, ApiError> {
+        self.call(|ledger| {
+            ledger.validate(reference, order)?;
+            ledger.charges.push(Charge { reference: reference.into(), status: "success".into(), message: "".into() });
+            ledger.refunds.insert(reference.into(), charge.into());
+            Ok(reference.into())
+        })
+        .await
+    }
+
+    /// Gives the newest charge, transfer or refund this status, and returns its reference.
+    pub fn end_newest(&self, status: &str) -> String {
+        let reference = self.ledger().charges.last().unwrap().reference.clone();
+        self.end(&reference, status);
+        reference
+    }
+
+    /// Gives the newest call with this reference this status.
+    pub fn end(&self, reference: &str, status: &str) {
+        self.ledger().charges.iter_mut().rfind(|it| it.reference == reference).unwrap().status = status.into();
     }
 
     /// Returns the cents that have reached a recipient or are on their way.
@@ -143,8 +181,13 @@ impl Gateway {
 }
 
 impl Ledger {
-    fn validate(&self, reference: &str, order: &Order) -> Result<(), ApiError> {
+    fn validate(&mut self, reference: &str, order: &Order) -> Result<(), ApiError> {
+        if self.fault == Some(Fault::StoredError) {
+            self.errors.insert(reference.into());
+        }
+        let mut known = self.charges[self.forgotten..].iter().map(|it| &it.reference).chain(&self.checkouts);
         match self.fault {
+            _ if self.errors.contains(reference) => Err(ApiError::Gateway(500, "Internal error".into())),
             Some(Fault::Suspended) => reject("Account suspended"),
             Some(Fault::Blocked) => reject("Customer is blocked"),
             _ if !order.email.contains('@') => reject("Invalid email address"),
@@ -152,9 +195,7 @@ impl Ledger {
             _ if !reference.chars().all(|it| it.is_ascii_alphanumeric() || "-.=".contains(it)) => {
                 reject("Invalid character in reference")
             }
-            _ if self.charges.iter().map(|it| &it.reference).chain(&self.checkouts).any(|it| it == reference) => {
-                reject("Duplicate Transaction Reference")
-            }
+            _ if known.any(|it| it == reference) => reject("Duplicate Transaction Reference"),
             _ => Ok(()),
         }
     }

@@ -8,7 +8,7 @@ use tower_idempotency::{
 use super::{
     AppState, PgPool, TABLES, count_payments,
     gateway::{Fault, Gateway},
-    no_crash_charges_twice_or_loses_a_payment, payouts,
+    no_crash_charges_twice_or_loses_a_payment, payouts, runbook,
     shop::{Reply, Shop},
     sqlx, upgrade,
 };
@@ -36,6 +36,7 @@ pub async fn check(url: &str) {
     a_failed_checkout_leaves_nothing_to_recover(shop().await).await;
     after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop().await).await;
     payouts::check(shop).await;
+    runbook::check(shop).await;
     upgrade::check(shop).await;
     no_crash_charges_twice_or_loses_a_payment(pool).await;
 }

@@ -89,7 +89,7 @@ async fn a_transfer_that_fails_later_is_credited_once_by_the_webhook_and_the_ret
         shop.pay_out(customer, "k").await;
         shop.gateway.ledger().fault = None;
         assert_eq!(shop.books(customer).await, PAID);
-        let reference = shop.gateway.end_transfer(end);
+        let reference = shop.gateway.end_newest(end);
         let webhook = async || credit_wallet(&mut shop.pool.acquire().await.unwrap(), &reference).await.unwrap();
         webhook().await;
         assert_eq!(shop.books(customer).await, UNPAID);

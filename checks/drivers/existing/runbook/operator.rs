@@ -1,0 +1,170 @@
+//! An operator whose `look-up` script takes its rows, their order and their actions from the table of the runbook.
+
+use std::{
+    collections::BTreeSet,
+    env,
+    io::Write,
+    process::{Command, Stdio},
+};
+
+use serde_json::{Value, json};
+use tokio::task::block_in_place;
+
+use crate::existing::{gateway::Charge, shop::Shop};
+
+const RUNBOOK: &str = include_str!("../../../../docs/operating.md");
+
+/// A way in which the script departs from the runbook.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Mistake {
+    RetractsFailedCalls,
+    LooksUpListedKey,
+}
+
+pub(super) struct Operator<'a> {
+    pub(super) shop: &'a Shop,
+    mistake: Option<Mistake>,
+    /// The first cells of the rows that no step has matched yet.
+    pub(super) unused_rows: BTreeSet<&'static str>,
+}
+
+/// What the script knows about a step, or about a key that has no unresolved step.
+#[derive(Default)]
+struct Facts {
+    step: Option<String>,
+    has_wrong_result: bool,
+    call: Option<Charge>,
+    has_stored_error: bool,
+}
+
+/// Returns the two cells of each row.
+fn table() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let rows = RUNBOOK.lines().skip_while(|line| !line.starts_with("| what the script finds")).skip(2);
+    rows.map_while(|row| row.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | "))
+}
+
+impl Facts {
+    fn matches(&self, row: &str) -> bool {
+        let step = self.step.as_deref();
+        let status = self.call.as_ref().map(|call| &*call.status);
+        let has_failed = matches!(status, Some("failed" | "reversed")) || self.has_stored_error;
+        let meanings = [
+            ("`wrong-result`", self.has_wrong_result),
+            ("`unfinished` is empty", step.is_none()),
+            ("only encloses", step == Some("all")),
+            ("in progress", status == Some("pending")),
+            ("declined or reversed", has_failed && step != Some("refund")),
+            ("a refund", has_failed && step == Some("refund")),
+            ("succeeded", status == Some("success")),
+            ("no record of the call", status.is_none()),
+        ];
+        meanings.into_iter().find(|(term, _)| row.contains(term)).expect(row).1
+    }
+
+    /// Returns the JSON of what the step would have returned.
+    fn result(&self) -> Value {
+        match (self.step.as_deref(), self.call.as_ref().filter(|call| call.status == "success")) {
+            (Some("refund"), Some(call)) => json!(call.reference),
+            (Some("send"), Some(_)) => json!({ "Ok": null }),
+            (_, Some(call)) => json!({ "Ok": call }),
+            (_, None) => json!({ "Err": "declined" }),
+        }
+    }
+}
+
+impl<'a> Operator<'a> {
+    pub(super) fn new(shop: &'a Shop, mistake: Option<Mistake>) -> Self {
+        Self { shop, mistake, unused_rows: table().map(|(row, _)| row).collect() }
+    }
+
+    pub(super) fn list(&self) -> Vec<Value> {
+        let listed = self.run(&["list", "--half-done", "--json"], "");
+        listed.lines().map(|line| line.parse().unwrap()).collect()
+    }
+
+    /// Returns the findings for these listed lines.
+    pub(super) async fn look_up(&mut self, listed: &[Value]) -> Vec<Value> {
+        let mut findings = Vec::new();
+        for line in listed {
+            let has_wrong_result = line["stuck"] == "wrong-result";
+            let steps = line[if has_wrong_result { "settled" } else { "unfinished" }].as_array().unwrap();
+            if steps.is_empty() {
+                findings.extend(self.finding(line, &Facts::default()));
+            }
+            for step in steps {
+                let reference = self.reference(line, step);
+                let call = self.shop.gateway.find(&reference).await.ok();
+                let has_stored_error = self.shop.gateway.ledger().errors.contains(&reference);
+                let step = step["name"].as_str().map(str::to_owned);
+                findings.extend(self.finding(line, &Facts { step, has_wrong_result, call, has_stored_error }));
+            }
+        }
+        findings
+    }
+
+    pub(super) fn apply(&self, findings: &[Value]) {
+        let lines: String = findings.iter().map(|finding| format!("{finding}\n")).collect();
+        for flag in ["--dry-run", "--yes"] {
+            self.run(&["apply", "-", flag], &lines);
+        }
+    }
+
+    pub(super) fn settle_step(&self, line: &Value, step: &str, result: &Value) {
+        let mut finding = line.clone();
+        finding["action"] = "settle-step".into();
+        finding["step"] = step.into();
+        finding["result"] = result.clone();
+        self.apply(&[finding]);
+    }
+
+    /// Returns a saved result from the field `steps` or `receipts`, with the command that the runbook prints.
+    pub(super) fn result_of(&self, line: &Value, field: &str, name: &str) -> Value {
+        let printed = RUNBOOK.split('`').find(|code| code.starts_with("idempotency show") && code.contains("--json"));
+        let words = printed.unwrap().split_whitespace().skip(1).map(|word| match word {
+            "KEY" => line["key"].as_str().unwrap(),
+            "SCOPE" => line["scope"].as_str().unwrap(),
+            word => word,
+        });
+        let shown: Value = self.run(&Vec::from_iter(words), "").parse().unwrap();
+        shown[field].as_array().unwrap().iter().find(|entry| entry["name"] == name).unwrap()["result"].clone()
+    }
+
+    /// Returns the reference that a step has sent.
+    fn reference(&self, line: &Value, step: &Value) -> String {
+        let has_own = step["name"] == "send" && self.mistake != Some(Mistake::LooksUpListedKey);
+        let reference = if has_own { self.result_of(line, "receipts", "debit") } else { step["key"].clone() };
+        reference.as_str().unwrap().to_owned()
+    }
+
+    /// Returns the listed line with the fields of the first matching row, or `None` if that row omits the line.
+    fn finding(&mut self, line: &Value, facts: &Facts) -> Option<Value> {
+        let (row, advice) = table().find(|(row, _)| facts.matches(row)).expect("a row matches");
+        self.unused_rows.remove(row);
+        let mut action = advice.strip_prefix(r#"`"action": ""#)?.split('"').next()?;
+        if self.mistake == Some(Mistake::RetractsFailedCalls) && row.contains("declined or reversed") {
+            action = "retract-step";
+        }
+        let mut finding = line.clone();
+        finding["action"] = action.into();
+        if let Some(step) = &facts.step {
+            finding["step"] = json!(step);
+        }
+        if action == "settle-step" {
+            finding["result"] = facts.result();
+        }
+        Some(finding)
+    }
+
+    /// Runs the CLI, and returns its output. A recovery can get in a finding's way, which the exit code 3 reports.
+    fn run(&self, arguments: &[&str], input: &str) -> String {
+        let mut command = Command::new(env::current_exe().unwrap().with_file_name("idempotency"));
+        command.args(arguments).env("IDEMPOTENCY_STORE", &self.shop.url);
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let output = block_in_place(|| {
+            process.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+            process.wait_with_output().unwrap()
+        });
+        assert!(matches!(output.status.code(), Some(0 | 3)), "{arguments:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
