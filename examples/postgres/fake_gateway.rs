@@ -8,6 +8,7 @@
 //! * A debit needs a mandate, and BLIK rejects one. A payment that may redirect needs a
 //!   `return_url`.
 //! * Its search is an hour behind, as Stripe's can be in an outage. Its list is not.
+//! * Its list has pages, which start with the newest intent and hold 10 by default.
 //! * Without `Stripe-Version`, it uses the account's version, which here is very old.
 //! * A client secret can pay its intent, even after a failure, until cancellation.
 //! * It signs its events, and delivers each twice, in any order. It retries a delivery
@@ -265,29 +266,51 @@ async fn lock_intent(tx: &mut PgConnection, id: &str) -> sqlx::Result<Value> {
     Ok(intent)
 }
 
-/// Prints one intent per line. The parameter `created[gte]` omits older intents.
+/// Returns one page of the intents since `created[gte]`, newest first. The page holds
+/// up to `limit` intents, and follows the intent whose ID is `starting_after`.
 async fn list(
     State(pool): State<PgPool>,
     Form(fields): Form<Fields>,
-) -> Result<String, AnyError> {
+) -> Result<Reply, AnyError> {
     let since: i64 = fields.get("created[gte]").map_or(Ok(0), |it| it.parse())?;
-    let sql = "select to_jsonb(intents)::text from gateway.intents where created >= $1";
-    let found: Vec<String> = query_scalar(sql).bind(since).fetch_all(&pool).await?;
-    Ok(found.into_iter().map(|it| it + "\n").collect())
+    let Ok(limit @ 1..=100) = fields.get("limit").map_or(Ok(10), |it| it.parse())
+    else {
+        return Ok(error(400, INVALID, "limit must be from 1 to 100"));
+    };
+    let sql = "
+        select to_jsonb(intents)::text from gateway.intents where created >= $1
+        order by created desc, id";
+    let mut found = parse(query_scalar(sql).bind(since).fetch_all(&pool).await?)?;
+    if let Some(last) = fields.get("starting_after") {
+        let Some(position) = found.iter().position(|it| it["id"] == **last) else {
+            return Ok(error(400, INVALID, "starting_after is not in this list"));
+        };
+        found.drain(..=position);
+    }
+    Ok(page(found, limit))
 }
 
-/// Prints the intents that match a `query` of the form `metadata['key']:'VALUE'`.
+/// Returns the intents that match a `query` of the form `metadata['key']:'VALUE'`.
 async fn search(
     State(pool): State<PgPool>,
     Form(fields): Form<Fields>,
-) -> Result<String, AnyError> {
+) -> Result<Reply, AnyError> {
     let sql = "
         select to_jsonb(intents)::text from gateway.intents
         where format('metadata[''key'']:%L', metadata ->> 'key') = $1
             and to_timestamp(created) < now() - interval '1 h'";
     let find = query_scalar(sql).bind(fields.get("query"));
-    let found: Vec<String> = find.fetch_all(&pool).await?;
-    Ok(found.into_iter().map(|it| it + "\n").collect())
+    Ok(page(parse(find.fetch_all(&pool).await?)?, 10))
+}
+
+fn parse(rows: Vec<String>) -> serde_json::Result<Vec<Value>> {
+    rows.iter().map(|row| row.parse()).collect()
+}
+
+fn page(mut intents: Vec<Value>, limit: usize) -> Reply {
+    let has_more = intents.len() > limit;
+    intents.truncate(limit);
+    reply(200, &json!({ "data": intents, "has_more": has_more }))
 }
 
 fn event_of(status: &str) -> &str {
