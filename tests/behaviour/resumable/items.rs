@@ -1,6 +1,10 @@
-//! After a step in an item fails, that item starts no new step, but other items continue.
+//! After a step in an item fails, that item starts no new step, but other items continue. Also what the guide says
+//! about concurrent loops, and about repeating an item.
 
 use std::{collections::BTreeSet, sync::Mutex};
+
+use futures_util::{StreamExt, stream};
+use tower_idempotency::testing::{Fault, Faulty, Operation};
 
 use super::app::*;
 
@@ -120,5 +124,99 @@ async fn an_item_that_ignores_a_failed_notice_books_only_once_it_skips_that_step
             status(if call(&attempt, true, "line", line).await { 201 } else { 500 })
         };
         assert_eq!((send(&layer, handler).await, bookings.total()), ([code; 2], booked));
+    }
+}
+
+/// Makes six payouts, two at a time, awaits all of them, and passes on the first error.
+async fn pay_all(attempt: Attempt, uses_items: bool, paid: Arc<Mutex<Vec<u32>>>) -> Reply {
+    let pay = async |number: u32| {
+        let name = format!("pay {number}");
+        let work = async |_| {
+            sleep(Duration::from_millis(100)).await;
+            paid.lock().unwrap().push(number);
+            Ok(())
+        };
+        if uses_items { attempt.item(&name, work).await } else { attempt.step(&name, work).await }
+    };
+    let results: Vec<_> = stream::iter(0..6).map(pay).buffer_unordered(2).collect().await;
+    results.into_iter().collect::<Result<(), _>>().and(CREATED)
+}
+
+/// Sends a request for those payouts during a store outage, and then one retry a minute, each with items or with steps.
+/// Returns the last status and the payouts.
+async fn pay_all_after_outage(outage: Duration, uses_items: &[bool]) -> (u16, Vec<u32>) {
+    let store = Arc::new(Faulty::new(MemoryStore::new()));
+    let layer = resumable(store.clone());
+    let paid = Arc::new(Mutex::new(Vec::new()));
+    store.fail_all(Operation::Renew, Fault::BeforeEffect);
+    tokio::spawn(async move {
+        sleep(outage).await;
+        store.heal();
+    });
+    let mut last = 0;
+    for &uses_items in uses_items {
+        let paid = paid.clone();
+        [last] = send(&layer, move |attempt| pay_all(attempt, uses_items, paid)).await;
+        sleep(MINUTE).await;
+    }
+    let mut paid = paid.lock().unwrap().clone();
+    paid.sort_unstable();
+    (last, paid)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_concurrent_loop_of_items_is_finished_by_the_retry_after_an_outage() {
+    for seconds in 1..20 {
+        let outage = Duration::from_secs(seconds);
+        assert_eq!(pay_all_after_outage(outage, &[true; 2]).await, (201, Vec::from_iter(0..6)), "{outage:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_concurrent_loop_of_steps_stays_stuck_after_an_outage_until_it_uses_items() {
+    let outage = Duration::from_secs(12);
+    let (status, paid) = pay_all_after_outage(outage, &[false; 6]).await;
+    assert!(status == 500 && paid.len() < 6, "{status}, {paid:?}");
+    assert_eq!(pay_all_after_outage(outage, &[false, false, true]).await, (201, Vec::from_iter(0..6)));
+}
+
+/// What a handler repeats within the attempt after the inner step `label` has failed.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Repeats {
+    Nothing,
+    Inner,
+    Outer,
+}
+
+/// Runs an outer step or item whose first inner step finishes, and whose second fails once. Returns the statuses of
+/// three requests, and the number of charges.
+async fn charge_and_label(is_item: bool, repeats: Repeats) -> ([u16; 3], usize) {
+    let charges = Runs::default();
+    let own = charges.clone();
+    let labels = Runs::default();
+    let handler = async move |attempt: Attempt| {
+        let label = || call(&attempt, false, "label", async { (labels.count() > 1).then_some(()).ok_or(()) });
+        let line = async || {
+            step(&attempt, "charge", &own).await.map_err(drop)?;
+            (label().await || repeats == Repeats::Inner && label().await).then_some(()).ok_or(())
+        };
+        let outer = || call(&attempt, is_item, "line", line());
+        status(if outer().await || repeats == Repeats::Outer && outer().await { 201 } else { 502 })
+    };
+    (send(&in_memory(), handler).await, charges.total())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outer_call_finishes_if_its_error_is_passed_on_or_the_inner_step_is_repeated() {
+    for is_item in [false, true] {
+        assert_eq!(charge_and_label(is_item, Repeats::Nothing).await, ([502, 201, 201], 1), "{is_item}");
+        assert_eq!(charge_and_label(is_item, Repeats::Inner).await, ([201; 3], 1), "{is_item}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeating_an_outer_call_after_an_inner_step_has_finished_fails_every_retry() {
+    for is_item in [false, true] {
+        assert_eq!(charge_and_label(is_item, Repeats::Outer).await, ([502; 3], 1), "{is_item}");
     }
 }
