@@ -26,8 +26,9 @@ impl Once {
     /// * `scope` is the key's namespace. Name the kind of work and the consumer group or caller, such as
     ///   `orders/shipping`. Never use a scope that an HTTP layer on the same store uses, because clients choose the
     ///   keys in that scope.
-    /// * `key` must be the same each time this work is repeated, as an order number is. A key has 1 to 255 printable
-    ///   ASCII characters. For any other text, use [`key_from`](Self::key_from).
+    /// * `key` must be the same each time this work is repeated, and [never be reused for other
+    ///   work](crate::guide::handlers#never-reuse-a-key). An order's random UUID is such a key. A key has 1 to 255
+    ///   printable ASCII characters. For any other text, use [`key_from`](Self::key_from).
     pub fn key(&self, scope: impl Into<Scope>, key: impl AsRef<str>) -> OnceKey {
         let id = IdempotencyKey::new(key.as_ref()).map(|key| RecordId::new(scope.into(), key));
         OnceKey { engine: Arc::clone(&self.engine), id, fingerprint: Fingerprint::from_bytes([0; 32]) }

@@ -23,7 +23,8 @@ impl Once {
     ///
     /// If the work returns an error before any side effect, the key is released, and the next call is attempt 1 again.
     /// If the work returns `Ok` although a step has failed, the call is rejected with
-    /// [`NotCommitted`](crate::Rejection::NotCommitted).
+    /// [`NotCommitted`](crate::Rejection::NotCommitted), with [some
+    /// exceptions](crate::guide::guarantees#steps-and-recovery).
     #[doc(alias = "durable_execution")]
     #[must_use]
     pub fn resumable(self) -> Self {

@@ -34,12 +34,15 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// * Server errors are not stored. Any error response releases the key if no step or commit can have taken effect
     ///   yet. See [which responses are stored](crate::guide::behaviour#which-responses-are-stored).
-    /// * If a step or a commit fails, the work stays partially completed whatever the handler responds, and no further
-    ///   step or commit starts. A success or a non-retryable error is replaced by
-    ///   [`NotCommitted`](crate::Rejection::NotCommitted). So propagate errors with `?`, and return a business error,
-    ///   such as a declined card, as an `Ok` value. If the handler can continue without the failed step, call
-    ///   [`skip_step`](crate::Attempt::skip_step).
-    /// * No response is stored until the current attempt has replayed every step that earlier attempts started.
+    /// * If a step or a commit fails, the work stays partially completed, and a success or a non-retryable error is
+    ///   replaced by [`NotCommitted`](crate::Rejection::NotCommitted). So return a business error, such as a declined
+    ///   card, as an `Ok` value. If nothing can have taken effect yet, as after a failed first commit, the key is
+    ///   released instead.
+    /// * **Pass on every [`StepError`](crate::StepError) that is not your own error before you start another step**,
+    ///   unless you repeat or [skip](crate::Attempt::skip_step) that call. The layer blocks further steps and commits
+    ///   after your own error, but [not after every other error](crate::guide::handlers#after-a-call-fails).
+    /// * No response is stored until the current attempt has replayed the steps that earlier attempts started, with
+    ///   [some exceptions](crate::guide::guarantees#steps-and-recovery).
     /// * An unfinished step is not repeated once the gateway [may have expired its idempotency
     ///   key](Self::repeat_steps_for).
     /// * A run is interrupted after 30 minutes, unless you set another [`run_timeout`](Self::run_timeout).
@@ -92,10 +95,11 @@ impl<S> IdempotencyLayer<S> {
     ///   work. See [which responses are stored](crate::guide::behaviour#which-responses-are-stored).
     /// * The layer records the intent of each step before the step runs, so the information survives a crash. This
     ///   costs one more store write for each step.
-    /// * A retry cannot store an error that ignores a side effect of an earlier attempt, such as a charge. Until the
+    /// * A retry does not store an error that ignores a side effect of an earlier attempt, such as a charge. Until the
     ///   retry has replayed every started step, its errors are not stored and its transactions do not commit. The
     ///   client gets [`NotCommitted`](crate::Rejection::NotCommitted) instead. To omit a step on purpose, call
-    ///   [`skip_step`](crate::Attempt::skip_step).
+    ///   [`skip_step`](crate::Attempt::skip_step). Items and `Outcome::Done` have [weaker
+    ///   rules](crate::guide::guarantees#limits-of-steps-in-plain-mode).
     /// * Two background tasks run. One [purges](crate::Purge) expired records. The other is the [recovery
     ///   scan](crate::guide::recovery), which reports partially completed work that no client retries. The records of
     ///   such work are kept until the work is finished. Both tasks start when the layer wraps a service or is first

@@ -76,9 +76,9 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// # Records without steps
     ///
-    /// A run that dies before its first step or commit leaves an abandoned record. That run had no side effects, so the
-    /// scan does not report the record. It deletes the record after seven days or after the `retention` (the TTL of
-    /// stored responses), whichever is longer.
+    /// A run that dies before its first step or commit leaves an abandoned record. The scan does not report that
+    /// record, even if the handler had a side effect outside of steps and commits. It deletes the record after seven
+    /// days or after the `retention` (the TTL of stored responses), whichever is longer.
     ///
     /// With `OnAbandoned::Refuse` or `OnAbandoned::ask`, such a key stays blocked instead, and is reported as
     /// [stuck](crate::guide::recovery#stuck-keys). The record does not show that its handler was resumable, so the
@@ -149,7 +149,8 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// The function has to call, read or [skip](Attempt::skip_step) each step in the record before it starts a new
     /// step, commits or returns an error. Otherwise it could repeat a side effect under a new step name, so the layer
-    /// rejects the action and logs the missing step.
+    /// rejects the action and logs the missing step. In plain mode, the layer [misses some
+    /// omissions](crate::guide::guarantees#limits-of-steps-in-plain-mode).
     ///
     /// Once the function has started a new step, retries get 409 until the recovery has stored a response. This keeps a
     /// retry from fulfilling an order that the recovery is refunding. If the function has failed, the `Retry-After` of

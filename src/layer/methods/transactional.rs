@@ -13,7 +13,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// handler's writes and the stored response commit atomically.
     ///
     /// **A successful response commits the writes, even after an early `return Ok(..)`**, where sqlx alone would roll
-    /// back. To discard the writes, return an error or call `rollback` on the transaction.
+    /// back. To discard the writes, return an error or call `rollback` on the transaction. Never send SQL that commits
+    /// the transaction, because a retry would repeat those writes.
     ///
     /// The handler takes the transaction as an extractor, or gets it from
     /// [`Attempt::transaction`](crate::Attempt::transaction). [Transactional mode](crate::guide::transactions) has an

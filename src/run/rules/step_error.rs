@@ -14,6 +14,11 @@ use crate::store::{Fenced, StoreError};
 /// There, the response that you send for your own error decides [what a retry
 /// gets](crate::guide::behaviour#which-responses-are-stored).
 ///
+/// **Pass on every `StepError` that is not your own error before you start another step**, unless you repeat or
+/// [skip](crate::Attempt::skip_step) that call. After [`Store`](Self::Store), [`BadResult`](Self::BadResult) or
+/// [`Changed`](Self::Changed), the call may have taken effect, and the layer may still let the next step start. So
+/// [refund only after a business error](crate::guide::handlers#after-a-call-fails).
+///
 /// ```
 /// use http::StatusCode;
 /// use tower_idempotency::{Attempt, StepError};
@@ -49,7 +54,7 @@ pub enum StepError<E> {
     /// The call conflicts with the key's other steps, or breaks a rule for steps. The message gives the reason, and is
     /// also logged.
     ///
-    /// In these common cases, the step's closure did not run:
+    /// In these common cases, the step's closure did not run, although an earlier attempt may have run it:
     ///
     /// * A deployment has renamed a step, or changed the type of its result. [Change the
     ///   handler](crate::guide::handlers#change-a-handler) so that it finishes older work as before.
@@ -61,6 +66,8 @@ pub enum StepError<E> {
     /// The run has already ended, or it stalled for so long that another run has taken over its key.
     Lost,
     /// The store could not read or write the step's result. If the step ran, the next attempt may run it again.
+    ///
+    /// This error does not block later steps, so pass it on. Otherwise an order can be both booked and refunded.
     Store(StoreError),
     /// The step has finished and will not run again, but its result is too large or does not survive a round trip
     /// through JSON. The message says which.

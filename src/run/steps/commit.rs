@@ -68,10 +68,10 @@ impl Attempt {
     /// For other drivers, use [`commit_once`](Self::commit_once). Names and results follow the rules for
     /// [steps](Self::step).
     ///
-    /// If the server or the driver ends the transaction early, as after a deadlock, nothing commits, even if `work`
+    /// If the server or the driver ends the transaction early, as after a deadlock, the call fails, even if `work`
     /// ignores that error. Savepoints work as usual, but do not send your own `commit` statement. The
     /// [guide](crate::guide::handlers#differences-from-an-ordinary-transaction) lists the differences from an ordinary
-    /// transaction.
+    /// transaction, including three cases in which writes commit without a receipt, so that a retry repeats them.
     ///
     /// # Errors
     ///

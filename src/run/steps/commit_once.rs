@@ -47,7 +47,8 @@ impl Attempt {
     /// You can use any driver, but the transaction must be in the store's database. Just before you commit, execute the
     /// [statement](Receipt::statement) that saves your result as a *receipt*. Your writes and the result then commit
     /// together, at most once per key. Call `migrate_receipts` on the store at startup to create the receipts table.
-    /// The [guide](crate::guide::handlers#other-drivers) has recipes for other drivers.
+    /// The [guide](crate::guide::handlers#other-drivers) has recipes for other drivers, and the rules on which that
+    /// guarantee depends.
     ///
     /// ```
     /// # #[cfg(feature = "postgres")] {

@@ -63,7 +63,8 @@ impl Attempt {
     /// After such a crash, it is unknown whether the step had its side effect, so the next attempt runs the step again.
     /// This is why `work` receives a key. Send that key to the gateway as its idempotency key, so that the gateway
     /// charges only once. The key has 32 hexadecimal digits, which the common gateways accept. It is the same in every
-    /// attempt of a request, and different for each step. See also [`stable_key`](Self::stable_key).
+    /// attempt of a request, and different for each step. It does not identify your database, so [a scope and key must
+    /// never be reused](crate::guide::handlers#never-reuse-a-key). See also [`stable_key`](Self::stable_key).
     ///
     /// # Names
     ///
@@ -81,9 +82,15 @@ impl Attempt {
     ///
     /// # Failed steps
     ///
-    /// To retry a failed step, call it again with the same name, so that it gets the same key. If your handler takes
-    /// another path after a failure, such as a second gateway, return that failure from `work` as an `Ok` value. The
-    /// failure is then saved, and the next attempt takes the same path.
+    /// **Pass on every [`StepError`] that is not your own error before you start another step**, unless you repeat or
+    /// [skip](Self::skip_step) that call. The call may have taken effect, and the layer [does not always
+    /// block](crate::guide::handlers#after-a-call-fails) a step that reacts to the error, such as a refund.
+    ///
+    /// To retry a failed step, call it again with the same name, so that it gets the same key. Do not repeat an outer
+    /// step or item within one attempt once a step inside it has finished, because that uses the inner name twice.
+    ///
+    /// If your handler takes another path after a failure, such as a second gateway, return that failure from `work` as
+    /// an `Ok` value. The failure is then saved, and the next attempt takes the same path.
     ///
     /// In resumable work, and with [`recommended`](crate::IdempotencyLayer::recommended) or
     /// [`recover`](crate::IdempotencyLayer::recover), a step's intent is recorded before `work` runs. From then on the
@@ -93,10 +100,12 @@ impl Attempt {
     /// # Joins and races
     ///
     /// Steps and commits can run concurrently, for example in `join!`. In resumable work, no new step or commit starts
-    /// after a call has failed, because the next attempt might see the failed call succeed and take a different path. A
-    /// new call in another branch therefore waits up to 5 seconds for the failed call to be repeated, and then fails
-    /// with [`StepError::Changed`]. This rule does not apply between different [items](Self::item), or if you have
-    /// [skipped](Self::skip_step) the failed call.
+    /// after a closure has returned an error or was cancelled, because the next attempt might see that call succeed and
+    /// take a different path. A new call in another branch therefore waits up to 5 seconds for the failed call to be
+    /// repeated, and then fails with [`StepError::Changed`]. This rule does not apply between different
+    /// [items](Self::item), or if you have [skipped](Self::skip_step) the failed call.
+    ///
+    /// Use items in a concurrent loop. With steps, a store outage can leave keys stuck until you switch to items.
     ///
     /// In a later attempt, steps that ran concurrently return in the order in which they originally finished, so a race
     /// between steps has the same winner. That order is not preserved for items, commits or timers. If one of those
@@ -111,8 +120,8 @@ impl Attempt {
     ///   `Outcome::Interrupted`.
     /// * A 4xx after a step is stored, so no retry will finish the work, and the layer logs a warning. If you intend
     ///   that, add `Outcome::Done`. In transactional mode, `Outcome::Done` also commits your writes.
-    /// * No error response is stored after a step was cancelled midway, or after any `StepError` other than `Failed`.
-    ///   The client gets 503 `not-committed` instead of a 4xx.
+    /// * No error response is stored after any `StepError` other than `Failed`, or, without `Outcome::Done`, after a
+    ///   step was cancelled midway. The client gets 503 `not-committed` instead of a 4xx.
     /// * Make your checks in `decide`, and refund only after a [recorded business
     ///   error](crate::guide::recovery#refund).
     ///
@@ -223,8 +232,8 @@ impl Attempt {
     /// Use items for calls that should all happen. To try alternatives one after another, such as saved cards, use
     /// steps. With items, two alternatives can both take effect, and the layer can only log that.
     ///
-    /// In resumable work, other items may start after a call has failed, but a new step inside the same item may not.
-    /// Otherwise one attempt could refund an order line that the next attempt books.
+    /// In resumable work, other items may start after a closure has failed, but a new step inside the same item may
+    /// not. Otherwise one attempt could refund an order line that the next attempt books.
     ///
     /// # Errors
     ///
