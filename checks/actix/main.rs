@@ -23,6 +23,7 @@ mod recommended;
 mod resumable;
 mod scopes;
 mod support;
+mod timeouts;
 mod workers;
 
 #[allow(dead_code, reason = "the tests of the crate use the rest")]

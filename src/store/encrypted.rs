@@ -49,15 +49,9 @@ use cipher::RecordCipher;
 /// # Keys and rotation
 ///
 /// An encryption key is 32 random bytes, from a key management service or one of your deployment's secrets. Never
-/// derive it from a password. To rotate keys, deploy these [lists](EncryptionKeys) one after the other:
+/// derive it from a password. The guide shows [how to rotate keys](crate::guide::stores#encrypt-stored-responses).
 ///
-/// 1. `1:OLD,2:NEW` lets all instances read the new key's records.
-/// 2. `2:NEW,1:OLD` encrypts with the new key.
-/// 3. `2:NEW` removes the old key, once every record that was created with it has expired.
-///
-/// An interrupted record can outlive the retention (TTL), and a keyed fingerprint keeps its first key even if the
-/// record is completed later. If you remove that key too early, retries get `record-damaged`, but you can still settle
-/// or release an interrupted record.
+/// If you remove an old key too early, you can still settle or release the interrupted records that need it.
 ///
 /// # Enable encryption in a running service
 ///

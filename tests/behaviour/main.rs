@@ -55,6 +55,7 @@ mod steps {
 mod recommended {
     mod app;
 
+    mod cookies;
     mod options;
     mod ordinary_app;
     mod outcomes;
@@ -62,6 +63,16 @@ mod recommended {
     mod rules;
     mod scope;
     mod warnings;
+}
+
+/// Encryption keys and keyed fingerprints.
+mod secrets {
+    mod app;
+
+    mod key_lists;
+    mod options;
+    mod step_keys;
+    mod stored;
 }
 
 /// Resumable work: decisions, strict debts, and recovery from a decision. Commits are in the target `databases`.
@@ -145,6 +156,8 @@ mod docs {
         mod production;
         #[cfg(feature = "sqlite")]
         mod repositories;
+        #[cfg(all(unix, feature = "postgres"))]
+        mod reused_keys;
         mod scope;
     }
     mod architecture;

@@ -11,6 +11,7 @@ mod cli {
     mod findings;
     mod forgetting;
     mod half_done;
+    mod key_variable;
     mod outage;
     pub(crate) mod program;
     mod redis_listings;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use http::Request;
 use support::sockets::Answer;
 
-use super::program::{Instance, has_receipts, releases_since};
+use super::program::{Instance, has_receipts, releases_after, releases_since};
 
 /// The first response to each order, by its key.
 pub(super) type Responses = BTreeMap<String, String>;
@@ -67,6 +67,11 @@ impl Order {
                 orders.extend(["paid", "interrupted"].map(|ending| Self::new(&options, ending)));
             }
             orders.push(Self::new("finishing steps", "after-decision"));
+        }
+        if releases_after("0.1.7").contains(&release) {
+            for options in ["encrypted keyed steps", "scoped encrypted keyed resumable items receipts"] {
+                orders.extend(["paid", "interrupted"].map(|ending| Self::new(options, ending)));
+            }
         }
         orders
     }

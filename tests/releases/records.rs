@@ -16,7 +16,8 @@ use super::{
     older_bytes::{as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{
-        Instance, SHOP, add_golden, builds_since, has_receipts, read_golden, released, releases, releases_since,
+        Instance, SHOP, add_golden, builds_since, has_receipts, is_built, read_golden, released, releases,
+        releases_since,
     },
 };
 
@@ -72,7 +73,8 @@ async fn new_records_have_the_bytes_that_0_1_5_wrote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_records_have_the_bytes_that_0_1_6_and_later_wrote() {
     for release in releases_since("0.1.6") {
-        compare_new_records(release, 87, as_in_0_1_5).await;
+        let count = if ["0.1.6", "0.1.7"].contains(&release) { 87 } else { 91 };
+        compare_new_records(release, count, as_in_0_1_5).await;
     }
 }
 
@@ -214,7 +216,7 @@ async fn a_build_of_0_1_1_or_later_shares_a_store_in_both_directions() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases() {
+    for release in releases().filter(is_built) {
         for store in STORES {
             let database = Database::empty(store).await;
             let shop = start_and_migrate(&released(release, "shop"), release, &database);

@@ -54,7 +54,7 @@ pub(crate) struct Options {
 
     /// A key that the application uses to encrypt responses: its number, and a file with 32 bytes or 64 hexadecimal
     /// digits. Can be repeated. The first key encrypts, and all of them decrypt. Without this option, the keys are read
-    /// from IDEMPOTENCY_ENCRYPTION_KEYS, in the form NUMBER:DIGITS,NUMBER:DIGITS.
+    /// from IDEMPOTENCY_ENCRYPTION_KEYS, in the form NUMBER:HEX,NUMBER:HEX.
     #[cfg(feature = "encryption")]
     #[arg(long, global = true, value_name = "NUMBER:FILE")]
     pub(crate) encryption_key: Vec<String>,
@@ -96,8 +96,8 @@ pub(crate) enum Command {
     /// Record that an unresolved step never took effect and no longer can. The next attempt CALLS THE STEP AGAIN, and
     /// runs the rest of the handler.
     ///
-    /// The new call sends the same key, so a gateway that has stored an error for that key returns the error again. In
-    /// that case, use `settle-step` instead. If the step did take effect, and the gateway has forgotten the key or does
+    /// The new call sends the same key. If the gateway has stored an error for that key, or has declined or reversed
+    /// the call, use `settle-step` instead. If the step did take effect, and the gateway has forgotten the key or does
     /// not support keys, the step takes effect twice.
     RetractStep(Step),
     /// Resume an interrupted request without changing any of its steps.

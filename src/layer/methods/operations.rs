@@ -152,8 +152,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// the side effect can happen twice. Use [`as_of`](Self::as_of) to make sure that the step has not been called
     /// again since your lookup.
     ///
-    /// The new call sends the same idempotency key to the gateway. A gateway that has stored an error for that key
-    /// returns the error again, so use [`settle_step`](Self::settle_step) in that case.
+    /// The new call sends the same idempotency key to the gateway. If the gateway has stored an error for that key, or
+    /// has declined or reversed the call, use [`settle_step`](Self::settle_step) instead.
     ///
     /// If the new call fails, [`repeat_steps_for`](Self::repeat_steps_for) still counts from the step's first call.
     /// That period restarts only if the step had already exceeded it by a tenth.

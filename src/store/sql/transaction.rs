@@ -42,7 +42,8 @@ const LONGEST_IDLE: Duration = Duration::from_secs(30);
 /// rolls the transaction back. See [What commits](crate::guide::transactions#what-commits) for the details.
 ///
 /// If the server or the driver ends the transaction early, as MySQL does after a deadlock, nothing more commits and the
-/// run is interrupted, even if the handler ignores the error.
+/// run is interrupted, even if the handler ignores the error. That protection has [two
+/// gaps](crate::IdempotencyLayer::transactional).
 ///
 /// Enable the mode with [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional). The handler then
 /// gets the transaction from [`Attempt::transaction`](crate::Attempt::transaction), or as an extractor with the feature

@@ -56,6 +56,7 @@ impl Program {
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+        command.env_remove("IDEMPOTENCY_ENCRYPTION_KEYS");
         command.env("IDEMPOTENCY_STORE", &self.url).args(arguments).args(&self.options);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command

@@ -1,4 +1,4 @@
-//! The part of the shop that has the README's handler, with `commit` and `recover_from`, which came with 0.1.4.
+//! The part of the shop that has the ticket shop's handler, with `commit` and `recover_from`, which came with 0.1.4.
 
 use std::{future, panic::resume_unwind, time::Duration};
 
