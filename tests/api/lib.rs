@@ -25,6 +25,8 @@ mod release_0_1_5;
 mod release_0_1_6;
 #[rustfmt::skip]
 mod release_0_1_7;
+#[rustfmt::skip]
+mod release_0_1_8;
 
 /// The generator cannot name the bound of `Attempt::commit`, which is new in 0.1.4.
 macro_rules! commit_on {

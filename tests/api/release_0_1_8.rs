@@ -1,0 +1,23 @@
+//! What version 0.1.8 adds to the API, except for actix-web.
+//!
+//! `scripts/freeze-api` generated this file. Do not change it once that version is released.
+//!
+//! It leaves out what has a private name in its signature:
+//!
+//! * Attempt::commit, because of Supported
+//! * an impl of Body, because of __Origin
+//! * IdempotencyLayer<S>::never_replay, because of HeaderNames
+//! * RedisStore<ManagedRedis>::connect_with, because of ServerOrCluster
+//! * an impl of ResponseFuture, because of __Origin
+
+#![allow(warnings, clippy::all, reason = "frozen code that is only compiled")]
+
+mod encryption_keys {
+    use tower_idempotency as api;
+    fn is_from_str(it: api::EncryptionKeys) -> impl std::str::FromStr<Err = std::io::Error> { it }
+}
+
+mod idempotency_layer {
+    use tower_idempotency as api;
+    fn keyed_fingerprint<S>(it: api::IdempotencyLayer<S>) -> api::IdempotencyLayer<S> { <api::IdempotencyLayer<S>>::keyed_fingerprint(it) }
+}
