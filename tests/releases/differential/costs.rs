@@ -46,7 +46,7 @@ impl Meter {
 
 impl<S: Subscriber> Layer<S> for Meter {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        // Debug events depend on the features of a build.
+        // Operators see no debug events.
         if *event.metadata().level() <= Level::INFO {
             event.record(&mut |field: &Field, value: &dyn Debug| {
                 let code = (field.name() == "event").then(|| format!("{value:?}").replace('"', ""));
