@@ -274,8 +274,7 @@ pub struct Filter {
     least_age: Duration,
     #[allow(dead_code, reason = "only some stores know parts")]
     pub(crate) part: Part,
-    /// Whether the recovery scan lists. It finds in its next pass what a failover has hidden, and has no use for
-    /// records that the store's user may only read.
+    /// Set by the recovery scan, which finds omitted records in its next pass, and cannot use read-only ones.
     #[allow(dead_code, reason = "only Redis can omit records")]
     pub(crate) for_recovery: bool,
 }

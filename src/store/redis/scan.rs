@@ -4,11 +4,11 @@
 //! shard that was already scanned. Redis reports neither. So the store's cursor has a checksum of the server's identity
 //! and of all shards' slots, and a listing fails if that checksum changes.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 use redis::{
-    Pipeline, RedisResult, Value,
-    cluster_routing::{RoutingInfo, SingleNodeRoutingInfo, Slot},
+    Cmd, Pipeline, RedisResult, Value,
+    cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, Slot, SlotAddr},
     from_redis_value,
 };
 
@@ -29,6 +29,8 @@ const MAX_NAMES: usize = 500;
 /// The cursor with which `SCAN` begins and ends.
 const START: &str = "0";
 
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 const CHANGED: &str = "Redis has restarted, failed over or moved slots during the listing; start it again";
 
 /// The name of a primary, and its slots. A single server has neither.
@@ -45,8 +47,6 @@ struct Position {
     checksum: Option<u32>,
 }
 
-type Names = Vec<Vec<u8>>;
-
 impl<C: RedisConnection> RedisStore<C> {
     /// Returns the names of a page, and the cursor of the next one.
     pub(super) async fn scan(
@@ -54,30 +54,31 @@ impl<C: RedisConnection> RedisStore<C> {
         filter: &Filter,
         after: Option<&Cursor>,
         limit: usize,
-    ) -> Result<(Names, Option<Cursor>), StoreError> {
+    ) -> Result<(Vec<Vec<u8>>, Option<Cursor>), StoreError> {
         let mut position = after.map_or_else(|| Ok(Position::first(filter)), Position::parse)?;
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {
             push_escaped(&mut begin, scope.as_str());
             begin.push(':');
         }
-        let shards = match &self.cluster {
-            Some(cluster) => shards(cluster, &begin).await?,
+        let mut shards = match &self.cluster {
+            Some(cluster) => shards(cluster).await?,
             None => vec![Shard::default()],
         };
+        shards.retain(|shard| filter.for_recovery || self.cluster.is_none() || shard.probe(&begin, 0).is_some());
         let number = position.shard.checked_rem(shards.len()).ok_or_else(|| StoreError::unavailable(CHANGED))?;
-        let (run_id, reply) = loop {
-            let mut commands = shards[number].routed(&begin);
-            if !filter.for_recovery {
-                commands.cmd("INFO").arg("server");
+        let (reply, run_id) = loop {
+            let mut scan = redis::cmd("SCAN");
+            scan.arg((&position.scanned, "MATCH", pattern(&begin), "COUNT", limit.clamp(1, MAX_NAMES)));
+            let result = match filter.for_recovery {
+                true => self.scan_if_possible(scan, &shards[number], &begin).await.map(|reply| (reply, None)),
+                false => self.scan_primary(scan, &shards[number], &begin).await,
+            };
+            // Redis accepts any number as a position in its hash table, but does not promise that.
+            if after.is_some() || position.scanned == START || !result.as_ref().is_err_and(|it| it.code().is_some()) {
+                break result.map_err(store_error)?;
             }
-            commands.cmd("SCAN").arg((&position.scanned, "MATCH", pattern(&begin), "COUNT", limit.clamp(1, MAX_NAMES)));
-            let mut replies = self.query_together(&commands).await.map_err(store_error)?;
-            match replies.pop().unwrap_or(Value::Nil).extract_error() {
-                // Redis accepts any number as a position in its hash table, but does not promise that.
-                Err(_) if after.is_none() && position.scanned != START => position.scanned = START.to_owned(),
-                reply => break (replies.pop().and_then(run_id), reply.map_err(store_error)?),
-            }
+            position.scanned = START.to_owned();
         };
         let slots = Vec::from_iter(shards.iter().map(|shard| &shard.slots));
         let checksum = |scanned: &str| {
@@ -87,23 +88,43 @@ impl<C: RedisConnection> RedisStore<C> {
         if !filter.for_recovery && position.checksum.is_some_and(|earlier| earlier != checksum(&position.scanned)) {
             return Err(StoreError::rejected(CHANGED));
         }
-        let (scanned, mut names): (String, Names) = from_redis_value(reply).map_err(StoreError::unavailable)?;
+        let (scanned, mut names): (String, Vec<Vec<u8>>) = from_redis_value(reply).map_err(StoreError::unavailable)?;
         // While its hash table is resized, Redis may return a key twice.
         names.sort();
         names.dedup();
         let next = number + usize::from(scanned == START);
-        Ok((names, (next < shards.len()).then(|| Cursor::new(format!("{scanned} {next} {}", checksum(&scanned))))))
+        Ok((names, (next < shards.len()).then(|| Cursor::new(format!("{scanned}-{next}-{}", checksum(&scanned))))))
     }
 
-    /// Sends commands to one server, and resends them once if the connection broke. Each reply may be an error.
-    async fn query_together(&self, commands: &Pipeline) -> RedisResult<Vec<Value>> {
+    /// Returns the reply of the shard's primary, and the identity of its process unless the server withholds that.
+    async fn scan_primary(&self, scan: Cmd, shard: &Shard, begin: &str) -> RedisResult<(Value, Option<String>)> {
+        let mut commands = Pipeline::new();
+        // The slot is random, so that one whose migration hangs does not block all listings.
+        if let Some(name) = shard.probe(begin, random_uuid().as_fields().0) {
+            // A node that only imports the slot accepts one read, but not two. A script keeps them from a replica.
+            commands.pttl(&name).pttl(&name).cmd("EVAL").arg(("return 0", 1, &name));
+        }
+        commands.cmd("INFO").arg("server").add_command(scan);
         let mut connection = self.connection.clone();
-        let mut send =
-            async || within(COMMAND_TIMEOUT, connection.req_packed_commands(commands, 0, commands.len())).await;
-        match interruptible(true, send()).await {
+        let count = commands.len();
+        let mut send = async || within(COMMAND_TIMEOUT, connection.req_packed_commands(&commands, 0, count)).await;
+        let mut replies = match interruptible(true, send()).await {
             Err(error) if error.is_connection_dropped() => send().await,
             replies => replies,
+        }?;
+        let reply = replies.pop().unwrap_or(Value::Nil).extract_error()?;
+        let info: String = replies.pop().and_then(|info| from_redis_value(info).ok()).unwrap_or_default();
+        Ok((reply, info.lines().find(|line| line.starts_with("run_id:")).map(str::to_owned)))
+    }
+
+    /// Lets another node reply if the shard is down, so that the recovery scan reaches the other shards.
+    async fn scan_if_possible(&self, scan: Cmd, shard: &Shard, begin: &str) -> RedisResult<Value> {
+        let Some(cluster) = &self.cluster else { return self.query(&scan).await };
+        if let Some(name) = shard.probe(begin, 0) {
+            let _ = within(PROBE_TIMEOUT, self.query(&Cmd::pttl(name))).await;
         }
+        let route = Route::new(*shard.slots[0].start(), SlotAddr::Master);
+        cluster.route(scan, RoutingInfo::SingleNode(SingleNodeRoutingInfo::SpecificNode(route))).await
     }
 }
 
@@ -115,7 +136,7 @@ impl Position {
 
     /// Also reads the bare cursor of a single server, which earlier versions return.
     fn parse(cursor: &Cursor) -> Result<Self, StoreError> {
-        let (scanned, shard, checksum) = match Vec::from_iter(cursor.as_str().split(' '))[..] {
+        let (scanned, shard, checksum) = match Vec::from_iter(cursor.as_str().split('-'))[..] {
             [scanned, shard, checksum] => (scanned, shard.parse(), checksum.parse().map(Some)),
             _ => (cursor.as_str(), Ok(0), Ok(None)),
         };
@@ -128,28 +149,22 @@ impl Position {
 }
 
 impl Shard {
-    fn has(&self, name: &str) -> bool {
-        let slot = Some(Slot::for_key(name));
-        self.slots.iter().cloned().flatten().any(|own| Slot::new(own) == slot)
-    }
-
-    /// Starts a pipeline that only this shard's primary executes. The driver's routes may be outdated, and no node
-    /// redirects `SCAN`, but the driver follows the redirection of any command in the pipeline.
-    fn routed(&self, begin: &str) -> Pipeline {
-        let mut commands = Pipeline::new();
-        if !self.slots.is_empty() {
-            // The slot is random, so that one whose migration hangs cannot block all listings.
-            let mut names = (u64::from(random_uuid().as_fields().0)..).map(|number| format!("{begin}{number}"));
-            let name = names.find(|name| self.has(name)).expect("the names do not end");
-            // A node that only imports the slot accepts one read, but not two. A script keeps them from a replica.
-            commands.pttl(&name).pttl(&name).cmd("EVAL").arg(("return 0", 1, &name));
-        }
-        commands
+    /// Returns a name in this shard that looks like a record's. No node redirects `SCAN`, but the redirection of a
+    /// command with this name corrects the driver's routes, and takes the rest of its pipeline along.
+    fn probe(&self, begin: &str, first: u32) -> Option<String> {
+        let name = |number: u64| format!("{begin}probe:{number}");
+        let is_own = |name: &String| {
+            let slot = Some(Slot::for_key(name));
+            self.slots.iter().cloned().flatten().any(|own| Slot::new(own) == slot)
+        };
+        // Names that differ in their last bit share a slot only if they have a hash tag.
+        let has_choice = !self.slots.is_empty() && Slot::for_key(name(0)) != Slot::for_key(name(1));
+        (u64::from(first)..).take(if has_choice { usize::MAX } else { 1 }).map(name).find(is_own)
     }
 }
 
-/// Returns the shards that can have names with this beginning, in the order of their slots.
-async fn shards(cluster: &Cluster, begin: &str) -> Result<Vec<Shard>, StoreError> {
+/// Returns the shards in the order of their slots.
+async fn shards(cluster: &Cluster) -> Result<Vec<Shard>, StoreError> {
     let route = RoutingInfo::SingleNode(SingleNodeRoutingInfo::RandomPrimary);
     let reply = cluster.route(redis::cmd("CLUSTER").arg("SLOTS").clone(), route).await.map_err(store_error)?;
     let ranges: Vec<Vec<Value>> = from_redis_value(reply).map_err(StoreError::unavailable)?;
@@ -164,15 +179,7 @@ async fn shards(cluster: &Cluster, begin: &str) -> Result<Vec<Shard>, StoreError
     let mut shards = Vec::from_iter(by_node.into_iter().map(|(node, slots)| Shard { node, slots }));
     shards.iter_mut().for_each(|shard| shard.slots.sort_by_key(|slots| *slots.start()));
     shards.sort_by_key(|shard| *shard.slots[0].start());
-    // Without a hash tag, names that differ in their last bit never share a slot.
-    let has_tag = Slot::for_key(format!("{begin}0")) == Slot::for_key(format!("{begin}1"));
-    shards.retain(|shard| !has_tag || shard.has(begin));
     Ok(shards)
-}
-
-/// Returns the line of `INFO` that identifies the server's process, unless the server withholds it.
-fn run_id(info: Value) -> Option<String> {
-    from_redis_value::<String>(info).ok()?.lines().find(|line| line.starts_with("run_id:")).map(str::to_owned)
 }
 
 /// Returns the `SCAN` pattern that matches all names with this prefix.

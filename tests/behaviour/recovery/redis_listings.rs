@@ -159,6 +159,52 @@ async fn a_listing_is_complete_with_a_hash_tag_with_reads_from_replicas_and_with
     assert_eq!(count(&tagged, None).await.unwrap(), RESPONSES + PAYMENTS);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn while_the_migration_of_a_hash_tag_hangs_a_listing_fails_and_the_scan_recovers_on_both_nodes() {
+    let cluster = Cluster::start(false);
+    // The hash tag puts all records into slot 3300, which the first primary has.
+    let store = cluster.store().await.prefix("{b}:");
+    fill(store.clone()).await;
+    let [from, to] = [&cluster.primaries[0], &cluster.primaries[1]];
+    let [from_id, to_id] = [from, to].map(|node| node.command::<String>(&["CLUSTER", "MYID"]));
+    to.command::<()>(&["CLUSTER", "SETSLOT", "3300", "IMPORTING", &from_id]);
+    from.command::<()>(&["CLUSTER", "SETSLOT", "3300", "MIGRATING", &to_id]);
+    from.command::<()>(&["MIGRATE", "127.0.0.1", &to.port.to_string(), "{b}:shop:0", "0", "60000"]);
+    count(&store, None).await.unwrap_err();
+    let (_scan, refunds) = start_scan(store);
+    until_all_are_refunded(&refunds).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_scan_recovers_on_the_other_shards_while_one_is_down() {
+    let cluster = Cluster::start(false);
+    for node in &cluster.primaries {
+        node.command::<()>(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]);
+    }
+    let store = cluster.store().await;
+    fill(store.clone()).await;
+    let lost = cluster.primaries[0].command::<Vec<String>>(&["KEYS", "idempotency:shop:*"]).len();
+    cluster.primaries[0].kill();
+    let (_scan, refunds) = start_scan(store);
+    until("the other payments are refunded", async || (refunds.total() == PAYMENTS - lost).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_access_only_records_reaches_a_new_shard_without_a_denied_command() {
+    let mut cluster = Cluster::start(false);
+    let store = cluster.store().await;
+    cluster.add_primary();
+    cluster.reshard(0..2000, 0, 3);
+    fill(cluster.store().await).await;
+    for node in &cluster.primaries {
+        node.command::<()>(&["ACL", "SETUSER", "default", "resetkeys", "~idempotency:*:*"]);
+    }
+    assert_eq!(count(&store, None).await.unwrap(), RESPONSES + PAYMENTS);
+    assert!(cluster.primaries.iter().all(|node| node.command::<Vec<Value>>(&["ACL", "LOG"]).is_empty()));
+    // Version 0.1.7 would take the text before a space for the name of a node, instead of rejecting the cursor.
+    assert!(!store.list(&Filter::new(), None, PAGE).await.unwrap().next.unwrap().as_str().contains(' '));
+}
+
 /// A connection to a server that accepts only the cursor 0 and the cursors that it has returned.
 #[derive(Clone)]
 struct Strict {
