@@ -50,7 +50,7 @@ fn multipart(disposition: &str, content: &str) -> String {
 #[tokio::test]
 async fn each_usual_name_is_found_in_json_and_in_forms() {
     let names = "password PASSWORD current_password newPassword password2 password_confirmation user[password] passwd \
-                 passphrase pass-phrase passcode pwd oldPwd pass pw newpassword NEWPASSWORD passwordconfirm passWord \
+                 passphrase pass-phrase passcode pwd oldPwd pass pw newpassword NEWPASSWORD passwordconfirm passWord passWd \
                  PASS_CODE password_new password_again password_hash password[first] passwords txtPassword PINPassword \
                  email_password one_time_password password_reset[password] forgot_password[password]";
     for name in names.split_whitespace() {

@@ -5,7 +5,8 @@ use http::HeaderMap;
 use super::form::values_where;
 
 /// A term may be a part of a word, as in `newpassword`. If it is split, `pass` has to be a whole word.
-const TERMS: [&str; 7] = ["password", "passwd", "passphrase", "passcode", " pass word", " pass phrase", " pass code"];
+const TERMS: [&str; 8] =
+    ["password", "passwd", "passphrase", "passcode", " pass word", " pass wd", " pass phrase", " pass code"];
 
 /// Last words that only describe a password, as in `password_changed_at`. Any other word may name the password itself.
 const PROPERTIES: &str = "age at attempts changed count date days email enabled expiration expires expiry hint id \
