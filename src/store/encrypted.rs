@@ -35,7 +35,8 @@ use cipher::RecordCipher;
 /// another tenant or an earlier time.
 ///
 /// If a response cannot be decrypted, it is not replayed and its request does not run again. The client gets a 500 with
-/// the problem type `record-damaged` until the right encryption key is available.
+/// the problem type `record-damaged` until the right encryption key is available. You can still settle or release an
+/// interrupted record without that key.
 ///
 /// Encryption adds 65 bytes to each stored response, and runs in the request's task.
 ///
@@ -51,11 +52,9 @@ use cipher::RecordCipher;
 /// An encryption key is 32 random bytes, from a key management service or one of your deployment's secrets. Never
 /// derive it from a password. The guide shows [how to rotate keys](crate::guide::stores#encrypt-stored-responses).
 ///
-/// If you remove an old key too early, you can still settle or release the interrupted records that need it.
-///
 /// # Enable encryption in a running service
 ///
-/// An instance without the wrapper cannot read encrypted responses, so this also takes three deployments:
+/// An instance without the wrapper cannot read encrypted responses, so this takes three deployments:
 ///
 /// 1. Add the wrapper to all instances, with [`write_plain`](Self::write_plain).
 /// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain).

@@ -8,7 +8,8 @@ use tower_idempotency::{
 use crate::{failure::Failure, outcome::sample, output::print_error, store::Backend};
 
 const WRONG_FIRST: &str = "the first key of --encryption-key or IDEMPOTENCY_ENCRYPTION_KEYS cannot decrypt the \
-    service's data, so the service may be unable to read what this command writes; put the service's current key first";
+    service's data, so the service may be unable to read what this command writes; put the service's current key first, \
+    or its previous key if the service has stored nothing since a rotation";
 const NO_KEY: &str = "the service encrypts its responses and cannot read a plain one; set IDEMPOTENCY_ENCRYPTION_KEYS \
     or add --encryption-key";
 const NEEDLESS_KEY: &str = "the service does not encrypt its responses and cannot read an encrypted one; unset \

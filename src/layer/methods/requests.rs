@@ -182,12 +182,10 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// The same retries match as before, so this option combines with every [`fingerprint`](Self::fingerprint) and
     /// preset, in any order. It does not cover the [`input`](crate::OnceKey::input) of a `Once`, and has no effect
-    /// while the store [writes plain](crate::EncryptedStore::write_plain). Keep logins outside the layer, because a
-    /// replay neither checks the password again nor counts towards a lockout.
+    /// while the store [writes plain](crate::EncryptedStore::write_plain).
     ///
     /// Every layer with an `EncryptedStore` recognizes both kinds of fingerprint, so you can turn this option on and
-    /// off in a running service. **Version 0.1.7 rejects the retry of a keyed record as `key-reused`**, so upgrade all
-    /// instances first.
+    /// off in a running service. **Upgrade all instances first**, because 0.1.7 rejects such a retry as `key-reused`.
     ///
     /// The keys that [steps](crate::Attempt::step) send to gateways stay the same for as long as the record exists. If
     /// it has expired, or was lost, released or forgotten, a retry sends new keys if this option or the current
