@@ -85,10 +85,12 @@ async fn a_scan_sends_one_command_for_each_completed_record() {
     }
     let abandoned = Claim::new(Token::random(), claim().fingerprint, Lease { term: Duration::ZERO, ..LONG });
     let _: Claimed = store.claim(&id("abandoned"), &abandoned).await.unwrap();
+    // The handshake of a later connection would be counted.
+    let mut observer = server.connection();
     server.command::<()>(&["CONFIG", "RESETSTAT"]);
 
     assert_eq!(Stats::of(&store, &Filter::new().abandoned()).await.unwrap().abandoned, 1);
-    let stats: String = server.command(&["INFO", "commandstats"]);
+    let stats: String = redis::cmd("INFO").arg("commandstats").query(&mut observer).unwrap();
     let calls = stats.split(":calls=").skip(1).map(|rest| rest.split(',').next().unwrap().parse::<usize>().unwrap());
     assert!((RECORDS..RECORDS + 10).contains(&calls.sum::<usize>()), "{stats}");
 }
