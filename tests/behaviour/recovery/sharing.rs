@@ -184,7 +184,8 @@ async fn a_backlog_that_fails_at_once_leaves_half_of_the_recoveries_to_a_healthy
         own.count();
         attempt.step("charge", |_| sleep(CALL).map(Ok::<_, &str>)).await
     });
-    for key in 0..2000 {
+    // The gauges are shared by all tests of this process, and their test needs the highest count.
+    for key in 0..600 {
         fail(&once, "order", key).await;
     }
     for key in 0..PARCELS {
