@@ -25,7 +25,8 @@ async fn consume(
         let new =
             new.into_iter().flat_map(|reply| reply.keys).flat_map(|stream| stream.ids);
         for message in again.claimed.into_iter().chain(new) {
-            // The producer gives each order a number, which is the idempotency key.
+            // The producer gives each order a number, which is the idempotency key. Use
+            // a random UUID, because a serial number can return after a restore.
             let number: String = message.get("number").unwrap_or_default();
             let item: String = message.get("item").unwrap_or_default();
             let work = once.key(format!("{stream}/{group}"), &number).input(&item);

@@ -1,8 +1,10 @@
-//! Follows the tutorial block by block, with cargo and curl, in an empty folder. Only the port and the URL differ.
+//! Follows the tutorial block by block, with cargo and curl, in an empty folder. Only the port, the URL and
+//! the orders' random IDs differ.
 //!
 //! `TOWER_IDEMPOTENCY_SOURCE` replaces the arguments that tell `cargo add` where the crate is.
 
 use std::{
+    collections::HashMap,
     env, fs, iter,
     os::unix::fs::symlink,
     path::PathBuf,
@@ -20,6 +22,8 @@ struct Reader {
     folder: PathBuf,
     /// The first terminal, and the address of its shop.
     shop: Option<(Running, String)>,
+    /// The ID that the shop has issued for each order ID on the page.
+    ids: HashMap<String, String>,
 }
 
 impl Reader {
@@ -65,8 +69,15 @@ impl Reader {
             let output = typed.wait_with_output().unwrap();
             let printed = String::from_utf8_lossy(if is_killed { &output.stderr } else { &output.stdout });
             let printed = printed.replace('\r', "");
-            assert!(printed == expected || is_killed && printed.ends_with(expected), "{command}: {}", text(&output));
+            let expected = self.with_issued_id(expected, &printed);
+            assert!(printed == expected || is_killed && printed.ends_with(&expected), "{command}: {}", text(&output));
         }
+    }
+
+    /// Replaces the page's order ID with the one that the shop printed first in its place, so a reload must repeat it.
+    fn with_issued_id(&mut self, expected: &str, printed: &str) -> String {
+        let (Some(on_page), Some(issued)) = (order_id(expected), order_id(printed)) else { return expected.into() };
+        expected.replace(on_page, self.ids.entry(on_page.into()).or_insert_with(|| issued.into()))
     }
 
     /// Writes the file that the first line names.
@@ -91,14 +102,17 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&*output.stdout, &output.stderr].concat()).into_owned()
 }
 
-fn dora_loads(round: u8) -> String {
-    let order = format!(r#"{{"id":"dora/7","round":{round}}}"#);
-    format!("$ curl -X PUT {ADDRESS}/shows/7/order -H 'User: dora' -w '\\n'\n{order}\n")
+fn order_id(output: &str) -> Option<&str> {
+    output.strip_prefix(r#"{"id":""#)?.split('"').next()
 }
 
-fn dora_pays(round: u8, response: &str) -> String {
-    let order = format!(r#"{{"id":"dora/7","round":{round}}}"#);
-    format!("$ curl {ADDRESS}/tickets -H 'User: dora' --json '{order}'\n{response}\n")
+fn dora_loads(round: u8) -> String {
+    let order = format!(r#"{{"id":"dora's order","round":{round}}}"#);
+    format!("$ curl -sX PUT {ADDRESS}/shows/7/order -H 'User: dora' -w '\\n' | tee dora.json\n{order}\n")
+}
+
+fn dora_pays(response: &str) -> String {
+    format!("$ curl {ADDRESS}/tickets -H 'User: dora' --json @dora.json\n{response}\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,7 +124,7 @@ async fn the_tutorial_works_as_it_is_printed() {
         Err(_) => symlink(root(), parent.path().join("tower-idempotency")).unwrap(),
     }
     let database = Server::shared().database().await;
-    let (mut reader, mut tests) = (Reader { folder: parent.path().into(), shop: None }, 0);
+    let (mut reader, mut tests) = (Reader { folder: parent.path().into(), shop: None, ids: HashMap::new() }, 0);
     let parts = Vec::from_iter(page.split("```"));
     for part in parts.chunks_exact(2) {
         let (prose, (kind, block)) = (part[0].replace('\n', " "), part[1].split_once('\n').unwrap());
@@ -148,12 +162,19 @@ async fn the_tutorial_works_as_it_is_printed() {
     // The page has the code for a refund, but no command that leads to one.
     let pool = database.pool(1).await;
     reader.start(&format!("DATABASE_URL={} HANG=1 cargo run", database.url()));
-    reader.type_in(&[dora_loads(0), dora_pays(0, "curl: (52) Empty reply from server")].concat());
+    reader.type_in(&[dora_loads(0), dora_pays("curl: (52) Empty reply from server")].concat());
     pool.run("update shows set seats = 0").await;
     reader.start(&format!("DATABASE_URL={} cargo run", database.url()));
-    reader.type_in(&[dora_loads(0), dora_pays(0, "sold out, and refunded"), dora_loads(1)].concat());
+    reader.type_in(&[dora_loads(0), dora_pays("sold out, and refunded"), dora_loads(1)].concat());
     pool.run("update shows set seats = 1").await;
-    reader.type_in(&dora_pays(1, "one ticket for 1999 cents"));
+    reader.type_in(&dora_pays("one ticket for 1999 cents"));
     let payments = reader.run("grep dora gateway.txt | cut -d' ' -f3");
     assert_eq!(payments, "1999\n-1999\n1999\n");
+
+    // Another deployment uses the same gateway account. Dora's order there must not get the charge that was refunded.
+    let other = Server::shared().database().await;
+    reader.ids.clear();
+    reader.start(&format!("DATABASE_URL={} cargo run", other.url()));
+    reader.type_in(&[dora_loads(0), dora_pays("one ticket for 1999 cents")].concat());
+    assert_eq!(reader.run("grep -c dora gateway.txt"), "4\n", "the second shop's ticket is paid");
 }
