@@ -1,7 +1,7 @@
 create table if not exists tokens (token text primary key, user_id bigint not null, expires timestamptz not null);
 -- An order's ID is random. A serial ID could return after a restore or in another shop, and repeat a step key.
 create table if not exists orders (
-    id text primary key default gen_random_uuid(), user_id bigint not null, cents bigint not null
+    id text primary key default md5(random()::text || clock_timestamp()), user_id bigint not null, cents bigint not null
 );
 -- An order is paid in rounds. The next one may begin only after a payment has definitely failed.
 create table if not exists payments (
