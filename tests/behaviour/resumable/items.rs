@@ -4,7 +4,10 @@
 use std::{collections::BTreeSet, sync::Mutex};
 
 use futures_util::{StreamExt, stream};
-use tower_idempotency::testing::{Fault, Faulty, Operation};
+use tower_idempotency::{
+    Settled,
+    testing::{Fault, Faulty, Operation},
+};
 
 use super::app::*;
 
@@ -218,5 +221,36 @@ async fn an_outer_call_finishes_if_its_error_is_passed_on_or_the_inner_step_is_r
 async fn repeating_an_outer_call_after_an_inner_step_has_finished_fails_every_retry() {
     for is_item in [false, true] {
         assert_eq!(charge_and_label(is_item, Repeats::Outer).await, ([502; 3], 1), "{is_item}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_finished_call_was_repeated_a_corrected_handler_fails_too_until_the_key_is_settled() {
+    for (is_item, is_nested) in [(false, false), (false, true), (true, false), (true, true)] {
+        let layer = in_memory();
+        let holds = Runs::default();
+        let handler = |tries: usize| {
+            let holds = holds.clone();
+            async move |attempt: Attempt| {
+                let seat = async || {
+                    let hold = call(&attempt, is_item, "hold", async { Ok(_ = holds.count()) });
+                    let confirm =
+                        call(&attempt, is_item, "confirm", async { attempt.is_rerun().then_some(()).ok_or(()) });
+                    (hold.await && confirm.await).then_some(()).ok_or(())
+                };
+                for _ in 0..tries {
+                    let is_seated =
+                        if is_nested { call(&attempt, is_item, "seat", seat()).await } else { seat().await.is_ok() };
+                    if is_seated {
+                        return status(201);
+                    }
+                }
+                status(502)
+            }
+        };
+        assert_eq!(send(&layer, handler(2)).await, [502]);
+        assert_eq!(send(&layer, handler(1)).await, [502; 2], "{is_item}, {is_nested}");
+        assert_eq!(layer.settle(&id("k"), &http::Response::default()).await.unwrap(), Settled::Done);
+        assert_eq!((send(&layer, handler(1)).await, holds.total()), ([200], 1));
     }
 }
