@@ -156,6 +156,8 @@ mod docs {
         mod production;
         #[cfg(feature = "sqlite")]
         mod repositories;
+        #[cfg(feature = "sqlite")]
+        mod restore;
         #[cfg(all(unix, feature = "postgres"))]
         mod reused_keys;
         mod scope;
