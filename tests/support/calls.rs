@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::Response;
 use tower_idempotency::{
     Fingerprint, IdempotencyKey, Scope, Store, StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, RecordId, State, StoreError, Token},
+    store::{Claim, Claimed, Fenced, Filter, Inspect, Lease, RecordId, State, StoreError, Summary, Token},
 };
 
 pub const LONG: Lease = Lease { term: Duration::from_secs(60), unsettled: Duration::from_secs(3600) };
@@ -48,6 +48,20 @@ pub async fn kept(store: &impl Store, key: &str) -> Option<StoredResponse> {
     match store.lookup(&id(key)).await.unwrap()?.state {
         State::Completed(response) => Some(response),
         State::InFlight { .. } | State::Abandoned { .. } => None,
+    }
+}
+
+/// Reads every page, because on a Redis server that tests share, a page may hold none of this store's records.
+pub async fn all_records(store: &dyn Inspect) -> Vec<Summary> {
+    let mut after = None;
+    let mut records = Vec::new();
+    loop {
+        let page = store.list(&Filter::new(), after.as_ref(), 1000).await.unwrap();
+        records.extend(page.records);
+        after = page.next;
+        if after.is_none() {
+            return records;
+        }
     }
 }
 

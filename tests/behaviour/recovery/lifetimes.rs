@@ -2,13 +2,13 @@
 
 use futures_util::future::join_all;
 use support::{
-    calls::{claim, until},
+    calls::{all_records, claim, until},
     fresh::{Fresh, KINDS},
 };
 use tower::Layer;
 use tower_idempotency::{
     Settled, listing,
-    store::{Claim, Claimed, Filter, Inspect, Lease, Phase, Summary, Token},
+    store::{Claim, Claimed, Inspect, Lease, Phase, Summary, Token},
 };
 
 use super::{app::*, paged::Paged};
@@ -27,15 +27,7 @@ async fn interrupt(once: Once, key: &str) {
 }
 
 async fn listed(store: &dyn Inspect, key: &str) -> Option<Summary> {
-    let (mut after, mut records) = (None, Vec::new());
-    loop {
-        let page = store.list(&Filter::new(), after.as_ref(), 1000).await.unwrap();
-        records.extend(page.records);
-        after = page.next;
-        if after.is_none() {
-            return records.into_iter().find(|record| record.key.as_str() == key);
-        }
-    }
+    all_records(store).await.into_iter().find(|record| record.key.as_str() == key)
 }
 
 /// Waits until a scan has removed two crashes in turn, so it has examined every other record.

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use tower_idempotency::{
-    Fingerprinter, IdempotencyKey, Once, StepError,
-    store::{Filter, Inspect},
-};
+use support::calls::all_records;
+use tower_idempotency::{Fingerprinter, IdempotencyKey, Once, StepError};
 
 use super::app::*;
 
 /// Returns every key, fingerprint, token, response and list of steps in a store.
 async fn contents(store: &Fresh) -> BTreeSet<Vec<u8>> {
     let mut values = BTreeSet::new();
-    for summary in store.list(&Filter::new(), None, 100).await.unwrap().records {
+    for summary in all_records(store).await {
         let id = RecordId::new(summary.scope.unwrap(), summary.key);
         let record = store.lookup(&id).await.unwrap().unwrap();
         let response = if let State::Completed(response) = record.state { Some(response) } else { None };
@@ -41,7 +39,9 @@ async fn traces(store: Fresh, layer: impl Fn(Fresh) -> AnyLayer, body: &str) -> 
     assert_eq!(send(&routes, &layer, "complete", body).await.text(), TOKEN);
     let halfway = send(&routes, &layer, "halfway", body).await;
     assert_eq!(halfway.status, 502);
+    assert_eq!(layer.drain(PATIENCE).await, 0);
     let mut values = contents(&store).await;
+    assert!(["complete", "halfway", "anna"].iter().all(|key| values.contains(key.as_bytes())), "a record is missing");
     values.insert(halfway.body.into());
     values
 }
