@@ -39,7 +39,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL, for example to postgres:///shop")?;
     let pool = PgPool::connect_with(PostgresStore::options(&url)?).await?;
     raw_sql(TABLES).execute(&pool).await?;
-    let (options, store) = (pool.connect_options(), PostgresStore::new(pool.clone()));
+    let options = pool.connect_options();
+    let store = PostgresStore::new(pool.clone());
     store.migrate_receipts().await?;
 
     // One layer for all workers.
@@ -77,7 +78,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 fn stop_signal() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
 
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}

@@ -38,8 +38,7 @@ impl Row {
         let Claim { token, fingerprint, lease, .. } = *claim;
         let lease_until = after(now, lease.term);
         let expires_at = after(lease_until, lease.unsettled);
-        let (steps, response) = (None, None);
-        Self { token, fingerprint, attempt, lease_until, expires_at, steps, response }
+        Self { token, fingerprint, attempt, lease_until, expires_at, steps: None, response: None }
     }
 
     fn read(&self, now: Instant) -> Record {

@@ -153,8 +153,8 @@ impl KeyLayer {
     /// use tower_idempotency::client::{KeyLayer, RetryPolicy};
     ///
     /// let name = HeaderName::from_static("paypal-request-id");
-    /// let (keys, retries) =
-    ///     (KeyLayer::new().header(name.clone()), RetryPolicy::new().header(name));
+    /// let keys = KeyLayer::new().header(name.clone());
+    /// let retries = RetryPolicy::new().header(name);
     /// # let _ = (keys, retries);
     /// ```
     #[must_use]

@@ -56,7 +56,8 @@ impl RunOptions {
 /// Resolves each rule of the engine. The user's option takes precedence, then the mode's default, then the general one.
 pub(crate) fn resolve(options: &RunOptions) -> Policy {
     let default = Policy::default();
-    let (is_recommended, is_resumable) = (options.set_up >= SetUp::Recommended, options.set_up >= SetUp::Resumable);
+    let is_recommended = options.set_up >= SetUp::Recommended;
+    let is_resumable = options.set_up >= SetUp::Resumable;
     let lease = options.lease.unwrap_or(default.lease);
     let mode = match options.set_up {
         SetUp::Plain if options.recover.is_none() => Mode::Plain,

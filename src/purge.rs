@@ -373,7 +373,8 @@ mod tests {
     async fn the_pause_shrinks_only_while_there_is_a_backlog() {
         use crate::testing::{Fault, Faulty, Operation};
 
-        let (store, second) = (Arc::new(Faulty::new(MemoryStore::new())), Duration::from_secs(1));
+        let store = Arc::new(Faulty::new(MemoryStore::new()));
+        let second = Duration::from_secs(1);
         store.fail_all(Operation::Purge, Fault::DelayBefore(2 * second));
         let expire = async |records: usize| {
             for key in 0..records {

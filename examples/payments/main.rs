@@ -79,7 +79,8 @@ async fn serve<S: Store>(
     // Guests, such as the page, share their keys and get the layer's defaults, so you can see a 409.
     let shop = Shop { ledger, delay: options.delay };
     let guarded = |layer| post(charges::create).route_layer(layer).with_state::<()>(shop.clone());
-    let (accounts, guests) = (guarded(for_accounts), guarded(layer.clone()));
+    let accounts = guarded(for_accounts);
+    let guests = guarded(layer.clone());
     let create = async move |request: Request| {
         let route = if accounts::api_key(request.headers()).is_some() { accounts } else { guests };
         route.oneshot(request).await
@@ -98,7 +99,8 @@ async fn serve<S: Store>(
         .merge(page::routes(options, address)?)
         .with_state(shop);
 
-    let (stopping, deadline) = (stop_signal(), stop_signal());
+    let stopping = stop_signal();
+    let deadline = stop_signal();
     println!("{}", page::greeting(options, address));
     let in_time = tokio::select! {
         served = axum::serve(listener, app).with_graceful_shutdown(stopping) => served.is_ok(),

@@ -76,7 +76,8 @@ impl Gateway {
         let request = self.http.post(&self.url).form(&it.fields(key));
         let reply =
             send(request.header("idempotency-key", it.gateway_key(key))).await?;
-        let (error, reason) = (&reply.body["error"], reply.reason());
+        let error = &reply.body["error"];
+        let reason = reply.reason();
         let intent = &error["payment_intent"];
         let id = intent["id"].as_str().map(str::to_owned);
         let failed = Intent { id, status: Status::Failed, client_secret: None };

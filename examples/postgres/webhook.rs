@@ -65,7 +65,8 @@ fn read(event: &Value) -> Option<(&str, i64, Intent)> {
 /// Checks that this shop has asked for this payment. An account's events go to all of
 /// its endpoints, and another shop may have an order with the same ID.
 async fn is_ours(shop: &Shop, order: &str, intent: &Value) -> sqlx::Result<bool> {
-    let (id, metadata) = (intent["id"].as_str(), &intent["metadata"]);
+    let id = intent["id"].as_str();
+    let metadata = &intent["metadata"];
     let find = "
         select cents, exists (select from payments where order_id = $1 and intent = $2)
         from orders where id = $1";
@@ -76,7 +77,8 @@ async fn is_ours(shop: &Shop, order: &str, intent: &Value) -> sqlx::Result<bool>
     }
     // The order's price may have changed since the click.
     let asked = metadata["cents"].as_str().and_then(|it| it.parse().ok());
-    let (amount, currency) = (intent["amount"].as_i64(), intent["currency"].as_str());
+    let amount = intent["amount"].as_i64();
+    let currency = intent["currency"].as_str();
     let is_right = price.is_some_and(|price| amount == Some(asked.unwrap_or(price)))
         && currency == Some(CURRENCY);
     if !is_right {

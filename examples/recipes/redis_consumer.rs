@@ -14,7 +14,8 @@ async fn consume(
     once: Once,
     group: &str,
 ) -> RedisResult<()> {
-    let (stream, me) = ("orders", "consumer-1");
+    let stream = "orders";
+    let me = "consumer-1";
     // Blocks for up to 200 ms, which must be less than the client's timeout.
     let options = StreamReadOptions::default().group(group, me).block(200);
     loop {

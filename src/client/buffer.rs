@@ -95,7 +95,8 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let (response, limit) = (self.inner.call(request), self.limit);
+        let response = self.inner.call(request);
+        let limit = self.limit;
         Box::pin(async move {
             let (head, body) = response.await.map_err(BufferError::new)?.into_parts();
             match Limited::new(body, limit).collect().await.map(Collected::to_bytes) {

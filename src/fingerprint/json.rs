@@ -145,7 +145,8 @@ impl<'a> Scanner<'a> {
     /// Reads a string, and also returns whether all its characters are [plain](strings::skip_plain).
     #[inline(always)]
     fn string(&mut self, at: usize) -> Option<(usize, bool)> {
-        let (mut at, mut is_plain) = (at + 1, true);
+        let mut at = at + 1;
+        let mut is_plain = true;
         loop {
             at = strings::skip_plain(self.sent, at);
             if *self.sent.get(at)? == b'"' {

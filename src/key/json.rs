@@ -133,7 +133,8 @@ impl<'de> Visitor<'de> for Members {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        let (mut members, mut has_repeated) = (BTreeMap::new(), false);
+        let mut members = BTreeMap::new();
+        let mut has_repeated = false;
         while let Some((name, value)) = object.next_entry()? {
             has_repeated |= members.insert(name, value).is_some();
         }

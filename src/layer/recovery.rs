@@ -32,7 +32,8 @@ where
 {
     let name = checked::recover(name).to_owned();
     Function(Arc::new(move |rules| {
-        let (function, rules) = (function.clone(), Arc::new(rules));
+        let function = function.clone();
+        let rules = Arc::new(rules);
         Recovery::new(&name, move |attempt| stored(Arc::clone(&rules), Box::pin(function.clone()(attempt))))
     }))
 }

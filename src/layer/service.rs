@@ -101,7 +101,9 @@ where
 
 /// Returns whether a request goes through `guard`. If it does not, logs why that may be a mistake.
 fn is_guarded(shared: &Shared, method: &Method, uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> bool {
-    let (rules, method, path) = (&shared.rules, method.as_str(), uri.path());
+    let rules = &shared.rules;
+    let method = method.as_str();
+    let path = uri.path();
     if rules.guards(method, path, |name| has(headers, name)) {
         return true;
     }
@@ -127,7 +129,8 @@ impl GuardedFuture {
     fn new(shared: &Arc<Shared>, exchange: BoxExchange, mut head: request::Parts) -> Self {
         // The flag of `RunToEndLayer`, if there is one. An idempotency layer inside of this one has its own.
         let must_finish = head.extensions.remove::<MustFinish>().unwrap_or_default();
-        let (echo, route) = (shared.rules.echo(&head.headers), Route::of(&head.extensions));
+        let echo = shared.rules.echo(&head.headers);
+        let route = Route::of(&head.extensions);
         let guarded = guard(Arc::clone(shared), exchange, head, must_finish.clone());
         Self { future: RunToEndFuture::new(route.around(observe::request(guarded)), must_finish), echo }
     }

@@ -19,7 +19,8 @@ pub(super) fn is_heard() -> bool {
 /// Logs the normal end of a request, at debug level. `attempt` is 0 if the request has not claimed its record.
 #[cfg(feature = "tracing")]
 pub(super) fn ended(outcome: super::Outcome, key_hash: Option<&String>, attempt: u32) {
-    let (name, attempt) = (outcome.name(), (attempt > 0).then_some(attempt));
+    let name = outcome.name();
+    let attempt = (attempt > 0).then_some(attempt);
     debug!(
         target: TARGET,
         { event = super::code::REQUEST_ENDED, idempotency.outcome = name, idempotency.key_hash = key_hash, idempotency.attempt = attempt },
@@ -80,7 +81,8 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         throttle.is_none_or(|throttle| throttle.admits(kind(event, code), key_hash, needs_check(event)))
     };
     let context = Context::current();
-    let (route, status) = (context.route(), context.status.map(|status| status.as_u16()));
+    let route = context.route();
+    let status = context.status.map(|status| status.as_u16());
     // These stand in for the macros of `tracing`, so that no warning can bypass the throttle. They take only fields.
     macro_rules! warn { ($($field:tt)*) => { throttled!(Level::WARN, $($field)*) } }
     macro_rules! error { ($($field:tt)*) => { throttled!(Level::ERROR, $($field)*) } }
@@ -129,7 +131,9 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         | Event::FailureStored(id) => warn!(idempotency.key_hash = id.key_hash()),
         Event::TakenOver(id, attempt) => warn!(idempotency.key_hash = id.key_hash(), idempotency.attempt = attempt),
         Event::EndedBadly { outcome, key_hash, attempt } => {
-            let (name, attempt, step) = (outcome.name(), (attempt > 0).then_some(attempt), context.step.as_deref());
+            let name = outcome.name();
+            let attempt = (attempt > 0).then_some(attempt);
+            let step = context.step.as_deref();
             warn!(
                 idempotency.key_hash = key_hash.cloned(),
                 idempotency.outcome = name,
@@ -184,7 +188,8 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
             debug!(target: TARGET, event = code, idempotency.operation = operation, "{event}");
         }
         Event::Called { operation, took, failure: Some(failure), error } => {
-            let (cause, seconds) = (cause(failure, error).map(field::display), took.map(|took| took.as_secs_f64()));
+            let cause = cause(failure, error).map(field::display);
+            let seconds = took.map(|took| took.as_secs_f64());
             warn!(idempotency.operation = operation, "error.type" = failure, cause, seconds);
         }
 

@@ -57,7 +57,8 @@ impl Throttle {
 
     /// Returns whether to log a warning. If it `needs_check`, its key is named in any case.
     pub(super) fn admits(&self, kind: String, key_hash: Option<&String>, needs_check: bool) -> bool {
-        let (now, mut recent) = (Instant::now(), lock(&self.0));
+        let now = Instant::now();
+        let mut recent = lock(&self.0);
         // These report when they are dropped, which is after the lock is released.
         let _expired: Vec<_> = recent.extract_if(.., |logged| logged.until <= now).collect();
         let logged = recent.iter().find(|logged| logged.kind == kind).cloned();
@@ -82,7 +83,8 @@ impl Logged {
         if left_out.timer.is_none()
             && let Ok(runtime) = Handle::try_current()
         {
-            let (logged, until) = (Arc::downgrade(self), self.until);
+            let logged = Arc::downgrade(self);
+            let until = self.until;
             let timer = runtime.spawn(async move {
                 // Created in the task, because a runtime that is ending drops each new task at once.
                 let _timer = Timer(logged);
@@ -96,7 +98,8 @@ impl Logged {
     }
 
     fn report(&self, mut left_out: MutexGuard<'_, LeftOut>) {
-        let (count, key_hashes) = (mem::take(&mut left_out.count), mem::take(&mut left_out.key_hashes));
+        let count = mem::take(&mut left_out.count);
+        let key_hashes = mem::take(&mut left_out.key_hashes);
         drop(left_out);
         if count > 0 {
             catch_panic(|| log::left_out(&self.kind, count, &key_hashes));

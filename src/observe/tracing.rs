@@ -77,7 +77,8 @@ impl Trace {
         let Some(fields) = &self.0 else { return };
         fields.span.record("idempotency.outcome", outcome.name());
         let _inside = Inside::enter(self);
-        let (key_hash, attempt) = (fields.key_hash.get(), fields.attempt.load(Ordering::Relaxed));
+        let key_hash = fields.key_hash.get();
+        let attempt = fields.attempt.load(Ordering::Relaxed);
         if outcome.is_alarming() {
             emit_to(fields.warnings.get(), &Event::EndedBadly { outcome, key_hash, attempt });
         } else {

@@ -62,10 +62,13 @@ impl Running {
         fingerprint: Fingerprint,
         job: Job,
     ) -> Self {
-        let (must_finish, is_nothing) = (MustFinish::default(), Arc::new(OnceLock::new()));
-        let (finishing, test) = (must_finish.clone(), Arc::clone(&is_nothing));
+        let must_finish = MustFinish::default();
+        let is_nothing = Arc::new(OnceLock::new());
+        let finishing = must_finish.clone();
+        let test = Arc::clone(&is_nothing);
         engine.note_outer_work();
-        let (created_in, decode) = (Origin::current(), job.decode);
+        let created_in = Origin::current();
+        let decode = job.decode;
         let ran = async move {
             let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
             observe::identified(&id);

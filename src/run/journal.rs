@@ -145,7 +145,8 @@ impl Journal {
 
     /// Returns what a call has to do. Unless it has to wait, the step is in the journal afterwards.
     pub(super) fn next(&mut self, call: &Called<'_>, around: Circumstances) -> Result<Next, Failure> {
-        let (name, known) = (call.name, self.steps.position(call.name));
+        let name = call.name;
+        let known = self.steps.position(call.name);
         if known.is_none() && self.steps.len() >= around.max_steps {
             return Err(Failure::TooMany(around.max_steps));
         }

@@ -145,7 +145,8 @@ impl Recovery {
     ) -> Self {
         let name = Arc::<str>::from(decision);
         let function: Arc<Recover> = Arc::new(move |run| {
-            let (function, name) = (function.clone(), Arc::clone(&name));
+            let function = function.clone();
+            let name = Arc::clone(&name);
             Box::pin(async move {
                 let read = run.attempt().step_result(&name).await;
                 match run.continue_from(&name, read) {

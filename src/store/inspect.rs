@@ -409,7 +409,8 @@ impl Stats {
     /// Fails if [`Inspect::list`] fails.
     pub async fn of(store: &dyn Inspect, filter: &Filter) -> Result<Self, StoreError> {
         let mut stats = Self { response_bytes: Some(0), ..Self::default() };
-        let (mut in_flight, mut abandoned) = (None, None);
+        let mut in_flight = None;
+        let mut abandoned = None;
         let mut after = None;
         loop {
             let page = store.list(filter, after.as_ref(), PAGE).await?;

@@ -190,7 +190,8 @@ impl SqliteStore {
     /// [`check`](Self::check) reject an in-memory database, because each connection would get a separate one.
     #[must_use]
     pub fn new(pool: SqlitePool) -> Self {
-        let (options, lock_time) = ((*pool.connect_options()).clone(), Duration::from_secs(5));
+        let options = (*pool.connect_options()).clone();
+        let lock_time = Duration::from_secs(5);
         let settings = Settings { options, pool: pool.options().clone(), lock_time };
         Self::with(settings, TABLE.to_owned())
     }

@@ -174,7 +174,9 @@ impl StoredStep {
     }
 
     pub(crate) fn begun(name: &str) -> Self {
-        let (name, within, flags) = (name.to_owned(), String::new(), Flags::default());
+        let name = name.to_owned();
+        let within = String::new();
+        let flags = Flags::default();
         Self { name, order: None, result: None, is_item: false, within, is_void: false, flags, begun_at: None }
     }
 
@@ -184,10 +186,13 @@ impl StoredStep {
         let rest = line[names.byte_offset()..].trim_start();
         let (order, result) = rest.split_once(' ').map_or((rest, None), |(order, result)| (order, Some(result)));
         let order = if order.is_empty() { None } else { Some(order.parse().ok()?) };
-        let (is_item, is_void, within) = (line.starts_with(' '), within.ends_with('!'), within.trim_end_matches('!'));
+        let is_item = line.starts_with(' ');
+        let is_void = within.ends_with('!');
+        let within = within.trim_end_matches('!');
         let flags = Flags(note.bytes().filter(u8::is_ascii_lowercase).fold(0, |all, letter| all | bit(letter)));
         let begun_at = note.trim_start_matches(|letter: char| letter.is_ascii_lowercase()).parse().ok();
-        let (result, within) = (result.map(str::to_owned), within.to_owned());
+        let result = result.map(str::to_owned);
+        let within = within.to_owned();
         Some(Self { name, order, result, is_item, within, is_void, flags, begun_at })
     }
 
@@ -330,7 +335,8 @@ pub(crate) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreEr
     }
     let (response, _) = stored.decode();
     let entries = |name| response.headers().get(name).and_then(|all| all.to_str().ok()).unwrap_or_default().split(',');
-    let (mut within, mut notes) = (entries(&WITHIN), entries(&NOTES));
+    let mut within = entries(&WITHIN);
+    let mut notes = entries(&NOTES);
     let parse = |line| StoredStep::parse(line, within.next().unwrap_or_default(), notes.next().unwrap_or_default());
     let steps = str::from_utf8(response.body()).ok().and_then(|text| text.split('\n').map(parse).collect());
     let mut steps: Vec<_> = steps.ok_or_else(|| StoreError::damaged("the record's steps cannot be read"))?;

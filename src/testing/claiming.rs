@@ -13,7 +13,8 @@ pub async fn a_record_nobody_claimed_is_absent(store: &dyn Store) {
 /// `claim`: an absent record is created in flight, with attempt 1 and the claim's token and fingerprint.
 pub async fn a_first_claim_is_acquired_as_attempt_one(store: &dyn Store) {
     let holder = held(store, LONG).await;
-    let (claim, record) = (&holder.claim, holder.record().await);
+    let claim = &holder.claim;
+    let record = holder.record().await;
     assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 1));
     let State::InFlight { lease_left } = record.state else { panic!("not in flight: {record:?}") };
     assert!(lease_left > Duration::ZERO && lease_left <= LONG.term, "{lease_left:?} of the lease are left");
@@ -127,7 +128,8 @@ pub async fn an_abandoned_record_can_be_taken_over(store: &dyn Store) {
     for attempt in 2..5 {
         let next = previous.successor(SHORT);
         acquired(next.claim().await, attempt);
-        let (claim, record) = (&next.claim, next.record().await);
+        let claim = &next.claim;
+        let record = next.record().await;
         assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, attempt));
         next.until_abandoned().await;
         previous = next;

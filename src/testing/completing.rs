@@ -47,7 +47,8 @@ pub async fn a_stored_response_is_byte_identical(store: &dyn Store) {
 pub async fn a_completed_record_is_reported_to_a_claim(store: &dyn Store) {
     let holder = held(store, LONG).await;
     assert_eq!(holder.complete(&response("done"), RETENTION).await, Fenced::Applied);
-    let (claim, record) = (&holder.claim, existing(holder.rival(LONG).claim().await));
+    let claim = &holder.claim;
+    let record = existing(holder.rival(LONG).claim().await);
     assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 1));
     assert_eq!(record.state, State::Completed(response("done")));
     assert_eq!(holder.record().await, record);
@@ -76,7 +77,8 @@ pub async fn a_taken_over_record_is_completed_by_its_new_owner(store: &dyn Store
     let new = abandoned(store).await.successor(LONG);
     acquired(new.claim().await, 2);
     assert_eq!(new.complete(&response("second attempt"), RETENTION).await, Fenced::Applied);
-    let (claim, record) = (&new.claim, new.record().await);
+    let claim = &new.claim;
+    let record = new.record().await;
     assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 2));
     assert_eq!(record.state, State::Completed(response("second attempt")));
 }
@@ -91,7 +93,8 @@ pub async fn completing_an_absent_record_is_lost(store: &dyn Store) {
 /// "Atomic": if completions and releases with one token race, either the response is stored or the key is released.
 pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
     for _ in 0..5 {
-        let (holder, turn) = (held(store, LONG).await, AtomicUsize::new(0));
+        let holder = held(store, LONG).await;
+        let turn = AtomicUsize::new(0);
         let outcomes = at_once(2, || async {
             let completes = turn.fetch_add(1, Ordering::Relaxed).is_multiple_of(2);
             let kept = response("kept");
@@ -161,7 +164,8 @@ pub async fn a_dropped_claim_blocks_its_key_for_its_lease_at_most(store: &dyn St
         // The dropped claim has taken full effect or none, so the next claim is the first one or takes over. A dropped
         // call may reach the server after the lookup.
         holder.until("absent or abandoned", |record| record.is_none() || is_abandoned(record)).await;
-        let (next, waiting) = (holder.successor(LONG), Waiting::start());
+        let next = holder.successor(LONG);
+        let waiting = Waiting::start();
         while let Claimed::Existing(_) = next.claim().await {
             waiting.for_what("free").await;
         }
@@ -194,7 +198,8 @@ pub async fn a_dropped_completion_can_be_repeated(store: &dyn Store) {
 /// "Cancel safe": the store stays usable after renewals, releases, lookups and purges are dropped.
 pub async fn a_store_stays_usable_when_its_calls_are_dropped(store: &dyn Store) {
     for polls in 0..MOST_POLLS {
-        let (kept, freed) = (held(store, LONG).await, held(store, LONG).await);
+        let kept = held(store, LONG).await;
+        let freed = held(store, LONG).await;
         let finished = [
             dropped_after(polls, kept.renew(LONG)).await.is_some(),
             dropped_after(polls, freed.release()).await.is_some(),

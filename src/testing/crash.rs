@@ -38,7 +38,8 @@
 //!     let once = Once::new(process.watch(MemoryStore::new())).resumable();
 //!     let charges = Arc::clone(&gateway);
 //!     let send = move || {
-//!         let (once, gateway) = (once.clone(), Arc::clone(&gateway));
+//!         let once = once.clone();
+//!         let gateway = Arc::clone(&gateway);
 //!         async move {
 //!             once.key("orders", "7001")
 //!                 .run(async move |attempt| order(gateway, attempt).await)
@@ -83,7 +84,8 @@
 //!     let once = Once::new(process.watch(MemoryStore::new())).resumable();
 //!     let refunds = Arc::new(Mutex::new(HashSet::new()));
 //!     let version = |item: &'static str| {
-//!         let (once, refunds) = (once.clone(), Arc::clone(&refunds));
+//!         let once = once.clone();
+//!         let refunds = Arc::clone(&refunds);
 //!         move || {
 //!             let refunds = Arc::clone(&refunds);
 //!             let refund =
@@ -200,7 +202,8 @@ pub fn test(world: impl Fn(&Process) -> Trial) -> Report {
 ///
 /// let report = crash::test_async(async |process| {
 ///     // Each crash has its own order, so all can use one database.
-///     let (order, pool) = (Uuid::new_v4(), pool.clone());
+///     let order = Uuid::new_v4();
+///     let pool = pool.clone();
 ///     let send = move || {
 ///         let store = PostgresStore::new(PgPool::connect_lazy(url).unwrap());
 ///         let key =

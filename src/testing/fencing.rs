@@ -57,7 +57,8 @@ pub async fn no_receipt_commits_after_a_release(application: &dyn Application) {
 /// `replace_token` works in flight and after the lease has ended, and sets the lease of its claim.
 pub async fn a_new_token_keeps_the_steps_and_receipts_and_fences_the_old_one(application: &dyn Application) {
     for lease in [Lease { term: LONG.term * 2, ..LONG }, ENDED] {
-        let (old, steps) = (run_of(application, LONG).await, response("steps"));
+        let old = run_of(application, LONG).await;
+        let steps = response("steps");
         let entry = old.add(application).await;
         let renewed = old.store.renew(&old.id, old.claim.token, lease, Some(&steps)).await;
         assert_eq!(renewed.expect("renew"), Fenced::Applied);
@@ -116,7 +117,8 @@ pub async fn no_receipt_commits_after_a_new_token(application: &dyn Application)
 /// While `replace_token` waits for a transaction, calls for other records are not delayed. A database with a single
 /// writer also passes, because there the transaction itself delays all other records.
 pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn Application) {
-    let (old, other) = (run_of(application, LONG).await, run_of(application, LONG).await);
+    let old = run_of(application, LONG).await;
+    let other = run_of(application, LONG).await;
     let renew_other = || until_available(|| other.store.renew(&other.id, other.claim.token, LONG, None));
     let new = old.with_new_token();
     let mut transaction = application.begin().await;

@@ -43,7 +43,8 @@ pub async fn an_erased_record_ends_with_its_retention(store: &dyn Store) {
 
 /// No claim acquires a key during `erase`. A store that deletes and rewrites the record must do both atomically.
 pub async fn no_claim_is_acquired_while_a_record_is_erased(store: &dyn Store) {
-    let (holder, calls) = (completed(store, RETENTION).await, AtomicUsize::new(0));
+    let holder = completed(store, RETENTION).await;
+    let calls = AtomicUsize::new(0);
     at_once(1, || async {
         let is_eraser = calls.fetch_add(1, Ordering::Relaxed) == 0;
         for _ in 0..20 {

@@ -26,7 +26,8 @@ pub async fn a_list_has_each_record_once_while_others_write(store: &dyn Inspect)
         together(some.iter().map(|id| claimed(store, id.clone(), LONG)).collect()).await;
     }
     let mut times: HashMap<RecordId, usize> = HashMap::new();
-    let (filter, mut after) = (Filter::new(), None);
+    let filter = Filter::new();
+    let mut after = None;
     loop {
         let page = store.list(&filter, after.as_ref(), 100).await.expect("list");
         for record in page.records {
@@ -154,7 +155,8 @@ pub async fn counts_tell_how_many_there_are_and_which_is_the_oldest(store: &dyn 
 
 /// Returns every record that matches the filter, in pages of about this size.
 async fn all(store: &dyn Inspect, filter: &Filter, limit: usize) -> Vec<Summary> {
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
         let mut page = store.list(filter, after.as_ref(), limit).await.expect("list");
         found.append(&mut page.records);

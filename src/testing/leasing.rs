@@ -26,7 +26,8 @@ async fn lease_of_1500_ms_was_seen_on_both_sides(store: &dyn Store) -> bool {
     let before = Instant::now();
     let holder = held(store, Lease { term: Duration::from_millis(1500), ..LONG }).await;
     let after = Instant::now();
-    let (mut seen_live, mut seen_over) = (false, false);
+    let mut seen_live = false;
+    let mut seen_over = false;
     while !seen_over && after.elapsed() < Duration::from_millis(1900) {
         let at_least = after.elapsed();
         let record = holder.lookup().await;
@@ -47,7 +48,8 @@ async fn lease_of_1500_ms_was_seen_on_both_sides(store: &dyn Store) -> bool {
 /// An abandoned record stays after its lease has ended, and the time since then grows.
 pub async fn an_ended_lease_leaves_an_abandoned_record(store: &dyn Store) {
     let holder = abandoned(store).await;
-    let (claim, record) = (&holder.claim, holder.record().await);
+    let claim = &holder.claim;
+    let record = holder.record().await;
     assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 1));
     let State::Abandoned { since: first } = record.state else { panic!("not abandoned: {record:?}") };
     let is_longer = |record: Option<&Record>| matches!(record.map(|record| &record.state), Some(State::Abandoned { since }) if *since > first);
@@ -68,7 +70,8 @@ pub async fn renewing_extends_the_lease(store: &dyn Store) {
     let holder = held(store, LONG).await;
     let longer = Lease { term: LONG.term * 2, ..LONG };
     assert_eq!(holder.renew(longer).await, Fenced::Applied);
-    let (claim, record) = (&holder.claim, holder.record().await);
+    let claim = &holder.claim;
+    let record = holder.record().await;
     assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 1));
     let State::InFlight { lease_left } = record.state else { panic!("not in flight: {record:?}") };
     assert!(lease_left > LONG.term && lease_left <= longer.term, "{lease_left:?} of the lease are left");
@@ -78,7 +81,8 @@ pub async fn renewing_extends_the_lease(store: &dyn Store) {
 /// replaces them.
 pub async fn steps_stay_until_newer_ones_replace_them_even_after_a_takeover(store: &dyn Store) {
     let steps = |text: &'static str| StoredResponse::of(&http::Response::new(text.into()));
-    let (holder, [first, both]) = (held(store, LONG).await, [steps("one"), steps("one\n\0two")]);
+    let holder = held(store, LONG).await;
+    let [first, both] = [steps("one"), steps("one\n\0two")];
     assert_eq!(holder.record().await.steps, None);
     for (new, kept) in [(Some(&first), &first), (Some(&both), &both), (None, &both)] {
         assert_eq!(store.renew(&holder.id, holder.claim.token, LONG, new).await.expect("renew"), Fenced::Applied);
@@ -181,7 +185,8 @@ async fn absent_to_everything(holder: &Holder<'_>) {
     assert_eq!(holder.lookup().await, None);
     let next = holder.successor(LONG);
     acquired(next.claim().await, 1);
-    let (claim, record) = (&next.claim, next.record().await);
+    let claim = &next.claim;
+    let record = next.record().await;
     assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 1));
     assert!(is_in_flight(Some(&record)), "{record:?}");
 }
@@ -209,7 +214,8 @@ pub async fn a_completed_record_outlives_its_lease(store: &dyn Store) {
     let lease = Lease { term: Duration::from_millis(600), unsettled: Duration::from_millis(1) };
     // If the machine is so slow that the record expires before it can be completed, this is repeated.
     for _ in 0..20 {
-        let (holder, claimed) = (held(store, lease).await, Instant::now());
+        let holder = held(store, lease).await;
+        let claimed = Instant::now();
         if holder.complete(&response("kept"), RETENTION).await == Fenced::Lost {
             continue;
         }
@@ -239,7 +245,9 @@ pub async fn reading_a_record_does_not_prolong_it(store: &dyn Store) {
 /// `purge`: records in flight are never removed, and no other record is removed before it expires.
 pub async fn a_purge_leaves_every_record_whose_time_is_not_over(store: &dyn Store) {
     let endless = Lease { term: Duration::MAX, unsettled: Duration::MAX };
-    let (live, left, for_ever) = (held(store, LONG).await, abandoned(store).await, held(store, endless).await);
+    let live = held(store, LONG).await;
+    let left = abandoned(store).await;
+    let for_ever = held(store, endless).await;
     let done = held(store, LONG).await;
     assert_eq!(done.complete(&response("kept"), RETENTION).await, Fenced::Applied);
     purge_everything(store).await;

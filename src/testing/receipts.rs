@@ -54,13 +54,15 @@ pub async fn a_large_receipt_is_refused_or_kept_whole(application: &dyn Applicat
 /// A receipt's data is in the statement's parameter, not its SQL. So a driver prepares the statement once, and query
 /// logs show no key.
 pub async fn the_sql_of_a_receipt_contains_no_data(application: &dyn Application) {
-    let (one, other) = (run_of(application, LONG).await, run_of(application, LONG).await);
+    let one = run_of(application, LONG).await;
+    let other = run_of(application, LONG).await;
     assert_eq!(one.statement(&Entry::new()).sql, other.statement(&Entry::new()).sql);
 }
 
 /// No read shows a receipt before its commit. After a rollback, its name can be used again.
 pub async fn a_receipt_counts_only_with_its_commit(application: &dyn Application) {
-    let (holder, first) = (run_of(application, LONG).await, Entry::new());
+    let holder = run_of(application, LONG).await;
+    let first = Entry::new();
     let mut transaction = application.begin().await;
     transaction.execute(holder.statement(&first)).await.expect("the statement has the token and a new name");
     holder.assert_has(&[]).await;
@@ -104,7 +106,8 @@ pub async fn a_name_commits_only_once(application: &dyn Application) {
 /// time, not only in the transaction's snapshot.
 pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: &dyn Application) {
     for pause in PAUSES {
-        let (holder, one) = (run_of(application, LONG).await, Entry::new());
+        let holder = run_of(application, LONG).await;
+        let one = Entry::new();
         let other = Entry::named(&one.name_hash);
         let race = holder.race(application, &one, pause, holder.try_to_add(application, &other)).await;
         assert_ne!(race.commit.is_ok(), race.other.is_ok(), "{pause:?}: {:?} and {:?}", race.commit, race.other);
@@ -115,11 +118,12 @@ pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: 
 /// Records that differ only in their scope or their key can use the same name, whatever characters they contain.
 pub async fn each_record_has_its_own_receipts(application: &dyn Application) {
     let first = run_of(application, LONG).await;
-    let (scope, name_hash) = (first.id.scope().as_str(), Entry::new().name_hash);
+    let scope = first.id.scope().as_str();
+    let name_hash = Entry::new().name_hash;
     let mut added = Vec::new();
     for (suffix, key) in [("", "a"), ("", "A"), (" ", "a"), (",a", "b"), ("", "a,b"), ("é\0'\\?", "'\"\\ ? $1 %")] {
-        let (holder, entry) =
-            (Holder::of(first.store, id(format!("{scope}{suffix}"), key), LONG), Entry::named(&name_hash));
+        let holder = Holder::of(first.store, id(format!("{scope}{suffix}"), key), LONG);
+        let entry = Entry::named(&name_hash);
         acquired(holder.claim().await, 1);
         holder.try_to_add(application, &entry).await.expect("another record should not use up a name");
         added.push((holder, entry));
@@ -140,7 +144,9 @@ pub async fn the_holder_of_an_abandoned_record_may_add_and_read_receipts(applica
 pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(application: &dyn Application) {
     for pause in PAUSES {
         let holder = run_of(application, LONG).await;
-        let (earlier, entry, steps) = (holder.add(application).await, Entry::new(), response("steps"));
+        let earlier = holder.add(application).await;
+        let entry = Entry::new();
+        let steps = response("steps");
         let renew = until_available(|| holder.store.renew(&holder.id, holder.claim.token, LONG, Some(&steps)));
         let race = holder.race(application, &entry, pause, renew).await;
         race.commit.expect("a renewal should not fail a transaction");
@@ -192,7 +198,8 @@ pub async fn an_erased_or_removed_record_leaves_no_receipts<A: Application>(
     application: &A,
     count: impl AsyncFn(&A, &RecordId) -> usize,
 ) {
-    let (store, status) = (application.store(), StoredResponse::not_replayable(StatusCode::OK));
+    let store = application.store();
+    let status = StoredResponse::not_replayable(StatusCode::OK);
     let with_receipt = async || {
         let holder = run_of(application, LONG).await;
         holder.add(application).await;
@@ -202,7 +209,9 @@ pub async fn an_erased_or_removed_record_leaves_no_receipts<A: Application>(
     let assert_none = async |holder: &Holder<'_>, what: &str| {
         assert_eq!(count(application, &holder.id).await, 0, "{what} has left a receipt in the database");
     };
-    let (bystander, erased, forgotten) = (with_receipt().await, with_receipt().await, with_receipt().await);
+    let bystander = with_receipt().await;
+    let erased = with_receipt().await;
+    let forgotten = with_receipt().await;
     for holder in [&erased, &forgotten] {
         assert_eq!(holder.complete(&response("done"), RETENTION).await, Fenced::Applied);
     }
@@ -217,7 +226,8 @@ pub async fn an_erased_or_removed_record_leaves_no_receipts<A: Application>(
         acquired(replaced.rival(LONG).claim().await, 1);
         assert_none(&replaced, &format!("a claim after {end:?}")).await;
 
-        let (purged, waiting) = (with_receipt().await, Waiting::start());
+        let purged = with_receipt().await;
+        let waiting = Waiting::start();
         end.of(&purged).await;
         while count(application, &purged.id).await > 0 {
             store.purge(1000).await.expect("purge");

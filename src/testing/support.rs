@@ -259,7 +259,8 @@ pub(super) async fn together<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
 
 /// Polls a call at most `polls` times and then drops it. Returns `None` if it was not ready by then.
 pub(super) async fn dropped_after<F: Future>(polls: usize, call: F) -> Option<F::Output> {
-    let (mut call, mut left) = (pin!(call), polls);
+    let mut call = pin!(call);
+    let mut left = polls;
     poll_fn(|cx| {
         if left > 0
             && let Poll::Ready(output) = call.as_mut().poll(cx)

@@ -221,7 +221,8 @@ pub async fn a_commit_and_a_takeover_never_both_apply(ledger: &dyn Ledger) {
     for _ in 0..8 {
         let mut run = Prepared::abandoned(ledger).await;
         run.write().await;
-        let (successor, response) = (run.holder.successor(LONG), response("late"));
+        let successor = run.holder.successor(LONG);
+        let response = response("late");
         let commit = async { run.commit(&response).await == Committed::Applied };
         let takeover = async { matches!(successor.claim().await, Claimed::Acquired { attempt: 2 }) };
         let both: Vec<Pin<Box<dyn Future<Output = bool> + Send + '_>>> = vec![Box::pin(commit), Box::pin(takeover)];

@@ -207,7 +207,8 @@ fn already_done(record: &Record, change: &Change) -> Option<Report> {
         let message = format!("the key is completed, with {}", response.status());
         return Some(Report { status: Some(response.status()), ..Report::new(Outcome::Skipped, message) });
     }
-    let (name, steps) = (change.step()?, record.decode_steps().ok()?);
+    let name = change.step()?;
+    let steps = record.decode_steps().ok()?;
     let step = steps.iter().find(|step| step.name() == name)?;
     let state = match (change, Stage::of(step)) {
         (Change::Settle(_, result), Stage::Settled | Stage::Finished) if step.result() == Some(result.get()) => {

@@ -141,7 +141,8 @@ pub(crate) mod redis {
     /// Connects to a server or a cluster. Errors contain no password.
     pub(crate) async fn connect(url: &str) -> Result<RedisStore<ManagedRedis>, String> {
         let (scheme, address) = url.split_once(':').ok_or(MALFORMED)?;
-        let (scheme, address) = (scheme.to_ascii_lowercase(), address.trim_start_matches("//"));
+        let scheme = scheme.to_ascii_lowercase();
+        let address = address.trim_start_matches("//");
         let Some(scheme) = scheme.strip_suffix("+cluster") else {
             let server = parse(&scheme, address)?;
             let name = format!("Redis at {}", server.addr());

@@ -36,7 +36,8 @@ pub(crate) fn keys(options: &Options) -> Result<Option<Keys>, Failure> {
         let list = list.to_string_lossy();
         return Ok(Some(Keys { all: parse(&list)?, first: parse(list.split(',').next().unwrap_or_default())? }));
     }
-    let (mut keys, mut numbers) = (None, BTreeSet::new());
+    let mut keys = None;
+    let mut numbers = BTreeSet::new();
     for text in &options.encryption_key {
         let (number, key) = read(text).map_err(Failure::Usage)?;
         if !numbers.insert(number) {

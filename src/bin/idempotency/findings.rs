@@ -89,7 +89,8 @@ impl Findings {
 
     /// Returns the next finding or what is wrong with its line, and `None` at the end.
     fn read(&mut self) -> Result<Option<Result<Finding, String>>, Failure> {
-        let (longest, mut bytes) = (LONGEST_MIB << 20, Vec::new());
+        let longest = LONGEST_MIB << 20;
+        let mut bytes = Vec::new();
         loop {
             bytes.clear();
             if self.reader.by_ref().take(longest as u64 + 1).read_until(b'\n', &mut bytes)? == 0 {

@@ -21,7 +21,8 @@ pub(crate) async fn erase(options: &Options, erasure: &Erasure, output: &mut Out
     let scope = Scope::new(erasure.scope.as_deref().unwrap_or_default());
     let backend = store::open(options).await?;
     let Some(key) = &erasure.key else { return erase_scope(options, backend, &scope, output).await };
-    let (id, key) = (RecordId::new(scope, key.clone()), quote::key(key));
+    let id = RecordId::new(scope, key.clone());
+    let key = quote::key(key);
     completed(backend.as_stored(), &id).await?;
     check_encryption(&backend, id.scope(), Some(&id)).await?;
     confirm(options, &format!("Retries with the key {key} will get 409 (not-replayable). Erase its response?"))?;

@@ -17,7 +17,8 @@ pub(crate) async fn purge(options: &Options, output: &mut Output) -> Result<(), 
         return Ok(output.print("nothing to do: Redis removes expired records by itself", &json!({ "removed": 0 }))?);
     }
     confirm(options, "Remove all expired records?")?;
-    let (is_watched, so_far) = (io::stderr().is_terminal(), Cell::new(0));
+    let is_watched = io::stderr().is_terminal();
+    let so_far = Cell::new(0);
     let purge = Purge::new(backend.store);
     let outcome = tokio::select! {
         outcome = purge.run_with(|removed| {

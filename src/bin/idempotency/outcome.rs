@@ -75,7 +75,8 @@ pub(crate) async fn check_json(
     record: &Record,
     response: &Response<Bytes>,
 ) -> Result<Option<&'static str>, Failure> {
-    let (headers, body) = (response.headers(), response.body());
+    let headers = response.headers();
+    let body = response.body();
     // With an input, the fingerprint of `Once` looks like that of a request.
     let is_once = record.fingerprint.as_bytes() == &[0; 32];
     if is_once && response.status().as_u16() >= 400 {
@@ -132,7 +133,9 @@ pub(crate) async fn sample(
     filter: Filter,
     pages: usize,
 ) -> Result<Vec<(RecordId, StoredResponse)>, Failure> {
-    let (filter, mut after, mut found) = (filter.completed(), None, Vec::new());
+    let filter = filter.completed();
+    let mut after = None;
+    let mut found = Vec::new();
     for _ in 0..pages {
         let page = store.list(&filter, after.as_ref(), PAGE).await?;
         // A listing omits a scope that is too long.

@@ -28,8 +28,12 @@ pub(crate) async fn list(options: &Options, listing: &Listing, output: &mut Outp
     let filter = filter(&selection, backend.is_sql)?;
     let filter = if listing.half_done { filter.in_flight() } else { filter };
     let is_indexed = listing.indexed && backend.is_sql;
-    let (filter, mut seen) = (if is_indexed { listing::marked(filter) } else { filter }, HashSet::new());
-    let (mut after, mut found, mut unreadable, mut rerunning) = (None, 0, 0, 0);
+    let filter = if is_indexed { listing::marked(filter) } else { filter };
+    let mut seen = HashSet::new();
+    let mut after = None;
+    let mut found = 0;
+    let mut unreadable = 0;
+    let mut rerunning = 0;
     loop {
         let page = backend.store.list(&filter, after.as_ref(), store::PAGE).await?;
         for summary in &page.records {

@@ -51,7 +51,8 @@ pub(crate) async fn settle_step(
     StepSettlement { step, result }: &StepSettlement,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (name, result) = (word(&step.name), outcome::step_result(result)?);
+    let name = word(&step.name);
+    let result = outcome::step_result(result)?;
     let question = format!(
         "The step {name} gets this result of {} bytes, and is never called again. Is this its true result?",
         result.get().len()
@@ -81,7 +82,8 @@ async fn run(
     question: &str,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (id, backend) = (key.id.record(), store::open(options).await?);
+    let id = key.id.record();
+    let backend = store::open(options).await?;
     let record = abandoned(&backend.store, &id).await?;
     check_encryption(&backend, id.scope(), Some(&id)).await?;
     let mut checked = Checked::new(&*backend.store, &id, record, change, key.attempt, true).await?;
@@ -136,7 +138,8 @@ impl<'a> Checked<'a> {
         looked_up: Option<LookedUp>,
         may_correct: bool,
     ) -> Result<Self, Failure> {
-        let (step, receipts) = (change.step(), stored_receipts(store, id, &record).await?);
+        let step = change.step();
+        let receipts = stored_receipts(store, id, &record).await?;
         let Ok(entries) = listing::entries(id, &record, &receipts) else {
             return Err(Failure::Usage(
                 "the steps of this key are encrypted or damaged; add the --encryption-key that they were written with, \

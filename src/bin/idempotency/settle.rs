@@ -43,7 +43,8 @@ pub(crate) async fn settle(options: &Options, settlement: &Settlement, output: &
         Some(retention) => retention,
         None => retention(&*store, &id).await?,
     };
-    let (key, status) = (quote::key(id.key()), response.status());
+    let key = quote::key(id.key());
+    let status = response.status();
     let question = format!(
         "Retries with the key {key} will get {status} with a body of {} bytes (--retention: {}). {}Is this the true \
          outcome of the request?",

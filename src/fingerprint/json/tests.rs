@@ -110,7 +110,8 @@ fn public_vectors_have_their_canonical_form() {
     for input in fs::read_dir(folder.join("input")).unwrap() {
         let input = input.unwrap().path();
         let output = fs::read_to_string(folder.join("output").join(input.file_name().unwrap())).unwrap();
-        let (document, output) = (fs::read_to_string(&input).unwrap(), output.trim_end_matches('\n'));
+        let document = fs::read_to_string(&input).unwrap();
+        let output = output.trim_end_matches('\n');
         if document.contains(INEXACT.0) {
             check(&document, None);
         }

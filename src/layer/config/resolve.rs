@@ -47,7 +47,9 @@ pub(crate) fn run_options(options: &Options) -> RunOptions {
 }
 
 fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
-    let (own, preset, earlier) = (&options.own, changes(options), &options.before_preset);
+    let own = &options.own;
+    let preset = changes(options);
+    let earlier = &options.before_preset;
     let is_recommended = set_up >= SetUp::Recommended;
     let by_rank = [own, &preset.replaced, earlier];
     let says_where_key_is = by_rank.iter().find(|said| said.key_source.is_some() || said.key_headers.is_some());
@@ -63,7 +65,8 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
     let default_fingerprint = if is_recommended { Fingerprinter::new().semantic() } else { Fingerprinter::new() };
     let fingerprint = fingerprint.cloned().unwrap_or(default_fingerprint);
 
-    let (mut never_replay, mut wants_cookies) = (vec![SET_COOKIE], false);
+    let mut never_replay = vec![SET_COOKIE];
+    let mut wants_cookies = false;
     for change in by_rank.iter().rev().flat_map(|said| &said.never_replay) {
         match change {
             NeverReplay::Also(names) => never_replay.extend_from_slice(names),

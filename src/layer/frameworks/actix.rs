@@ -82,7 +82,9 @@ where
 
 /// Returns whether a request goes through `guard`. If it does not, logs why that may be a mistake.
 fn is_guarded(shared: &Shared, request: &ServiceRequest) -> bool {
-    let (rules, method, path) = (&shared.rules, request.method().as_str(), request.path());
+    let rules = &shared.rules;
+    let method = request.method().as_str();
+    let path = request.path();
     if rules.guards(method, path, |name| request.headers().contains_key(name.as_str())) {
         return true;
     }

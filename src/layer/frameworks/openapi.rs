@@ -229,7 +229,8 @@ fn problem() -> RefOr<Schema> {
 
 /// Returns whether a rejection can occur with this configuration.
 fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
-    let (rules, engine) = (&shared.rules, &shared.engine);
+    let rules = &shared.rules;
+    let engine = &shared.engine;
     let is_delivery = rules.protocol.deliveries.is_some();
     match rejection {
         Rejection::KeyMissing => rules.require_key,
@@ -338,7 +339,8 @@ mod tests {
         IdempotencyLayer::new(MemoryStore::new()).modify(&mut api);
         let after: Value = serde_json::to_value(api).unwrap();
 
-        let (pay, paid) = (&before["paths"]["/pay"]["post"], &after["paths"]["/pay"]["post"]);
+        let pay = &before["paths"]["/pay"]["post"];
+        let paid = &after["paths"]["/pay"]["post"];
         assert_eq!(paid["parameters"], pay["parameters"], "the header is there, in another case");
         assert_eq!(paid["responses"]["201"]["description"], "Charged");
         assert!(paid["responses"]["201"]["headers"]["Idempotent-Replayed"].is_object());

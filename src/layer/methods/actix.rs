@@ -56,7 +56,8 @@ impl<S: Store> IdempotencyLayer<S> {
     {
         let scope = Arc::new(scope);
         self.scope_source(ScopeSource::ActixExtractor(Function(Arc::new(move |request| {
-            let (caller, scope) = (E::extract(request), Arc::clone(&scope));
+            let caller = E::extract(request);
+            let scope = Arc::clone(&scope);
             async move { Ok(Scope::new(scope(caller.await.map_err(Into::into)?).to_string())) }.boxed_local()
         }))))
     }

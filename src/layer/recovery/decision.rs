@@ -33,7 +33,8 @@ pub(crate) fn from_decision<D: DeserializeOwned + Send>(
 ) -> Function<RecoverBy> {
     let name = checked::recover_from(decision).to_owned();
     Function(Arc::new(move |rules| {
-        let (function, rules) = (function.clone(), resumable(rules));
+        let function = function.clone();
+        let rules = resumable(rules);
         let own = Arc::clone(&rules);
         let encode = move |response: &mut Response<Bytes>| encode_verdict(&own, response);
         Recovery::from_decision("layer", &name, encode, move |run, decision| {

@@ -25,7 +25,8 @@ pub(crate) async fn collect<B: HttpBody<Data = Bytes> + ?Sized>(
     if body.size_hint().lower() > limit as u64 {
         return Err(Rejection::BodyTooLarge { limit });
     }
-    let (mut data, mut trailers) = (Bytes::new(), None);
+    let mut data = Bytes::new();
+    let mut trailers = None;
     while !body.is_end_stream() {
         let Some(frame) = body.frame().await else { break };
         match frame.map_err(|_| Rejection::BodyIncomplete)?.into_data() {
@@ -61,7 +62,8 @@ pub(crate) async fn discard<B: HttpBody<Data = Bytes> + ?Sized>(
     if head.version > Version::HTTP_11 || head.headers.contains_key(header::EXPECT) {
         return;
     }
-    let (mut left, deadline) = (DISCARD_BYTES.saturating_add(limit as u64), Instant::now() + DISCARD_TIME);
+    let mut left = DISCARD_BYTES.saturating_add(limit as u64);
+    let deadline = Instant::now() + DISCARD_TIME;
     while !body.is_end_stream() && body.size_hint().lower() < left && Instant::now() < deadline {
         let next = timeout_at(deadline.min(Instant::now() + DISCARD_PAUSE), body.frame());
         let Ok(Some(Ok(frame))) = next.await else { return };

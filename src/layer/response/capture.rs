@@ -63,7 +63,8 @@ pub(crate) async fn capture<B: HttpBody<Data = Bytes, Error = BoxError> + ?Sized
 ) -> Captured {
     let rules = &shared.rules;
     let keep = rules.is_replayed(&head.headers);
-    let (mut missing, mut trailers) = (stated_length(head).filter(|_| !is_head), None);
+    let mut missing = stated_length(head).filter(|_| !is_head);
+    let mut trailers = None;
     let is_large = body.size_hint().lower() > shared.engine.policy.response_limit as u64;
     let is_switched = head.status == StatusCode::SWITCHING_PROTOCOLS;
     // The client gets only the head, which waits for the record however long the work takes.
@@ -84,7 +85,8 @@ pub(crate) async fn capture<B: HttpBody<Data = Bytes, Error = BoxError> + ?Sized
         rules.response_time
     };
     // A body in one piece is sent as it is, because a slice of the record would need another allocation.
-    let (mut only, mut time_limit) = (None, None);
+    let mut only = None;
+    let mut time_limit = None;
     while !body.is_end_stream() {
         let next = poll_fn(|cx| match body.as_mut().poll_frame(cx) {
             Poll::Ready(frame) => Poll::Ready(Some(frame)),

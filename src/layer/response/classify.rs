@@ -78,7 +78,8 @@ impl Rules {
         trailers: Option<&HeaderMap>,
         run: &Run,
     ) -> Option<WorkReport> {
-        let (fields, mut whole) = (trailers.filter(|_| self.depends_on_trailers(trailers))?, head.clone());
+        let fields = trailers.filter(|_| self.depends_on_trailers(trailers))?;
+        let mut whole = head.clone();
         whole.headers.extend(fields.clone());
         let progress = run.progress().await;
         // Only the handler knows what it did before it started to respond, so the default releases the key only if the

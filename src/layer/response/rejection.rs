@@ -65,7 +65,8 @@ impl Shared {
         info: RequestInfo,
         other: OtherRun<'_>,
     ) -> Response<Bytes> {
-        let (rules, format) = (&self.rules, self.rules.protocol.rejection_format);
+        let rules = &self.rules;
+        let format = self.rules.protocol.rejection_format;
         let detail = match (rejection, rules.key_source.as_ref().and_then(KeySource::hint)) {
             (Rejection::KeyMalformed(KeyError::TooLong), _) => {
                 let max = rules.key_syntax.max_length;

@@ -53,10 +53,12 @@ pub(crate) fn start(
         observe::set_outcome(observe::Outcome::Streaming);
     }
     let (body, pieces) = OwnBody::streaming(rest.size_hint().exact().map(|left| left + partial.start.len() as u64));
-    let (status, head) = (head.status, head.clone());
+    let status = head.status;
+    let head = head.clone();
     let mut client = Client { pieces, turn: Arc::new(Semaphore::new(1)), has_stalled: false };
     tokio::spawn(async move {
-        let (mut limit, mut last_frame) = (None, LastFrame::expect(&head.headers));
+        let mut limit = None;
+        let mut last_frame = LastFrame::expect(&head.headers);
         last_frame.iter_mut().for_each(|frame| frame.push(&partial.start));
         let mut last = Some(mem::take(&mut partial.start)).filter(|start| !start.is_empty());
         let mut end = loop {

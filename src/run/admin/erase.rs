@@ -70,7 +70,9 @@ impl Coordinator {
         let store =
             self.store.as_inspect().ok_or_else(|| StoreError::rejected("this store cannot list its records"))?;
         let filter = Filter::new().scope(scope.clone());
-        let (mut erased, mut after, mut has_expired) = (Erased::default(), None, false);
+        let mut erased = Erased::default();
+        let mut after = None;
+        let mut has_expired = false;
         loop {
             let page = self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await?;
             erased.unreadable += page.unreadable;

@@ -234,7 +234,8 @@ impl Coordinator {
         let Some(record) = self.current_record(id).await? else { return Ok(Err(Settled::Absent)) };
         Ok(match record.state {
             State::Abandoned { .. } => {
-                let (step, is_retraction) = (change.map(|it| it.name), change.is_some_and(|it| it.result.is_none()));
+                let step = change.map(|it| it.name);
+                let is_retraction = change.is_some_and(|it| it.result.is_none());
                 as_of.map_or(Ok(()), |as_of| as_of.check(&record, step, is_retraction)).map_err(unfit)?;
                 Ok(record)
             }

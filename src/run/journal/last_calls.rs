@@ -76,7 +76,8 @@ impl LastCalls {
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let mut hex = || u32::from_str_radix(words.next()?, 16).ok();
-        let (holder, series) = (hex()?, hex()?);
+        let holder = hex()?;
+        let series = hex()?;
         let any = words.next()?.parse().ok()?;
         let step = |word: &str| word.split_once(':').and_then(|(hash, at)| Some((hash.to_owned(), at.parse().ok()?)));
         Some(Self { holder, series, any, earlier: words.map(step).collect::<Option<_>>()? })
@@ -133,7 +134,8 @@ impl LookedUp {
     ///
     /// Returns a message that explains why the lookup is outdated.
     pub fn check(self, record: &Record, step: Option<&str>, is_retraction: bool) -> Result<(), String> {
-        let (calls, attempt) = (LastCalls::of(record), self.attempt);
+        let calls = LastCalls::of(record);
+        let attempt = self.attempt;
         let last = step.map_or(calls.any, |name| calls.of_step(name));
         let is_settled = |stored: &StoredStep| Some(stored.name()) == step && stored.flags.has(Flag::Settled);
         let has_result = || record.decode_steps().is_ok_and(|steps| steps.iter().any(is_settled));

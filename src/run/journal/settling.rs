@@ -30,7 +30,8 @@ impl Journal {
 
     /// Records a call's result. Without a result, marks the call as one that has sent nothing.
     pub(in crate::run) fn settle(&mut self, name: &str, result: Option<&str>) {
-        let (index, order) = (self.steps.add(name), self.steps.next_order());
+        let index = self.steps.add(name);
+        let order = self.steps.next_order();
         let stored = &mut self.steps[index].stored;
         for flag in [Flag::Receipt, Flag::Unsent, Flag::Retracted, Flag::Settled, Flag::Rejected] {
             stored.flags.take(flag);

@@ -87,7 +87,8 @@ impl PendingClaim {
         must_finish: MustFinish,
     ) -> Self {
         coordinator.usage.count_request();
-        let (coordinator, claim) = (Arc::clone(coordinator), coordinator.terms.claim(coordinator, fingerprint));
+        let claim = coordinator.terms.claim(coordinator, fingerprint);
+        let coordinator = Arc::clone(coordinator);
         Self {
             coordinator,
             id,
@@ -144,7 +145,9 @@ impl PendingClaim {
     }
 
     async fn contend(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Start {
-        let (mut deadline, mut takeovers, mut place) = (None, 0, Place::default());
+        let mut deadline = None;
+        let mut takeovers = 0;
+        let mut place = Place::default();
         let start = loop {
             let conflict = match self.claim(outer, recognize).await {
                 // The store has reported another run, so do not run unprotected beside it.

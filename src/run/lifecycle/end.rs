@@ -58,7 +58,8 @@ impl Run {
         if report.needs_certainty() && self.context.has_commit_in_doubt() {
             Box::pin(self.context.resolve_commits()).await;
         }
-        let (is_partial, is_interrupted) = (report.is_partial, !matches!(report.final_write, FinalWrite::Release));
+        let is_partial = report.is_partial;
+        let is_interrupted = !matches!(report.final_write, FinalWrite::Release);
         let is_verdict = report.response_kind == ResponseKind::StatedError;
         let mut noticed = Noticed { has_writes: self.has_open_transaction(), is_behind: false };
         if noticed.has_writes && self.context.bars_commits() {
@@ -171,7 +172,8 @@ impl Run {
             // From now on, another run may have the key, and its response takes precedence.
             fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
         }
-        let (mut run_guard, is_confirmed) = (self.run_guard.take(), written.is_ok());
+        let mut run_guard = self.run_guard.take();
+        let is_confirmed = written.is_ok();
         if let Ok(Fenced::Applied) = written {
             run.remove_copies(!matches!(final_write, FinalWrite::Abandon), run_guard.as_ref());
         }
@@ -187,12 +189,12 @@ impl Run {
                 }
                 // The work is over, so another run may have its permit.
                 run_guard.iter_mut().for_each(|run_guard| run_guard.permit = None);
-                let (run, pending) =
-                    (Arc::clone(&self.context), (fenced == Fenced::Applied).then(observe::Level::pending));
+                let run = Arc::clone(&self.context);
+                let pending = (fenced == Fenced::Applied).then(observe::Level::pending);
                 tokio::spawn(async move {
                     // When a drain ends with this guard, the gauge must be at 0.
-                    let (until_then, is_over) =
-                        ((pending, run_guard, permit), !matches!(final_write, FinalWrite::Abandon));
+                    let until_then = (pending, run_guard, permit);
+                    let is_over = !matches!(final_write, FinalWrite::Abandon);
                     sleep(FIRST_PAUSE).await;
                     match run.retry(final_write, run.engine.policy.retention).await {
                         Some(Fenced::Applied) => run.remove_copies(is_over, until_then.1.as_ref()),

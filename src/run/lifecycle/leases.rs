@@ -91,8 +91,11 @@ impl RunContext {
         if self.state().slow_at.take_if(|at| *at <= Instant::now()).is_some() {
             self.engine.warnings.emit(&Event::SlowRun(&self.id));
         }
-        let (engine, Claim { token, lease, .. }, sent) = (&self.engine, self.claim(), Instant::now());
-        let (third, short) = (lease.term / RENEWALS_PER_LEASE, lease.term / (4 * RENEWALS_PER_LEASE));
+        let engine = &self.engine;
+        let Claim { token, lease, .. } = self.claim();
+        let sent = Instant::now();
+        let third = lease.term / RENEWALS_PER_LEASE;
+        let short = lease.term / (4 * RENEWALS_PER_LEASE);
         // If a renewal hangs, it is given up early enough for another one before the lease ends.
         let mut renewal =
             pin!(timeout(third, engine.with_timeout("renew", engine.store.renew(&self.id, token, lease, None))));
@@ -149,7 +152,8 @@ impl RunContext {
 /// them.
 fn keep_awake(interval: Duration) -> Sender<()> {
     let (awake, dropped) = mpsc::channel();
-    let (runtime, is_waiting) = (Handle::current(), Arc::<AtomicBool>::default());
+    let runtime = Handle::current();
+    let is_waiting = Arc::<AtomicBool>::default();
     // If no thread can be started, leases are only renewed when the runtime's own timers run.
     let _ = thread::Builder::new().name("idempotency-kick".to_owned()).spawn(move || {
         while dropped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {

@@ -66,7 +66,8 @@ impl<F: Future> Future for Working<'_, F> {
     type Output = Result<F::Output, Stopped>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let (mut this, mut output) = (self.project(), Err(Stopped::TimedOut));
+        let mut this = self.project();
+        let mut output = Err(Stopped::TimedOut);
         let mut poll_work = |cx: &mut Context<'_>| {
             output = Ok(ready!(this.work.as_mut().poll(cx)));
             Poll::Ready(())
@@ -89,7 +90,8 @@ impl<F: Future> Future for Supervised<'_, F> {
     type Output = Option<F::Output>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let (mut this, mut output) = (self.project(), None);
+        let mut this = self.project();
+        let mut output = None;
         let mut poll_work = |cx: &mut Context<'_>| {
             output = Some(ready!(this.work.as_mut().poll(cx)));
             Poll::Ready(())
@@ -141,7 +143,9 @@ impl<'a> Supervisor<'a> {
 
     /// Polls the work with the task-locals through which it finds its run.
     fn poll_within_run(&mut self, cx: &mut Context<'_>, work: &mut PollWork<'_>) -> Poll<()> {
-        let (run, policy, mut poll) = (self.run, &self.run.engine.policy, Poll::Pending);
+        let run = self.run;
+        let policy = &self.run.engine.policy;
+        let mut poll = Poll::Pending;
         let mut poll_work = || match policy.enforces_shape {
             true => RESUMABLE.sync_scope(Arc::clone(run), || work(cx)),
             false => work(cx),

@@ -66,7 +66,8 @@ impl Run {
     /// locked the record.
     pub(in crate::run) async fn commit(&mut self, response: &mut StoredResponse) -> Result<Committed, StoreError> {
         let Some(mut transaction) = self.transaction.take() else { return Ok(Committed::Untouched) };
-        let (engine, retention) = (&self.context.engine, self.context.engine.retention(&self.context.claim()));
+        let engine = &self.context.engine;
+        let retention = self.context.engine.retention(&self.context.claim());
         let mut committed =
             engine.with_write_timeout(Some(response), "commit", transaction.own.commit(response, retention)).await;
         if committed.as_ref().is_err_and(StoreError::is_rejected) {

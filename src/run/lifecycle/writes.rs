@@ -57,7 +57,9 @@ impl RunContext {
         // outcome.
         let _ = run_guard.register(&self);
         tokio::spawn(async move {
-            let (_permit, mut run_guard, policy) = (permit, Some(run_guard), &self.engine.policy);
+            let _permit = permit;
+            let mut run_guard = Some(run_guard);
+            let policy = &self.engine.policy;
             let is_rerun = matches!(policy.abandoned, OnAbandoned::Rerun);
             let longest = if is_rerun { policy.lease } else { policy.retention.max(policy.lease) };
             for look in 0..=LATE_CLAIMS {
@@ -82,7 +84,8 @@ impl RunContext {
         if !is_needed(&self.journal()) {
             return Ok(());
         }
-        let (begun, mut is_recovered) = (Instant::now(), false);
+        let begun = Instant::now();
+        let mut is_recovered = false;
         // The run may end in the meantime.
         while self.is_running() {
             match self.write_steps().await {
@@ -153,7 +156,8 @@ impl RunContext {
         &'a self,
         final_write: &'a FinalWrite,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
-        let (mut claim, mut steps) = (self.claim(), None);
+        let mut claim = self.claim();
+        let mut steps = None;
         if let FinalWrite::Abandon = final_write {
             steps = self.final_steps();
             let journal = self.journal();
@@ -199,7 +203,8 @@ impl RunContext {
     /// for example in a failover. Or a retry has taken it over from a run that was only slow, and then did nothing or
     /// was interrupted.
     async fn reclaim(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
-        let (engine, mut claim) = (&self.engine, self.claim());
+        let engine = &self.engine;
+        let mut claim = self.claim();
         claim.replaces = replaces;
         // The receipts may be gone together with the record.
         self.state().journal.iter_mut().for_each(|journal| journal.list_receipts());
@@ -260,7 +265,8 @@ impl RunContext {
     /// Retries a write until the store accepts it, for at most `longest`. Returns its result, or `None` if the store
     /// never responded.
     pub(in crate::run) async fn retry(&self, mut final_write: FinalWrite, longest: Duration) -> Option<Fenced> {
-        let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let start = Instant::now();
+        let mut pause = FIRST_PAUSE;
         loop {
             let permit = match final_write {
                 FinalWrite::Complete(_) => None,

@@ -107,7 +107,8 @@ impl Keeper {
     /// Copies the result before the nested run ends, so that a crash cannot leave a result without its copy. If the
     /// result may not be stored after all, returns it instead, to be [kept](Self::keep) afterwards.
     pub(crate) async fn keep_early(&self, run: &Run, report: &WorkReport) -> Option<StoredResponse> {
-        let (FinalWrite::Complete(result), run) = (&report.final_write, &run.context) else { return None };
+        let FinalWrite::Complete(result) = &report.final_write else { return None };
+        let run = &run.context;
         let is_open = |journal: &Journal| journal.effects() > Effects::Finished || journal.restriction(false).is_some();
         let may_fail = run.has_begun_transaction() || run.state().journal.as_deref().is_some_and(is_open);
         let has_copy = may_fail || self.keep_if_linked(result).await;

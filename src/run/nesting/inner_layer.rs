@@ -38,7 +38,8 @@ impl OuterRun {
 
     /// Adds the rules of the inner engine. Returns the response of its `ask` callback, if that replaces the work.
     pub(crate) async fn tighten(&self, inner: &Engine) -> Result<Option<Response<Bytes>>, Unread> {
-        let (run, inner) = (&self.0, &inner.policy);
+        let run = &self.0;
+        let inner = &inner.policy;
         run.tighten(|policy| policy.add_rules_of(inner));
         run.state().inner_response = InnerResponse::Open;
         if run.attempt == 1 {

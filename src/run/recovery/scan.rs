@@ -154,7 +154,8 @@ impl Scanner {
 
     /// Reads a page. A failed call of the store is logged.
     async fn read(&mut self, engine: &Coordinator, position: usize) {
-        let (walk, pause) = (&mut self.walks[position], self.engines.pause());
+        let walk = &mut self.walks[position];
+        let pause = self.engines.pause();
         let Some(store) = engine.store.as_inspect() else {
             walk.due = Instant::now() + pause;
             return;
@@ -180,7 +181,9 @@ impl Scanner {
 
     /// Examines a page of findings, and reports all.
     async fn examine(&mut self, engine: &Coordinator) {
-        let (start, pause, mut failures) = (Instant::now(), self.engines.pause(), 0);
+        let start = Instant::now();
+        let pause = self.engines.pause();
+        let mut failures = 0;
         if !self.findings.has_queue() {
             self.next_round = start + pause;
             self.findings.queue_all();

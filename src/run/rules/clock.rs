@@ -7,7 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// Returns the milliseconds since 1970. If a test has paused or advanced the time of Tokio, this follows it.
 pub(crate) fn now() -> u64 {
-    let (real, tokio) = (Instant::now(), tokio::time::Instant::now().into_std());
+    let real = Instant::now();
+    let tokio = tokio::time::Instant::now().into_std();
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() + tokio.saturating_duration_since(real);
     millis(now.saturating_sub(real.saturating_duration_since(tokio)))
 }

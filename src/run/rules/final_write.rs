@@ -186,7 +186,8 @@ pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWr
 
 /// Ends resumable work that may have had a side effect. Its key is never released.
 fn half_done(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
-    let (is_final, response_kind) = (is_final(&report, facts), report.response_kind);
+    let is_final = is_final(&report, facts);
+    let response_kind = report.response_kind;
     match report.final_write {
         FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),
         // The handler itself has declared that the work is unfinished despite this success.
@@ -200,7 +201,8 @@ fn half_done(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
 
 /// Ends resumable work that has had no side effect, so no response can ignore one.
 fn untouched(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
-    let (is_final, response_kind) = (is_final(&report, facts), report.response_kind);
+    let is_final = is_final(&report, facts);
+    let response_kind = report.response_kind;
     // Only a decision, a commit or a call that sent nothing has failed.
     let is_own_failure = facts.effects == Effects::None && !facts.has_writes && !facts.is_behind;
     let own = if facts.is_behind && response_kind != ResponseKind::Success {

@@ -152,7 +152,8 @@ impl Policy {
     /// The delay never grows, because `Retry-After` announces its end. The jitter depends only on the key and the
     /// attempt, so all instances agree.
     pub(in crate::run) fn jittered_pause(&self, id: &RecordId, record: &Record, backlog: usize) -> Duration {
-        let (pause, others) = (self.recovery_pause(record), backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX));
+        let pause = self.recovery_pause(record);
+        let others = backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX);
         let most = (pause / 4).min(pause.saturating_sub(self.recover_after)).min(JITTER_PER_RECORD * others);
         let random = BuildHasherDefault::<DefaultHasher>::default().hash_one((id, record.attempt)) as u32;
         pause.saturating_sub(most.mul_f64(f64::from(random) / f64::from(u32::MAX)))

@@ -106,7 +106,8 @@ impl ActiveRuns {
     /// Returns the runs of a runtime whose leases have to be renewed now, and the time when the next one is due. A
     /// returned run is not due again until its renewal says so.
     pub(in crate::run) fn take_due(&self, schedule: Schedule, now: Instant) -> (Vec<Arc<RunContext>>, Option<Instant>) {
-        let (mut due, mut next) = (Vec::new(), None::<Instant>);
+        let mut due = Vec::new();
+        let mut next = None::<Instant>;
         for run in self.lock().runs.iter().filter(|run| run.schedule == schedule) {
             let mut state = run.state();
             if state.renew_at.take_if(|at| *at <= now).is_some() {
@@ -158,7 +159,8 @@ impl RunGuard {
 
     /// Adds a run to the table.
     pub(in crate::run) fn register(&mut self, run: &Arc<RunContext>) -> Registered {
-        let (hash, is_running) = (run.id.table_hash, run.is_running());
+        let hash = run.id.table_hash;
+        let is_running = run.is_running();
         let mut held = self.active_runs.lock();
         if is_running && let Some(live) = held.runs.find(hash, |other| other.id == run.id && other.is_running()) {
             return Registered::AlreadyRunning(Arc::clone(live));
@@ -217,8 +219,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_is_held_once_until_its_run_ends_or_is_being_freed() {
-        let (active_runs, first, second) = (Arc::new(ActiveRuns::default()), run(), run());
-        let (mut running, mut next) = (active_runs.enter(), active_runs.enter());
+        let active_runs = Arc::new(ActiveRuns::default());
+        let first = run();
+        let second = run();
+        let mut running = active_runs.enter();
+        let mut next = active_runs.enter();
         assert!(matches!(running.register(&first), Registered::NeedsRenewer(_)));
         assert!(matches!(next.register(&second), Registered::AlreadyRunning(live) if live.token() == first.token()));
         first.conclude(WorkReport::nothing_done(), Noticed::default());
@@ -229,7 +234,8 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_waits_for_a_run_that_has_lost_its_record() {
-        let (active_runs, run) = (Arc::new(ActiveRuns::default()), run());
+        let active_runs = Arc::new(ActiveRuns::default());
+        let run = run();
         let mut running = active_runs.enter();
         assert!(matches!(running.register(&run), Registered::NeedsRenewer(_)));
 

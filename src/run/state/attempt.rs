@@ -103,7 +103,8 @@ impl Attempt {
     /// Describes a run without a record.
     pub(in crate::run) fn unprotected(engine: &Engine, id: &RecordId, fingerprint: Fingerprint) -> Self {
         let refuses_steps = engine.policy.enforces_shape && engine.sample_receipt(id, Token::random()).is_some();
-        let (id, transaction) = (id.clone(), Extensions::new());
+        let id = id.clone();
+        let transaction = Extensions::new();
         Self { id, number: 1, transaction, fingerprint, run: None, refuses_steps, layer: None }
     }
 

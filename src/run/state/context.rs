@@ -223,7 +223,8 @@ impl RunContext {
     pub(in crate::run) fn tighten(&self, change: impl FnOnce(&mut Policy)) {
         // The journal's lock also serializes concurrent changes.
         let mut journal = self.journal();
-        let (before, mut policy) = (self.policy(), Policy { mode: Mode::Resumable, ..self.policy().clone() });
+        let before = self.policy();
+        let mut policy = Policy { mode: Mode::Resumable, ..self.policy().clone() };
         change(&mut policy);
         journal.tighten();
         let has_decision =

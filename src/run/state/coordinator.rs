@@ -47,7 +47,8 @@ impl Coordinator {
     pub(in crate::run) async fn wait_for(&self, id: &RecordId, owner: Token, deadline: Instant) {
         const FIRST_PAUSE: Duration = Duration::from_millis(10);
         const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-        let (mut pause, local) = (FIRST_PAUSE, || self.active_runs.find(id, owner));
+        let mut pause = FIRST_PAUSE;
+        let local = || self.active_runs.find(id, owner);
         loop {
             // Checked each time, because an owner in this process may learn of its claim later than others.
             if let Some(ended) = local().and_then(|run| run.watch()) {

@@ -78,7 +78,8 @@ impl Engine {
         final_write: &'a FinalWrite,
         steps: Option<StoredResponse>,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + use<'a> {
-        let (token, ended) = (claim.token, Lease { term: Duration::ZERO, ..claim.lease });
+        let token = claim.token;
+        let ended = Lease { term: Duration::ZERO, ..claim.lease };
         let (written, operation, call) = match final_write {
             FinalWrite::Complete(response) => {
                 (Some(response), "complete", self.store.complete(id, token, response, self.retention(claim)))

@@ -60,7 +60,8 @@ impl RunContext {
         let most = if is_resumable && report.is_partial { Restriction::Commits } else { Restriction::Everything };
         let restriction = owed.map_or(Restriction::None, |(restriction, _)| restriction.min(most));
         let facts = self.facts(&state, mode, of_transaction, restriction, noticed);
-        let (is_partial, is_barred) = (report.is_partial, report.is_barred_by(restriction, noticed.has_writes));
+        let is_partial = report.is_partial;
+        let is_barred = report.is_barred_by(restriction, noticed.has_writes);
         let (final_write, gets) = judge(report, facts);
         let is_stored = matches!(final_write, FinalWrite::Complete(_));
         let is_logged =
@@ -128,7 +129,8 @@ impl RunContext {
         restriction: Restriction,
         noticed: Noticed,
     ) -> RunFacts {
-        let (journal, policy) = (state.journal.as_deref(), &self.engine.policy);
+        let journal = state.journal.as_deref();
+        let policy = &self.engine.policy;
         let of_others = if state.is_shared { Effects::Finished } else { Effects::None };
         RunFacts {
             mode,

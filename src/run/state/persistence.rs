@@ -98,10 +98,12 @@ impl RunContext {
 
     /// Gives the record a new fencing token. That write waits for a commit in progress, and prevents later commits.
     async fn replace_token(&self) -> bool {
-        let (engine, old) = (&self.engine, self.claim());
+        let engine = &self.engine;
+        let old = self.claim();
         let token = Token::after(old.token.recoveries()).succeeding(old.token);
         let new = Claim::new(token, old.fingerprint, old.lease).replacing(old.token);
-        let (begun, mut sent) = (Instant::now(), Instant::now());
+        let begun = Instant::now();
+        let mut sent = Instant::now();
         loop {
             match engine.with_timeout("renew", engine.store.replace_token(&self.id, &new)).await {
                 Ok(Fenced::Applied) => break,
@@ -121,7 +123,9 @@ impl RunContext {
     }
 
     pub(in crate::run) async fn write_steps(&self) -> Result<Fenced, StoreError> {
-        let (engine, claim, is_shared) = (&self.engine, self.claim(), self.state().is_shared);
+        let engine = &self.engine;
+        let claim = self.claim();
+        let is_shared = self.state().is_shared;
         self.count_for_marks();
         let written = if is_shared && self.read_steps().await? == Fenced::Lost {
             Ok(Fenced::Lost)
@@ -131,8 +135,8 @@ impl RunContext {
                 let has_calls = journal.has_calls();
                 (journal.encode(has_calls), journal.snapshot())
             };
-            let (write, sent) =
-                (engine.store.renew(&self.id, claim.token, claim.lease, stored.as_ref()), Instant::now());
+            let write = engine.store.renew(&self.id, claim.token, claim.lease, stored.as_ref());
+            let sent = Instant::now();
             let written = engine.with_timeout("renew", write).await;
             match written {
                 Ok(Fenced::Applied) => {
@@ -146,7 +150,8 @@ impl RunContext {
             }
             written
         };
-        if let (Ok(Fenced::Lost), mut state) = (&written, self.state())
+        if let Ok(Fenced::Lost) = &written
+            && let mut state = self.state()
             && state.tenure != Tenure::Taken
         {
             state.set_tenure(Tenure::Unknown);
@@ -157,7 +162,8 @@ impl RunContext {
     /// Returns the steps for an interrupted run's final write. If another run has held the record, this list could
     /// erase that run's steps, so [`save_shared_steps`](Self::save_shared_steps) writes them instead.
     pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
-        let (has_transaction, mut journal) = (self.has_begun_transaction(), self.journal());
+        let has_transaction = self.has_begun_transaction();
+        let mut journal = self.journal();
         if has_transaction {
             journal.go_on();
         }
@@ -173,7 +179,8 @@ impl RunContext {
 
     /// Records that a takeover has ended without starting its work, so that an operator's lookup stays valid.
     pub(in crate::run) async fn note_no_calls(&self) {
-        let (claim, Some(mut calls)) = (self.claim(), self.state().last_calls.take()) else { return };
+        let claim = self.claim();
+        let Some(mut calls) = self.state().last_calls.take() else { return };
         let Ok(Some(record)) = self.engine.look_up(&self.id).await else { return };
         let Some(steps) = record.steps.filter(|steps| record.token == claim.token && !steps.is_sealed()) else {
             return;

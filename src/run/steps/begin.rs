@@ -26,8 +26,11 @@ const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 impl Call<'_> {
     /// Starts the step. Returns `None` if the step has already finished.
     pub(super) async fn begin(&self) -> Result<Option<WorkGuard<'_>>, Failure> {
-        let (run, name, policy) = (self.run, self.name, &self.run.engine.policy);
-        let (effect, is_first) = (self.called.effect, !run.journal().has_calls());
+        let run = self.run;
+        let name = self.name;
+        let policy = &self.run.engine.policy;
+        let effect = self.called.effect;
+        let is_first = !run.journal().has_calls();
         if effect != Effect::Never {
             run.journal().note_call();
             run.engine.usage.require_scan();
@@ -45,7 +48,8 @@ impl Call<'_> {
         if is_guarded && run.journal().follows_commit_in_doubt(&self.called) {
             self.rule_out(Journal::has_failed_in_doubt).await?;
         }
-        let (begun, mut is_synced) = (Instant::now(), false);
+        let begun = Instant::now();
+        let mut is_synced = false;
         let patience = if run.journal().is_optional(name) { OPTIONAL_STEP_TIMEOUT } else { MISSING_STEP_TIMEOUT };
         loop {
             let around =

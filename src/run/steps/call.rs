@@ -169,9 +169,11 @@ impl<'a> Call<'a> {
 
     /// Returns the scope for the work of this call.
     pub(super) fn scope(&self, watch: Option<Watch<'a>>, refuses_steps: bool) -> Scope<'a> {
-        let (run, name_hash) = (Arc::clone(self.run), name_hash(self.name));
+        let run = Arc::clone(self.run);
+        let name_hash = name_hash(self.name);
         let outer = ENCLOSING.try_with(Arc::clone).ok();
-        let (is_item, is_in_receipt) = (self.called.is_item, outer.as_ref().is_some_and(|outer| outer.is_in_receipt));
+        let is_item = self.called.is_item;
+        let is_in_receipt = outer.as_ref().is_some_and(|outer| outer.is_in_receipt);
         let is_in_receipt = is_in_receipt || self.called.effect == Effect::WithCommit;
         let is_in_call =
             self.called.effect == Effect::AnyTime || self.called.effect == Effect::Never && self.is_in_call;
@@ -184,8 +186,9 @@ impl<'a> Call<'a> {
         if !is_needed(&self.run.journal(), self.name) {
             return Ok(());
         }
+        let run = Arc::clone(self.run);
+        let name = self.name.to_owned();
         // In its own task, so that it ends before the run does, even if this future is dropped.
-        let (run, name) = (Arc::clone(self.run), self.name.to_owned());
         let saved = tokio::spawn(async move { run.save_steps(|journal| is_needed(journal, &name)).await });
         saved.await.unwrap_or(Err(Failure::Lost))
     }

@@ -26,7 +26,8 @@ const LOOK_UP: &str = "look up what the step did, and record that with `idempote
 impl Call<'_> {
     /// Rejects a call with an invalid name, or a call whose saved result could outlive a rollback of its work.
     pub(super) fn check_call(&self) -> Result<(), Failure> {
-        let (run, name) = (self.run, self.name);
+        let run = self.run;
+        let name = self.name;
         if name.is_empty() || name.len() > MAX_NAME_LENGTH {
             let why = format!("a step's name must have 1 to {MAX_NAME_LENGTH} bytes, but this name has {}", name.len());
             return Err(Failure::Changed(why));
@@ -51,7 +52,8 @@ impl Call<'_> {
     /// Rejects the repeat of an unfinished step if `on_abandoned` forbids it, or if the gateway may have forgotten the
     /// step's key.
     pub(super) fn check_repeat(&self) -> Result<(), Failure> {
-        let (policy, name) = (self.run.policy(), self.name);
+        let policy = self.run.policy();
+        let name = self.name;
         if !policy.repeats_steps && self.run.journal().would_repeat(name) {
             self.run.engine.warnings.emit(&Event::RepeatRefused(&self.attempt.id, name));
             self.note_rejection();

@@ -139,7 +139,8 @@ impl Call<'_> {
     /// Assigns the record to the `recover_from` function for this decision, if there is one. A recovery never reassigns
     /// its record.
     fn name_recovery(&self) {
-        let (policy, mut journal) = (self.run.policy(), self.run.journal());
+        let policy = self.run.policy();
+        let mut journal = self.run.journal();
         if let Some(kind) = policy.kind(Some(self.name)).filter(|_| policy.role == Role::Handler) {
             journal.give_to(&kind.name);
             // Without a client, only that function can finish the work, and it needs the decision.
@@ -151,7 +152,8 @@ impl Call<'_> {
 
     /// Warns now if a recovery would lack its decision, because that would otherwise show only after a crash.
     pub(super) fn warn_unless_recoverable(&self) {
-        let (recovered, journal) = (&self.run.policy().recovered, self.run.journal());
+        let recovered = &self.run.policy().recovered;
+        let journal = self.run.journal();
         let is_served = |kind: &Kind| {
             let result = |name| journal.find(name).and_then(StoredStep::result);
             kind.decision.as_deref().is_none_or(|name| result(name).is_some_and(kind.reads))

@@ -130,7 +130,8 @@ impl Issuer {
         };
         // Only in resumable work, because programs for versions 0.1.2 and 0.1.3 may commit such a result on purpose.
         if result.is_refusal() && call.run.engine.policy.enforces_shape {
-            let (refusal, mut issue) = (call.encode(result), lock(&self.issue));
+            let refusal = call.encode(result);
+            let mut issue = lock(&self.issue);
             if !matches!(*issue, Issue::Closed) {
                 *issue = Issue::Refusal(refusal);
             }

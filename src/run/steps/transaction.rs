@@ -128,7 +128,8 @@ impl<'a> Call<'a> {
             return Err(self.no_receipt(format_args!("its result {flaw}")));
         }
         let receipt = self.run.journal().encode_receipt(self.name, json);
-        let (name_hash, token) = (self.attempt.stable_key(self.name), self.run.token());
+        let name_hash = self.attempt.stable_key(self.name);
+        let token = self.run.token();
         let statement = self.run.engine.store.receipt_statement(&self.attempt.id, token, &name_hash, &receipt);
         Ok((statement.map_err(|error| self.store_failed(error))?, receipt))
     }

@@ -186,7 +186,10 @@ impl<B: Backend> Lane<B> {
         let mut queue = self.queue();
         let line = &mut queue.lines[route as usize];
         let max_calls = if route == Route::Single { 1 } else { MAX_BATCH_CALLS };
-        let (mut batch, mut records, mut bytes, mut is_full) = (Vec::new(), HashSet::new(), 0, false);
+        let mut batch = Vec::new();
+        let mut records = HashSet::new();
+        let mut bytes = 0;
+        let mut is_full = false;
         let mut waiting = mem::take(&mut line.waiting);
         while !is_full && let Some((call, caller)) = waiting.pop_front() {
             if caller.is_closed() {

@@ -97,7 +97,8 @@ impl FromStr for EncryptionKeys {
             let form = "expected NUMBER:HEX or NUMBER:HEX,NUMBER:HEX, where HEX is from `openssl rand -hex 32`";
             io::Error::new(io::ErrorKind::InvalidInput, format!("invalid encryption keys: {fault}; {form}"))
         };
-        let (mut writes, mut keys) = (None, BTreeMap::new());
+        let mut writes = None;
+        let mut keys = BTreeMap::new();
         // Some editors start a file with a byte order mark.
         for (entry, place) in text.trim_start_matches('\u{feff}').split(',').zip(1..) {
             let (number, key) = parse_entry(entry).map_err(|fault| invalid(format!("entry {place} {fault}")))?;

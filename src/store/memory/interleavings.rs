@@ -144,7 +144,8 @@ fn a_full_store_counts_exactly_and_never_removes_what_is_in_flight() {
         at_once(&[&|| settle(1, DAY), &|| settle(2, Duration::ZERO), &|| settle(3, Duration::ZERO)]);
         assert!(block_on(store.lookup(&id(0))).unwrap().is_some(), "it is in flight");
         block_on(store.purge(10)).unwrap();
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         for id in (0..4).map(id) {
             if let Some(record) = block_on(store.lookup(&id)).unwrap() {
                 records += 1;

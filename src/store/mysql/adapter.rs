@@ -121,7 +121,8 @@ impl Listing for MySqlStore {
     type Row = MySqlRow;
 
     async fn by_key(&self, _: &Filter, place: Position, limit: i64) -> Result<Vec<MySqlRow>, StoreError> {
-        let (scope, key) = (Value::Bytes(place.scope.as_bytes()), Value::Bytes(place.key.as_bytes()));
+        let scope = Value::Bytes(place.scope.as_bytes());
+        let key = Value::Bytes(place.key.as_bytes());
         if place.scope == place.last {
             self.fetch_list(sql::LIST_IN_SCOPE, &[scope, key, Value::Number(limit)]).await
         } else {

@@ -25,7 +25,8 @@ const MIN_SHARED_RETENTION: Duration = Duration::from_secs(600);
 impl Message {
     /// Adds a call's statement. For a claim, this only appends the claim's row to an insert.
     pub(super) fn call(self, call: &Call) -> Self {
-        let ((scope, key), token) = (identity(&call.id), call.write.token());
+        let (scope, key) = identity(&call.id);
+        let token = call.write.token();
         let owned = [scope.as_bytes(), key.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
         match &call.write {
             Write::Claim(claim) => {
@@ -112,7 +113,9 @@ type Cases<'a> = Vec<[Value<'a>; 2]>;
 /// Returns the statuses, the responses and the retention of calls that one statement can complete.
 fn shared_completion(calls: &[Call]) -> Option<(Cases<'_>, Cases<'_>, Duration)> {
     let [Call { write: Write::Complete(.., shared), .. }, _, ..] = calls else { return None };
-    let (mut statuses, mut responses, mut tokens) = (Vec::new(), Vec::new(), HashSet::new());
+    let mut statuses = Vec::new();
+    let mut responses = Vec::new();
+    let mut tokens = HashSet::new();
     for call in calls {
         let Write::Complete(token, response, retention) = &call.write else { return None };
         if retention != shared || *retention < MIN_SHARED_RETENTION || !tokens.insert(token) {

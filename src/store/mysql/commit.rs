@@ -73,7 +73,8 @@ impl Supported for MySql {
 impl OfPool {
     async fn begin_xa(&self) -> Result<Transaction<'static, MySql>, Error> {
         // A read-only server accepts `xa start`, so the pool would keep its connections to an old primary.
-        let (probe, start) = (format!("{START}; {ROLLBACK}; "), format!("xa start {}", self.xid));
+        let probe = format!("{START}; {ROLLBACK}; ");
+        let start = format!("xa start {}", self.xid);
         if self.has_setting.load(Relaxed) {
             match begin(&self.pool, self.isolation, &format!("{probe}{ALLOW_TEMPORARY}; "), &start).await {
                 Err(error) if matches!(mysql_number(&error), Some(UNKNOWN_VARIABLE | RIGHT_MISSING)) => {

@@ -35,7 +35,8 @@ pub(super) struct Message {
 
 impl Message {
     pub(super) fn new(table: &Arc<str>, hides_values: bool) -> Self {
-        let (table, text) = (Arc::clone(table), String::with_capacity(1024));
+        let table = Arc::clone(table);
+        let text = String::with_capacity(1024);
         Self { table, text, statements: 0, hidden: hides_values.then(Vec::new), has_settings: false }
     }
 

@@ -60,7 +60,9 @@ impl Table {
         name_hash: &str,
         receipt: &StoredResponse,
     ) -> ReceiptStatement {
-        let (records, receipts, (scope, key)) = (self.name(), self.receipts_name(), identity(id));
+        let records = self.name();
+        let receipts = self.receipts_name();
+        let (scope, key) = identity(id);
         let parameter = [
             hex(scope.as_bytes()),
             hex(key.as_bytes()),
@@ -98,7 +100,8 @@ impl Table {
     }
 
     pub(super) fn create_receipts(&self, constraint: &str) -> String {
-        let (records, receipts) = (self.name(), self.receipts_name());
+        let records = self.name();
+        let receipts = self.receipts_name();
         format!(
             "create table if not exists {receipts} (
     scope varbinary(512) not null,
@@ -182,7 +185,8 @@ impl ReceiptTable for Arc<Table> {
         let receipts = self.receipts_name();
         // A join with a list of calls would read all of a record's receipts for each call.
         let select = |message: Message, (number, Wanted { id, names: [first, last], .. }): (i64, &Wanted)| {
-            let ((scope, key), name) = (identity(id), if first == last { "and r.name_hash = ?" } else { "" });
+            let (scope, key) = identity(id);
+            let name = if first == last { "and r.name_hash = ?" } else { "" };
             message
                 .fill("select ?, t.token, r.receipt from {table} t left join ", [Value::Number(number)])
                 .text(&receipts)

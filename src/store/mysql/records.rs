@@ -122,7 +122,8 @@ impl Records for MySqlDialect {
         replacement: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
         let mut session = table.acquire().await?;
-        let ((scope, key), spare) = (identity(id), spare_key(token));
+        let (scope, key) = identity(id);
+        let spare = spare_key(token);
         let [scope, key, spare, token] =
             [scope.as_bytes(), key.as_bytes(), spare.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
         let message = table.message(&session).lock(id);
@@ -153,7 +154,8 @@ impl Table {
     /// record first, which needs no privilege on the receipts table.
     async fn try_to_release(self: Arc<Self>, id: RecordId, token: Token) -> Result<Fenced, StoreError> {
         let mut session = self.acquire().await?;
-        let ((scope, key), renamed) = (identity(&id), spare_key(token));
+        let (scope, key) = identity(&id);
+        let renamed = spare_key(token);
         let [scope, key, renamed, token] =
             [scope.as_bytes(), key.as_bytes(), renamed.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
         let message = self
@@ -190,7 +192,8 @@ impl Table {
     /// Removes expired records without locking gaps, so new records do not have to wait.
     async fn remove(&self, session: &mut Session, rows: usize) -> Result<usize, StoreError> {
         let time_limit = self.statement_time;
-        let (from, most) = (self.purge_cursor.load(Ordering::Relaxed), i64::try_from(rows).unwrap_or(i64::MAX));
+        let from = self.purge_cursor.load(Ordering::Relaxed);
+        let most = i64::try_from(rows).unwrap_or(i64::MAX);
         let begin = self
             .message(session)
             .then(sql::DUE, [from, most].map(Value::Number))

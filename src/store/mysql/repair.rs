@@ -65,7 +65,8 @@ impl Table {
     }
 
     pub(super) fn mark(&self, has_receipts: bool) -> String {
-        let (name, end) = (self.name(), if has_receipts { HAS_RECEIPTS } else { "" });
+        let name = self.name();
+        let end = if has_receipts { HAS_RECEIPTS } else { "" };
         format!(
             "alter table {name} modify token binary(16) not null comment '{TOKEN_COMMENT}{end}', algorithm = inplace"
         )
@@ -73,8 +74,12 @@ impl Table {
 
     /// Makes all changes. Other instances may do the same, so a statement may fail because its work is done.
     pub(super) async fn repair(&self, with_receipts: bool) -> Result<(), StoreError> {
-        let (name, is_mariadb) = (self.name(), self.resolve().await?.limits.is_some());
-        let (mut first_try, mut changes, mut tries, mut suffix) = (Instant::now(), 0, 0, 0);
+        let name = self.name();
+        let is_mariadb = self.resolve().await?.limits.is_some();
+        let mut first_try = Instant::now();
+        let mut changes = 0;
+        let mut tries = 0;
+        let mut suffix = 0;
         while let Some(change) = self.next_change(with_receipts, suffix).await? {
             tries += 1;
             // On MariaDB, every 20th try waits for the lock, because a busy table may never be unlocked. An index build
@@ -117,7 +122,8 @@ impl Table {
     /// Without `foreign_key_checks`, a foreign key is added without copying the table, and receipts without a record
     /// stay.
     async fn alter(&self, statement: &str, waits: bool) -> Result<(), StoreError> {
-        let (mut session, seconds) = (self.acquire().await?, i64::from(waits));
+        let mut session = self.acquire().await?;
+        let seconds = i64::from(waits);
         // The lock wait has a timeout, but the statement has none.
         let settings = SETTINGS.replacen('?', &seconds.to_string(), 1).replace('?', "0");
         let text = format!(
@@ -131,7 +137,9 @@ impl Table {
     /// may still hold the usual name.
     async fn next_change(&self, with_receipts: bool, suffix: u32) -> Result<Option<Change>, StoreError> {
         self.resolve().await?;
-        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        let records = self.name();
+        let receipts = self.receipts_name();
+        let table = &self.table;
         let Definition::Text(definition) = self.definition(&records).await? else { return Ok(None) };
         let change = |flaw, statement| Ok(Some((flaw, statement)));
         if !definition.contains("primary key (scope,idempotency_key)") {

@@ -84,7 +84,8 @@ impl Table {
         self.resolve().await?.receipts.doubt();
         self.check_structure().await?;
         let mut session = self.acquire().await?;
-        let ([claim, renew, complete], begin) = (trial_writes(), format!("{BEGIN_READ_COMMITTED}; "));
+        let [claim, renew, complete] = trial_writes();
+        let begin = format!("{BEGIN_READ_COMMITTED}; ");
         let trials = [
             (claim.0, self.message(&session).claims(sql::INSERT_IGNORE, slice::from_ref(&claim.1)).after(&begin)),
             (renew.0, self.message(&session).call(&renew.1)),

@@ -151,7 +151,8 @@ impl Table {
     /// Sends statements in one transaction and one round trip, retries them after a deadlock, and returns their
     /// replies.
     pub(super) async fn transact(&self, session: &mut Session, message: Message) -> Result<Vec<Reply>, StoreError> {
-        let (time_limit, resolved) = (self.time_limit(message.bytes()), self.last_resolved().expect(RESOLVED));
+        let time_limit = self.time_limit(message.bytes());
+        let resolved = self.last_resolved().expect(RESOLVED);
         let (begun, message) = match resolved.limits {
             // The commit is for sessions without `autocommit`.
             Some(limits) if message.is_one_statement() => {

@@ -124,8 +124,8 @@ impl Transact<MySql> for Table {
             let commit = format!("; {UNLESS_LOST}; {limits}{COMMIT}; {ALLOW_WRITES}");
             completion.after(&format!("{RELEASE}; {limits}")).text(&commit)
         } else {
-            let (settings, commit) =
-                (with_limits(SETTINGS, time_limit), format!("; {UNLESS_LOST}; {COMMIT}; {ALLOW_WRITES}"));
+            let settings = with_limits(SETTINGS, time_limit);
+            let commit = format!("; {UNLESS_LOST}; {COMMIT}; {ALLOW_WRITES}");
             completion.after("; ").after(RELEASE).text(&commit).after_settings(&settings).restoring_settings()
         };
         let Err(error) = muted(message.send(connection)).await else {

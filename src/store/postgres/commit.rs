@@ -77,7 +77,9 @@ struct OfPool {
 
 impl Supported for Postgres {
     fn transaction(pool: &PgPool, settings: SqlSettings) -> Box<dyn Commit<Self>> {
-        let (pool, isolation, known) = (pool.clone(), settings.isolation, POOLS.of(pool));
+        let known = POOLS.of(pool);
+        let pool = pool.clone();
+        let isolation = settings.isolation;
         commit::transaction(OfPool {
             pool,
             isolation,
@@ -110,7 +112,8 @@ impl OfPool {
     /// Takes one round trip. If the isolation level turns out to be above read committed, this fails before it changes
     /// the session.
     async fn begin_with_cursor(&self) -> Result<Transaction<'static, Postgres>, Error> {
-        let (begin, check) = (begin(self.isolation, None), self.isolation.is_none().then(unless_snapshot));
+        let begin = begin(self.isolation, None);
+        let check = self.isolation.is_none().then(unless_snapshot);
         let refuse_writes = self.restore().map(|_| REFUSE_LATER_WRITES);
         let statements = join([Some(&begin), check.as_deref(), self.keep_role(), refuse_writes, Some(REFUSE_COMMIT)]);
         let open = begin_on_primary(&self.pool, &self.known.switchover, &statements).await?;

@@ -36,7 +36,8 @@ impl Table {
         let shared = timeout(SECOND_TIMEOUT, async {
             // A round-robin pooler gives a client a different session each time, unless it has only one session. In
             // that case, or if it reuses the most recent session, it gives the same session to a second client.
-            let (first, mut other) = (self.pid(&mut session).await?, None);
+            let first = self.pid(&mut session).await?;
+            let mut other = None;
             for _ in 0..3 {
                 if self.pid(&mut session).await? != first || self.pid(&mut session).await? != first {
                     return Ok(true);

@@ -124,7 +124,8 @@ const HEX_OUTPUT: &str = "set local bytea_output = hex";
 /// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
 /// Backslashes are only in `E''` strings, which do not depend on `standard_conforming_strings`.
 fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
-    let (mut text, mut copied) = (String::with_capacity(statement.text.len()), statement.tags.len());
+    let mut text = String::with_capacity(statement.text.len());
+    let mut copied = statement.tags.len();
     for &at in &statement.parameters {
         let value = &values[usize::from(statement.text.as_bytes()[at + 1] - b'1')];
         let literal = if statement.is_for_batches { array_literal(value) } else { literal(value) };

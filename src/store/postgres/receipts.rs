@@ -53,7 +53,9 @@ impl Table {
         name_hash: &str,
         receipt: &StoredResponse,
     ) -> ReceiptStatement {
-        let (records, receipts, (scope, key)) = (self.name(), self.receipts_name(), identity(id));
+        let records = self.name();
+        let receipts = self.receipts_name();
+        let (scope, key) = identity(id);
         let start = format!(
             "{TAG} with added as (
     insert into {receipts} (scope, idempotency_key, created_at, token, name_hash, receipt)
@@ -84,14 +86,17 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
     }
 
     pub(super) fn receipts_ddl(&self) -> String {
-        let (records, table, create) = (self.name(), &self.table, self.create_receipts());
+        let records = self.name();
+        let table = &self.table;
+        let create = self.create_receipts();
         format!(
             "create unique index if not exists \"{table}_token\" on {records} (scope, idempotency_key, token);\n{create}"
         )
     }
 
     pub(super) fn create_receipts(&self) -> String {
-        let (records, receipts) = (self.name(), self.receipts_name());
+        let records = self.name();
+        let receipts = self.receipts_name();
         format!(
             r#"create table if not exists {receipts} (
     scope text collate "C" not null,

@@ -88,7 +88,8 @@ impl Records for PgDialect {
         match table.fetch_in_transaction(begin, time_limit, |all| &all.purge, &values).await? {
             Ok(counted) => {
                 let row = counted.first().ok_or_else(|| StoreError::unavailable("the purge returned no row"))?;
-                let (removed, last) = (row.number(0)?.unwrap_or(0), row.number(1)?.unwrap_or(0));
+                let removed = row.number(0)?.unwrap_or(0);
+                let last = row.number(1)?.unwrap_or(0);
                 let removed = usize::try_from(removed).unwrap_or_default();
                 // After the last record the purge starts again from the beginning, because it skips rows that others
                 // have locked.
@@ -202,7 +203,8 @@ pub(super) fn identities<'a>(ids: impl Iterator<Item = &'a RecordId>) -> [Value<
 
 /// Returns the parameters for calls of one kind: scope, key, token, then bytes, then numbers.
 pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
-    let (mut bytes, mut numbers) = (Vec::new(), [const { Vec::new() }; 3]);
+    let mut bytes = Vec::new();
+    let mut numbers = [const { Vec::new() }; 3];
     let [first, second, third] = &mut numbers;
     for call in calls {
         match &call.write {

@@ -72,7 +72,8 @@ impl Table {
 
     /// Fails if a receipts table exists. The caller has found that no such table has a foreign key to the records.
     pub(super) async fn check_untied(&self) -> Result<(), StoreError> {
-        let (records, receipts) = (quoted(&self.name()), quoted(&receipts_of(&self.name())));
+        let records = quoted(&self.name());
+        let receipts = quoted(&receipts_of(&self.name()));
         // A migration may have added the foreign key in the meantime.
         let find = format!(
             "select attname::text from pg_attribute where attrelid = to_regclass({receipts}) and attname = 'name_hash' \
@@ -112,7 +113,9 @@ impl Table {
             return Ok(());
         }
         *turn = self.take_turn().await?;
-        let (name, mut first_try, mut changes) = (self.name(), Instant::now(), 0);
+        let name = self.name();
+        let mut first_try = Instant::now();
+        let mut changes = 0;
         while let Some(change) = self.next_change(with_receipts).await? {
             let last_try = Instant::now();
             let outcome = if changes < MAX_CHANGES {
@@ -174,8 +177,9 @@ impl Table {
     async fn make(&self, change: &Change) -> Result<(), StoreError> {
         let mut session = self.acquire().await?;
         if !change.is_concurrent {
+            let name = self.name();
+            let statements = &change.statements;
             // One message is one transaction. The first lock blocks no writes, and autovacuum yields to it.
-            let (name, statements) = (self.name(), &change.statements);
             let text = format!(
                 "set local lock_timeout = '2s'; lock table {name} in share update exclusive mode; {BRIEFLY}; {statements}"
             );
@@ -213,7 +217,8 @@ impl Table {
     /// Returns the most urgent change. Creates the receipts table only if `with_receipts` is set.
     async fn next_change(&self, with_receipts: bool) -> Result<Option<Change>, StoreError> {
         self.resolve().await?;
-        let (records, receipts) = (self.name(), receipts_of(&self.name()));
+        let records = self.name();
+        let receipts = receipts_of(&self.name());
         let [records_id, receipts_id] = [&records, &receipts].map(|name| format!("to_regclass({})", quoted(name)));
         let change = |flaw, statements| Ok(Some(Change { flaw: Some(flaw), statements, is_concurrent: false }));
         if let Some(change) = self.index(&records, "key", KEY, Some(Flaw::NoKey)).await? {

@@ -51,7 +51,8 @@ impl Table {
     }
 
     fn create_table(&self) -> String {
-        let (name, table) = (self.name(), &self.table);
+        let name = self.name();
+        let table = &self.table;
         format!(
             r#"create table if not exists {name} (
     scope text collate "C" not null,
@@ -155,7 +156,9 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     }
 
     async fn try_writes(&self, connection: &mut PgConnection) -> Result<(), StoreError> {
-        let (name, statements, failed) = (self.name(), self.statements(), |error| self.failed(error));
+        let name = self.name();
+        let statements = self.statements();
+        let failed = |error| self.failed(error);
         let mut transaction = connection.begin_with("begin isolation level read committed").await.map_err(failed)?;
         let lacking = sqlx::query_scalar(MISSING_RIGHTS).bind(&name).persistent(false);
         let lacking: Option<String> = lacking.fetch_one(&mut *transaction).await.map_err(failed)?;
@@ -198,7 +201,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         // Both names may contain any character.
         let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
         // The role that the session has switched to, or `none`.
-        let (role, failed) = (text(1)?.unwrap_or_default(), |error| self.failed(error));
+        let role = text(1)?.unwrap_or_default();
+        let failed = |error| self.failed(error);
         Ok(Some(Resolved {
             statements: Statements::new(&name, &role),
             has_complete_function: Function::Complete.find(connection, &name).await.map_err(failed)?.into(),

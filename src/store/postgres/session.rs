@@ -189,7 +189,8 @@ impl Table {
         values: &[Value<'_>],
     ) -> Result<Result<Vec<PgRow>, Error>, StoreError> {
         let mut session = self.acquire().await?;
-        let (protocol, connection) = (self.dialect.protocol.hiding_values(session.is_logged()), session.start()?);
+        let protocol = self.dialect.protocol.hiding_values(session.is_logged());
+        let connection = session.start()?;
         let fetched = timeout(time_limit, async {
             let mut transaction = connection.begin_with(AssertSqlSafe(begin)).await?;
             let rows = execute(&mut transaction, protocol, statement(self.statements()), values).await;
@@ -209,7 +210,8 @@ impl Table {
         statement: &Statement,
         values: &[Value<'_>],
     ) -> Result<Vec<PgRow>, StoreError> {
-        let (protocol, connection) = (self.dialect.protocol.hiding_values(session.is_logged()), session.start()?);
+        let protocol = self.dialect.protocol.hiding_values(session.is_logged());
+        let connection = session.start()?;
         let in_progress = InProgress(self);
         let with_retries = async {
             let mut tries = 1;

@@ -89,10 +89,12 @@ impl Statements {
     pub(super) fn new(table: &str, role: &str) -> Self {
         // Tags the statements that this store may terminate, which are those whose timeout is the statement time.
         let own = format!("{TAG} /* {} */", Token::random().as_uuid().simple());
-        let (role, receipts) = (format!("'{}'", role.replace('\'', "''")), receipts_of(table));
+        let role = format!("'{}'", role.replace('\'', "''"));
+        let receipts = receipts_of(table);
         let names = [("table", table), ("receipts", &receipts), ("role", &role)];
         let fill = |tags: &str, template: &str, is_for_batches| {
-            let (mut text, mut parameters) = (tags.to_owned(), Vec::new());
+            let mut text = tags.to_owned();
+            let mut parameters = Vec::new();
             expand(template, &names, &mut text, &mut parameters);
             Statement { text: text.into(), tags: tags.into(), is_for_batches, parameters }
         };

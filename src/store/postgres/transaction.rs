@@ -228,7 +228,8 @@ impl Transact<Postgres> for Table {
 
 /// Returns the statement that lets the described session write again, or `None` if a pooler shares it.
 pub(super) fn restore_writes(described: &PgRow) -> Result<Option<&'static str>, Error> {
-    let (is_own, is_set) = (described.try_get::<Option<bool>, _>(1)?, described.try_get::<Option<bool>, _>(2)?);
+    let is_own = described.try_get::<Option<bool>, _>(1)?;
+    let is_set = described.try_get::<Option<bool>, _>(2)?;
     Ok((is_own == Some(true)).then_some(if is_set == Some(true) { ALLOW_WRITES } else { RESET_WRITES }))
 }
 

@@ -63,8 +63,9 @@ impl<C: RedisConnection> Store for RedisStore<C> {
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
         let name = record::name(&self.writes.prefix, id);
+        let store = self.clone();
+        let lookup = eval(&SCRIPTS.lookup, &name, 0);
         // A connection that the application supplied reconnects on its caller's runtime, so call it from the store's.
-        let (store, lookup) = (self.clone(), eval(&SCRIPTS.lookup, &name, 0));
         match self.writes.home.run(async move { store.query(&lookup).await.map_err(store_error) }).await? {
             Value::Nil => Ok(None),
             record => record::read(record).map(Some),

@@ -45,7 +45,9 @@ impl<C: RedisConnection> Writes<C> {
 
     /// Sends a script on the write connection and waits for the replicas. Resends it once if the connection broke.
     async fn change(&self, id: &RecordId, command: Cmd) -> Result<Fenced, StoreError> {
-        let (writes, mut connection, id) = (self.clone(), self.connection.clone(), id.clone());
+        let writes = self.clone();
+        let mut connection = self.connection.clone();
+        let id = id.clone();
         let change = async move {
             let sent = writes.pipeline(&mut connection, &id, vec![command.clone()], false).await;
             let (mut replies, replicas) = match sent {

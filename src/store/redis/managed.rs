@@ -202,7 +202,8 @@ impl ManagedRedis {
         }
         let start = state.next_attempt.map_or_else(Instant::now, |next| next.max(Instant::now()));
         state.next_attempt = Some(start + RECONNECT_INTERVAL);
-        let (managed, has_moved) = (self.clone(), state.has_moved);
+        let managed = self.clone();
+        let has_moved = state.has_moved;
         let task = self.connector.home.spawn(async move {
             sleep_until(start).await;
             let opened = within(CONNECT_TIMEOUT, managed.connector.open()).await;
@@ -246,7 +247,9 @@ impl Drop for Unanswered<'_> {
             && Handle::try_current().is_ok()
             && !link.is_probed.swap(true, SeqCst)
         {
-            let (home, mut managed, link) = (&managed.connector.home, managed.clone(), Arc::clone(link));
+            let home = &managed.connector.home;
+            let mut managed = managed.clone();
+            let link = Arc::clone(link);
             home.spawn(async move {
                 let _ = interruptible(true, managed.req_packed_command(&redis::cmd("PING"))).await;
                 link.is_probed.store(false, SeqCst);

@@ -62,7 +62,8 @@ pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionIn
     }
     let tally = Tally::default();
     tally.change(|votes| votes.update(first.into_iter().map(reply).enumerate()));
-    let (votes, generation) = (tally.votes.subscribe(), Arc::clone(&tally.generation));
+    let votes = tally.votes.subscribe();
+    let generation = Arc::clone(&tally.generation);
     // Poll on the store thread, because this runtime may block or shut down while other runtimes use the store.
     let thread = StoreThread::get();
     for (number, sentinel) in sentinels.into_iter().enumerate() {

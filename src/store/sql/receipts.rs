@@ -114,7 +114,8 @@ impl Receipts {
         let (caller, found) = oneshot::channel();
         let queue = &self.queues[usize::from(home.enter())];
         if let Some(batch) = queue.enqueue(Wanted { id: id.clone(), token, names }, caller) {
-            let (table, turn) = (table.clone(), Arc::clone(&queue.turn));
+            let table = table.clone();
+            let turn = Arc::clone(&queue.turn);
             home.spawn(async move {
                 let _turn = turn.lock().await;
                 send(&table, &batch).await;
@@ -127,7 +128,8 @@ impl Receipts {
 impl Queue {
     /// Returns the batch if it is new.
     fn enqueue(&self, wanted: Wanted, caller: oneshot::Sender<Found>) -> Option<Arc<Batch>> {
-        let (mut next, call) = (lock(&self.next), (wanted, caller));
+        let mut next = lock(&self.next);
+        let call = (wanted, caller);
         if let Some(batch) = next.upgrade() {
             let mut calls = lock(&batch);
             if (1..MAX_BATCH).contains(&calls.len()) {

@@ -72,7 +72,8 @@ pub(crate) fn micros(duration: Duration) -> Option<i64> {
 /// Returns the SQL condition that is true if the steps `new` are older than the steps `stored`. `literal` turns
 /// hexadecimal digits into a SQL expression for those bytes.
 pub(crate) fn is_late(new: &str, stored: &str, literal: impl Fn(&str) -> String) -> String {
-    let (mark, start) = (literal(&hex(version::MARK)), version::START + 1);
+    let mark = literal(&hex(version::MARK));
+    let start = version::START + 1;
     let has_version = |steps| format!("substr({steps}, {start}, {}) = {mark}", version::MARK.len());
     let number = |steps| format!("substr({steps}, {}, {})", start + version::MARK.len(), version::DIGITS);
     format!("{} and {} and {} < {}", has_version(new), has_version(stored), number(new), number(stored))
@@ -203,7 +204,9 @@ pub(crate) fn page<'r, C: Columns + 'r>(
     limit: usize,
     rows: impl IntoIterator<Item = &'r C>,
 ) -> Result<Page, StoreError> {
-    let (mut page, mut last, mut count) = (Page::default(), None, 0);
+    let mut page = Page::default();
+    let mut last = None;
+    let mut count = 0;
     for row in rows {
         page.add(filter, summary(row))?;
         (last, count) = (Some(row), count + 1);

@@ -78,7 +78,8 @@ pub(crate) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// renewal that saves steps or ends a lease is not resent early either, because a first try that arrived late could
 /// undo a later write.
 fn resend_after(calls: &[Call]) -> Duration {
-    let (mut shortest, at_least) = (Duration::MAX, Duration::from_millis(500));
+    let mut shortest = Duration::MAX;
+    let at_least = Duration::from_millis(500);
     for call in calls {
         match &call.write {
             Write::Renew(_, lease, None) if !call.is_resent && !lease.term.is_zero() => {
@@ -92,9 +93,11 @@ fn resend_after(calls: &[Call]) -> Duration {
 
 /// Returns the writes with which `check` claims, renews and completes a trial record, each with a verb for errors.
 pub(crate) fn trial_writes() -> [(&'static str, Call); 3] {
-    let (token, term) = (Token::random(), Duration::from_secs(3600));
+    let token = Token::random();
+    let term = Duration::from_secs(3600);
     let key = IdempotencyKey::new(&token.as_uuid().to_string()).expect("a UUID is a valid key");
-    let (id, lease) = (RecordId::new(Scope::new("tower-idempotency check"), key), Lease { term, unsettled: term });
+    let id = RecordId::new(Scope::new("tower-idempotency check"), key);
+    let lease = Lease { term, unsettled: term };
     [
         ("claim", Write::Claim(Claim::new(token, Fingerprint::from_bytes([0; 32]), lease))),
         ("renew", Write::Renew(token, lease, None)),
@@ -153,7 +156,9 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, StoreError>> + Send + 'static,
 {
-    let (start, mut pause, mut is_resent) = (Instant::now(), RETRY_DELAY, false);
+    let start = Instant::now();
+    let mut pause = RETRY_DELAY;
+    let mut is_resent = false;
     loop {
         match read(home, write()).await {
             Err(error) if error.retry() == Retry::Resend && !is_resent => is_resent = true,

@@ -124,7 +124,8 @@ impl<DB: Database> Shared<DB> {
 
     /// Waits until the existing guard is dropped. Fails if that will never happen.
     async fn lock(&self) -> Result<OwnedMutexGuard<Option<Open<DB>>>, sqlx::Error> {
-        let (mut uses, mut used_at) = (self.monitor.activity().uses, Instant::now());
+        let mut uses = self.monitor.activity().uses;
+        let mut used_at = Instant::now();
         loop {
             if let Ok(slot) = timeout(DEADLOCK_CHECK, Arc::clone(&self.slot).lock_owned()).await {
                 return Ok(slot);

@@ -85,7 +85,8 @@ impl Store for SqliteStore {
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let mut removed = 0;
         while removed < limit {
-            let (table, wanted) = (Arc::clone(&self.table), PURGE_BATCH.min(limit - removed));
+            let table = Arc::clone(&self.table);
+            let wanted = PURGE_BATCH.min(limit - removed);
             let rows = self.table.home.run(async move { table.purge(wanted).await }).await?;
             if rows == 0 {
                 break;
@@ -131,8 +132,10 @@ impl Store for SqliteStore {
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+        let table = Arc::clone(&self.table);
+        let id = id.clone();
+        let claim = claim.clone();
         // Spawned, because a caller that is not polled for a while would otherwise hold the write connection.
-        let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());
         let task = self.table.home.spawn(async move { table.replace_token(&id, &claim).await });
         task.await.map_err(StoreError::unavailable)?
     }
@@ -285,10 +288,12 @@ fn outcome_of(write: &Write, existing: Option<&SqliteRow>, written: Option<&Sqli
 /// Returns the parameters: lists in JSON, and one blob for all responses, because they would take twice the size in
 /// JSON.
 pub(super) fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
-    let (mut all, mut responses) = (Vec::with_capacity(calls.len()), Vec::new());
+    let mut all = Vec::with_capacity(calls.len());
+    let mut responses = Vec::new();
     let mut lists: [Vec<Value>; Kind::ALL.len()] = Default::default();
     let mut place = |response: &StoredResponse| {
-        let (start, bytes) = (responses.len() + 1, response.as_encoded());
+        let start = responses.len() + 1;
+        let bytes = response.as_encoded();
         responses.extend_from_slice(bytes);
         (start, bytes.len())
     };
@@ -298,7 +303,8 @@ pub(super) fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
         let member = match &call.write {
             Write::Claim(claim) => claim_as_json(&call.id, claim),
             Write::Renew(_, lease, steps) => {
-                let ([term, life, purge], (start, length)) = (times(*lease), steps.as_ref().map(&mut place).unzip());
+                let [term, life, purge] = times(*lease);
+                let (start, length) = steps.as_ref().map(&mut place).unzip();
                 json!([scope, key, token, term, life, purge, start, length])
             }
             Write::Complete(_, response, retention) => {
@@ -321,7 +327,8 @@ pub(super) fn arguments(calls: &[Call]) -> Result<SqliteArguments, Error> {
 }
 
 fn claim_as_json(id: &RecordId, claim: &Claim) -> Value {
-    let ((scope, key), [term, life, purge]) = (identity(id), times(claim.lease));
+    let (scope, key) = identity(id);
+    let [term, life, purge] = times(claim.lease);
     let digits = |token: Token| hex(token.as_uuid().as_bytes());
     let hash = hex(claim.fingerprint.as_bytes());
     json!([scope, key, digits(claim.token), hash, term, life, purge, claim.replaces.map(digits)])

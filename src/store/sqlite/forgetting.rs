@@ -69,11 +69,14 @@ impl Table {
         replacement: Option<StoredResponse>,
     ) -> Result<Fenced, StoreError> {
         let statements = statements.replace("{owned}", OWNED).replace("{receipts}", &self.receipts_name());
-        let (statements, table, id) = (fill(&statements, &self.name()), Arc::clone(self), id.clone());
+        let statements = fill(&statements, &self.name());
+        let table = Arc::clone(self);
+        let id = id.clone();
         // Spawned, because a caller that is not polled for a while would otherwise hold the write connection.
         let task = self.home.spawn(async move {
             table.check_once().await?;
-            let ((scope, key), mut arguments) = (identity(&id), SqliteArguments::default());
+            let (scope, key) = identity(&id);
+            let mut arguments = SqliteArguments::default();
             let rows = async {
                 for text in [&*scope, key] {
                     arguments.add(text).map_err(Error::Encode)?;

@@ -42,7 +42,9 @@ impl Table {
         name_hash: &str,
         receipt: &StoredResponse,
     ) -> ReceiptStatement {
-        let (records, receipts, (scope, key)) = (self.name(), self.receipts_name(), identity(id));
+        let records = self.name();
+        let receipts = self.receipts_name();
+        let (scope, key) = identity(id);
         let sql = format!(
             "{TAG} insert into main.{receipts} (scope, idempotency_key, created_at, name_hash, receipt) \
              select t.scope, t.idempotency_key, t.created_at, unhex(m.p ->> 3), unhex(m.p ->> 4) from (select ? as p) m \
@@ -65,7 +67,9 @@ impl Table {
     /// Returns the DDL for receipts. A trigger deletes a record's receipts, because any connection can disable foreign
     /// keys.
     pub(super) fn receipts_ddl(&self) -> String {
-        let (records, receipts, table) = (self.name(), self.receipts_name(), &self.table);
+        let records = self.name();
+        let receipts = self.receipts_name();
+        let table = &self.table;
         format!(
             r#"create table if not exists {receipts} (
     scope text not null,

@@ -13,7 +13,8 @@ use crate::store::sql::repair::Flaw;
 impl Table {
     /// Returns what the store needs and the tables lack.
     pub(super) async fn find_flaw(&self, connection: &mut SqliteConnection) -> Result<Option<Flaw>, Error> {
-        let (table, receipts) = (&self.table, format!("{}_receipts", self.table));
+        let table = &self.table;
+        let receipts = format!("{}_receipts", self.table);
         if !has_index(connection, table, "scope idempotency_key", true).await? {
             return Ok(Some(Flaw::NoKey));
         }
@@ -47,7 +48,8 @@ impl Table {
         connection: &mut SqliteConnection,
         with_receipts: bool,
     ) -> Result<String, Error> {
-        let (name, table) = (self.name(), &self.table);
+        let name = self.name();
+        let table = &self.table;
         let has_receipts = format!("select count(*) from main.sqlite_schema where name = '{table}_receipts'");
         let is_wanted = with_receipts && number(connection, &has_receipts).await? == 0;
         let mut statements = match self.find_flaw(connection).await? {

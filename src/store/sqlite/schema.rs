@@ -19,7 +19,8 @@ impl Table {
     /// The table has row ids. Without them, whole rows would be in the tree of the primary key, where long responses
     /// leave room for only a few keys per page. The response is the last column, so the others can be read without it.
     pub(super) fn ddl(&self) -> String {
-        let (name, table) = (self.name(), &self.table);
+        let name = self.name();
+        let table = &self.table;
         format!(
             r#"create table if not exists {name} (
     id integer primary key,
@@ -120,7 +121,8 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
     }
 
     async fn check_format(&self, connection: &mut SqliteConnection) -> Result<(), Error> {
-        let (name, view) = (self.name(), format!("{}_format", self.table));
+        let name = self.name();
+        let view = format!("{}_format", self.table);
         let count = format!(
             "select count(*) from main.sqlite_schema where name = '{view}' and type = 'view' and sql like '%{MARK}%'"
         );

@@ -76,10 +76,13 @@ impl<O: UrlOptions> Address<O> {
         let has_key = pairs.iter().any(|(name, _)| plain(name) == "sslkey") || env::var_os("PGSSLKEY").is_some();
         let mut demands = Demands::new(url.starts_with("jdbc:").then_some(&*scheme));
         demands.has_ca = usual == "postgres" && env::var_os("PGSSLROOTCERT").is_some();
-        let (mut kept, mut warnings) = (Vec::new(), Vec::new());
-        let (mut credentials, mut follows_password) = (Vec::new(), false);
+        let mut kept = Vec::new();
+        let mut warnings = Vec::new();
+        let mut credentials = Vec::new();
+        let mut follows_password = false;
         for (name, value) in pairs {
-            let (word, exact) = (plain(name), decoded(name));
+            let word = plain(name);
+            let exact = decoded(name);
             let is_password = word.contains("password") || word == "pwd";
             let hides_tls = |(_, tail): (&str, &str)| ["ssl", "tls"].iter().any(|word| plain(tail).contains(word));
             if !is_password && value.split_once(['?', ';']).is_some_and(hides_tls) {

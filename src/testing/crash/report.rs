@@ -78,7 +78,8 @@ impl Report {
     }
 
     pub(super) fn add(&mut self, process: &Process, verdict: Result<(), Harm>) {
-        let (death, has_deployed) = (process.death(), process.has_deployed());
+        let death = process.death();
+        let has_deployed = process.has_deployed();
         self.crashes += usize::from(death.is_some());
         if let Err(harm) = verdict {
             self.findings.push(Finding { between: death.map(|death| self.writes_around(death)), harm, has_deployed });

@@ -106,7 +106,8 @@ impl Scheduler {
 
     /// Polls each ready task once, and returns how many there were.
     async fn poll_ready_tasks(&self, checkpoint: impl Fn() -> ControlFlow<()>) -> ControlFlow<(), usize> {
-        let (marker, mut polls) = (tokio::spawn(async {}), 0);
+        let marker = tokio::spawn(async {});
+        let mut polls = 0;
         loop {
             self.interrupt();
             suspend().await;

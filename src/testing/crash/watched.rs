@@ -45,7 +45,8 @@ impl<S: Store> Watched<S> {
     /// Names a write after the step that it finishes, or else after the step that it starts. Decisions and commits are
     /// ignored, because they are only saved along with another write.
     fn name_write(&self, stored: &StoredResponse) -> Write {
-        let (steps, written) = (decode(stored).unwrap_or_default(), self.process.writes());
+        let steps = decode(stored).unwrap_or_default();
+        let written = self.process.writes();
         let calls = steps.iter().filter(|step| !step.flags.has(Flag::Decision) && !step.flags.has(Flag::Receipt));
         let finished = calls.clone().filter(|step| step.is_finished()).map(|step| Write::Step(step.name().into()));
         let begun = calls.filter(|step| !step.is_finished()).map(|step| Write::Intent(step.name().into()));

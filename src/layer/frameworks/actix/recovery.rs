@@ -22,7 +22,8 @@ type LocalWork = Box<dyn FnOnce() -> LocalBoxFuture<'static, Result<HttpResponse
 /// Runs the function on a thread of its own, and returns its whole response.
 pub(crate) fn run_locally(work: LocalWork) -> BufferedFuture {
     Box::pin(async move {
-        let ((mut sender, response), runtime) = (oneshot::channel(), Handle::current());
+        let (mut sender, response) = oneshot::channel();
+        let runtime = Handle::current();
         // The function's future ends with this one, so it does not continue after the recovery has lost its lease.
         spawn_blocking(move || {
             runtime.block_on(LocalSet::new().run_until(async {

@@ -65,7 +65,8 @@ impl LastFrame {
 
     /// Each frame may have padding of its own.
     fn decode(&mut self, text: &[u8]) -> Vec<u8> {
-        let (mut bytes, (bits, number)) = (Vec::with_capacity(text.len()), &mut self.bits);
+        let mut bytes = Vec::with_capacity(text.len());
+        let (bits, number) = &mut self.bits;
         for letter in text {
             let value = match letter {
                 b'A'..=b'Z' => letter - b'A',

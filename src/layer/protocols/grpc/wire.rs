@@ -68,7 +68,8 @@ impl Wire {
 
     /// Turns the rejection of a scope function into a status, unless it is one in this protocol.
     pub(crate) fn reject_caller(self, response: &mut Response<Bytes>) {
-        let (status, headers) = (response.status(), response.headers_mut());
+        let status = response.status();
+        let headers = response.headers_mut();
         let is_json = headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == Self::Plain.content_type());
         match self {
             Self::Plain if is_json && status.as_u16() >= 400 => {}

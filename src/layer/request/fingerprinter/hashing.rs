@@ -105,7 +105,8 @@ impl Hashing {
     }
 
     fn finish_whole(self, policy: &Fingerprinter, head: &Parts, whole: &Whole<'_>) -> Fingerprint {
-        let (Self { mut frames, layout }, body) = (self, whole.bytes);
+        let Self { mut frames, layout } = self;
+        let body = whole.bytes;
         if let Some(function) = &policy.custom {
             frames.field((function.0)(head, body).as_bytes());
             return frames.finish(layout);

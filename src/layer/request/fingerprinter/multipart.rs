@@ -133,7 +133,8 @@ fn split_token(text: &str) -> (&str, &str) {
 /// Splits after a quoted string (RFC 9110, section 5.6.4) without its first quote. Returns the string without quotes
 /// and escapes.
 fn split_quoted(text: &str) -> Option<(String, &str)> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     loop {
         match chars.next()? {
             '"' => return Some((value, chars.as_str())),

@@ -125,7 +125,8 @@ fn an_additional_header_counts_with_all_its_lines_in_order() {
 
 #[test]
 fn canonical_json_is_for_json_that_is_safe_to_compare_and_else_the_raw_bytes_decide() {
-    let (plain, policy) = (Fingerprinter::new(), Fingerprinter::new().canonical_json());
+    let plain = Fingerprinter::new();
+    let policy = Fingerprinter::new().canonical_json();
     let agree = |policy: &Fingerprinter, lines: &[(&str, &str)]| {
         scoped(policy, lines, "{\"b\":1.0,\"a\":\"\\u0041\"}")
             == scoped(policy, lines, " { \"a\" : \"A\", \"b\" : 1 } ")
@@ -141,7 +142,8 @@ fn canonical_json_is_for_json_that_is_safe_to_compare_and_else_the_raw_bytes_dec
 
 #[test]
 fn multipart_does_not_depend_on_the_boundary_and_does_on_the_rest_of_its_type() {
-    let (plain, policy) = (Fingerprinter::new(), Fingerprinter::new().multipart());
+    let plain = Fingerprinter::new();
+    let policy = Fingerprinter::new().multipart();
     let of = |policy: &Fingerprinter, content_type: &str, boundary: &str| {
         let body = format!("--{boundary}\r\nA: b\r\n\r\none\r\n--{boundary}\r\n\r\ntwo\r\n--{boundary}--\r\n");
         scoped(policy, &[("content-type", &content_type.replace('@', boundary))], &body)
@@ -220,8 +222,10 @@ fn an_older_fingerprint_equals_a_newer_one_only_for_another_record() {
 
 #[test]
 fn a_semantic_fingerprint_recognizes_the_format_of_the_older_release_and_does_not_store_it_again() {
-    let (head, body) = (head("POST", "/pay", &[JSON]), Bytes::from("{}"));
-    let (semantic, own) = (Fingerprinter::new().semantic(), Fingerprint::from_bytes([1; 32]));
+    let head = head("POST", "/pay", &[JSON]);
+    let body = Bytes::from("{}");
+    let semantic = Fingerprinter::new().semantic();
+    let own = Fingerprint::from_bytes([1; 32]);
     for before in [Fingerprinter::new(), Fingerprinter::new().canonical_json()] {
         let stored = Hashing::older(&before, &head, &Whole::new(&body), true);
         assert_eq!(semantic.recognize(&head, None, &body, stored, own, |plain| plain), Some(own));
@@ -231,7 +235,9 @@ fn a_semantic_fingerprint_recognizes_the_format_of_the_older_release_and_does_no
 
 #[test]
 fn a_run_that_has_taken_the_fingerprint_of_an_older_record_still_recognizes_each_other_form_of_its_request() {
-    let (head, body, other) = (head("POST", "/pay", &[JSON]), r#"{"b": 1.0, "a": 2}"#, r#"{"a": 3}"#);
+    let head = head("POST", "/pay", &[JSON]);
+    let body = r#"{"b": 1.0, "a": 2}"#;
+    let other = r#"{"a": 3}"#;
     let semantic = Fingerprinter::new().semantic();
     let policies = [Fingerprinter::new(), Fingerprinter::new().canonical_json(), semantic.clone()];
     for own in policies.iter().map(|policy| run(policy, &head, body, true)) {

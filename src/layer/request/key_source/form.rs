@@ -44,7 +44,9 @@ fn boundary(kind: &str) -> Option<&str> {
 
 /// Splits a body at the lines that are delimiters, whichever way they end. Returns `None` if the last one is missing.
 fn parts<'a>(body: &'a [u8], boundary: &str) -> Option<Vec<&'a [u8]>> {
-    let (mut parts, mut start, mut at) = (Vec::new(), None, 0);
+    let mut parts = Vec::new();
+    let mut start = None;
+    let mut at = 0;
     for line in body.split_inclusive(|byte| *byte == b'\n') {
         let end = line.strip_prefix(b"--").and_then(|line| line.strip_prefix(boundary.as_bytes()));
         if let Some(end @ (b"" | b"--")) = end.map(<[u8]>::trim_ascii_end) {

@@ -16,7 +16,8 @@ pub(super) fn reject(
 ) {
     let (title, advice) = words(rejection, info);
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");
-    let (name, mut advice) = (rejection.name(), escaped(advice));
+    let name = rejection.name();
+    let mut advice = escaped(advice);
     if let Some(first) = first
         && let Some(page) = first.get(header::LOCATION).and_then(|page| str::from_utf8(page.as_bytes()).ok())
     {

@@ -22,7 +22,9 @@ impl PendingClaim {
         // A drain waits for this caller, because it may yet run.
         let mut run_guard = self.coordinator.active_runs.enter();
         run_guard.pause();
-        let (coordinator, mut place, mut was_in_flight) = (&self.coordinator, Place::default(), false);
+        let coordinator = &self.coordinator;
+        let mut place = Place::default();
+        let mut was_in_flight = false;
         let deadline = Instant::now() + coordinator.policy.wait.unwrap_or_default();
         loop {
             let record = coordinator.current_record(&self.id).await?;

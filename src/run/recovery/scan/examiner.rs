@@ -139,7 +139,8 @@ impl Examiner {
         found: &Found,
         journal: &'a Journal,
     ) -> (bool, Option<Obstacle<'a>>) {
-        let (Found { record, since, .. }, scan_target) = (found, self.engines.owning(&owner.name));
+        let Found { record, since, .. } = found;
+        let scan_target = self.engines.owning(&owner.name);
         let policy = &scan_target.as_ref().map_or(engine, |scan_target| &scan_target.coordinator).policy;
         let mark = finding.mark(record);
         let duty = Duty::Record(record.token);
@@ -166,7 +167,9 @@ impl Examiner {
 
     /// Queues a recovery if it is due. Returns `false` if it could not begin in time.
     fn enqueue(&self, owner: &Arc<ScanTarget>, name: &Arc<str>, finding: &mut Finding, found: &Found) -> bool {
-        let (Record { token, fingerprint, .. }, since, round) = (&found.record, found.since, self.engines.pause());
+        let Record { token, fingerprint, .. } = &found.record;
+        let since = found.since;
+        let round = self.engines.pause();
         let earlier = finding.recovery.take().filter(|ticket| ticket.token == *token);
         if let Some(ticket) = earlier.as_ref().filter(|ticket| !ticket.has_ended()) {
             let is_in_time = !ticket.is_late_by(round);
@@ -178,9 +181,14 @@ impl Examiner {
         // After a failure, each recovery is scheduled individually. Otherwise each round would send a burst to the
         // gateway.
         if wait.is_zero() || token.recoveries() > 0 && wait < round {
-            let (owner, age, found_at) = (Arc::downgrade(owner), finding.age().max(since), Instant::now());
-            let (id, token, fingerprint) = (found.id.clone(), *token, *fingerprint);
-            let (name, has_unfinished_step) = (Arc::clone(name), found.work == Work::UnfinishedCall);
+            let owner = Arc::downgrade(owner);
+            let age = finding.age().max(since);
+            let found_at = Instant::now();
+            let id = found.id.clone();
+            let token = *token;
+            let fingerprint = *fingerprint;
+            let name = Arc::clone(name);
+            let has_unfinished_step = found.work == Work::UnfinishedCall;
             let due = Due { owner, name, has_unfinished_step, id, token, fingerprint, age, since, found_at };
             finding.recovery = Some(self.queue.add(due, found_at + wait));
         }

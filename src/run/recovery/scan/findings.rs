@@ -93,7 +93,9 @@ impl Findings {
 
     /// Adds a record that a walk has just read. A new one is examined next.
     pub(super) fn add(&mut self, summary: Summary, walk: &Walk) {
-        let (now, listed_by, age) = (Instant::now(), (walk.list, walk.pass), summary.known_age().unwrap_or_default());
+        let now = Instant::now();
+        let listed_by = (walk.list, walk.pass);
+        let age = summary.known_age().unwrap_or_default();
         match self.records.entry((summary.scope.clone(), summary.key.clone())) {
             Entry::Occupied(entry) => {
                 let known = entry.into_mut();
@@ -155,7 +157,8 @@ impl Findings {
 
     /// Sets the gauges, and warns if that is due.
     pub(super) fn report(&mut self) {
-        let (mut found, mut overdue) = (HalfDone::default(), Overdue::default());
+        let mut found = HalfDone::default();
+        let mut overdue = Overdue::default();
         for finding in self.records.values() {
             let (is_overdue, is_stuck, has_calls) = match finding.state {
                 Examined::Open | Examined::Settled => continue,

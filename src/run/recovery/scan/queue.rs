@@ -70,7 +70,8 @@ pub(super) struct Ticket {
 
 impl Queue {
     pub(super) fn add(&self, due: Due, due_at: Instant) -> Ticket {
-        let (ticket, mut waiting) = (Ticket { token: due.token, due_at, begun: Arc::default() }, self.lock());
+        let ticket = Ticket { token: due.token, due_at, begun: Arc::default() };
+        let mut waiting = self.lock();
         waiting.entries += 1;
         let place = (due_at, waiting.entries);
         waiting.scheduled.insert(place, (due, Arc::downgrade(&ticket.begun)));

@@ -78,7 +78,9 @@ pub(super) struct Read {
 
 impl Walk {
     pub(super) fn new(list: List) -> Self {
-        let (now, has_marks, next) = (Instant::now(), list != List::All, Next::First);
+        let now = Instant::now();
+        let has_marks = list != List::All;
+        let next = Next::First;
         Self { list, due: now, pass: 0, has_marks, next, has_skipped: false, begun: now, pages: 0, failures: 0 }
     }
 

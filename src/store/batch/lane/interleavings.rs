@@ -159,7 +159,8 @@ fn calls_whose_record_somebody_holds_are_told_so_and_no_others_until_it_is_free(
     check(|lane| {
         lane.backend.is_locked.store(true, SeqCst);
         block_on(async {
-            let (locked, free) = (spawned(lane, 0, 0), spawned(lane, 1, 1));
+            let locked = spawned(lane, 0, 0);
+            let free = spawned(lane, 1, 1);
             assert!(locked.await.unwrap().is_err());
             free.await.unwrap().unwrap();
             assert!(lane.queue().locked.len() == 1, "it is remembered");

@@ -148,7 +148,9 @@ impl Backend for Hanging {
 
 #[tokio::test]
 async fn a_call_that_travels_alone_holds_up_no_others_and_is_left_out_if_its_caller_is_gone() {
-    let (connections, permit, sent) = (AtomicUsize::new(0), Semaphore::new(0), Mutex::default());
+    let connections = AtomicUsize::new(0);
+    let permit = Semaphore::new(0);
+    let sent = Mutex::default();
     let lane = Arc::new(Lane::new(&Arc::new(Hanging { connections, permit, sent })));
     let call = |key: &str| {
         let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new(key).unwrap());

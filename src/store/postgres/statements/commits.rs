@@ -68,7 +68,9 @@ pub(crate) fn unless_ended(begun_at: i64) -> String {
 /// row-level security may not have access to the store's tables. If the original role may not insert into the receipts
 /// table, the closure's role is kept.
 pub(crate) fn take_first_role(receipts: &str) -> String {
-    let (receipts, first, last) = (quoted(receipts), take("first"), take("last"));
+    let receipts = quoted(receipts);
+    let first = take("first");
+    let last = take("last");
     // Without the `usage` privilege on the schema, checking the table's privilege would raise an error.
     format!(
         "select {KEEP_LAST_ROLE}, {first}, case \

@@ -53,7 +53,8 @@ impl<DB: Database> Connections<DB> {
             return;
         }
         *logged_in_at = Some(Instant::now());
-        let (options, warnings) = (self.application.connect_options(), self.diagnosis.warnings.clone());
+        let options = self.application.connect_options();
+        let warnings = self.diagnosis.warnings.clone();
         self.home.spawn(async move {
             // A login error never contains an idempotency key, so it is safe to log.
             let cause = match timeout(LOGIN_TIMEOUT, options.connect()).await {

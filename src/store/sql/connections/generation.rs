@@ -70,7 +70,9 @@ impl<DB: Database> Generation<DB> {
         let pool = application.options().clone().parent(parent).min_connections(0).max_connections(limit);
         let pool = pool.acquire_timeout(CONNECT_TIMEOUT).test_before_acquire(false).connect_lazy_with(quiet);
         let pool = Arc::new(Mutex::new(Some(pool)));
-        let (closed, kept, mut task) = (application.close_event(), Kept::new(), JoinSet::new());
+        let closed = application.close_event();
+        let kept = Kept::new();
+        let mut task = JoinSet::new();
         let closing = (Arc::clone(&pool), Arc::clone(&kept));
         task.spawn(async move {
             closed.await;

@@ -41,7 +41,8 @@ impl<DB: Database> Kept<DB> {
 
     /// Keeps a connection that has no open statement or transaction, or returns it to its pool.
     pub(super) fn add(self: &Arc<Self>, taken: Taken<DB>) {
-        let (Ok(runtime), mut state) = (Handle::try_current(), self.state()) else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
+        let mut state = self.state();
         if state.is_closed || taken.1.elapsed() >= MOMENT {
             return;
         }

@@ -109,15 +109,18 @@ impl<D: Records> ServerStore<D> {
     }
 
     pub(crate) async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        let (table, id) = (Arc::clone(&self.table), id.clone());
+        let table = Arc::clone(&self.table);
+        let id = id.clone();
         read(self.table.home(), async move { D::lookup(&table, &id).await }).await
     }
 
     /// Removes records in batches. After a batch times out, the next batch has half its size.
     pub(crate) async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        let (mut removed, mut batch) = (0, D::PURGE_BATCH);
+        let mut removed = 0;
+        let mut batch = D::PURGE_BATCH;
         while removed < limit {
-            let (table, wanted) = (Arc::clone(&self.table), batch.min(limit - removed));
+            let table = Arc::clone(&self.table);
+            let wanted = batch.min(limit - removed);
             match self.table.home().run(async move { D::purge(&table, wanted).await }).await? {
                 Some(rows) if rows < wanted => return Ok(removed + rows),
                 Some(rows) => removed += rows,
@@ -133,7 +136,9 @@ impl<D: Records> ServerStore<D> {
     /// This may have to wait for a transaction with a receipt. It is not batched, so that it delays no other record.
     pub(crate) async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         let replace = || {
-            let (table, id, claim) = (Arc::clone(&self.table), id.clone(), claim.clone());
+            let table = Arc::clone(&self.table);
+            let id = id.clone();
+            let claim = claim.clone();
             async move { D::replace_token(&table, &id, &claim).await }
         };
         when_unlocked(self.table.home(), replace).await
@@ -141,7 +146,8 @@ impl<D: Records> ServerStore<D> {
 
     pub(crate) async fn keep(&self, id: &RecordId, token: Token, unsettled: Duration) -> Result<Fenced, StoreError> {
         let keep = || {
-            let (table, id) = (Arc::clone(&self.table), id.clone());
+            let table = Arc::clone(&self.table);
+            let id = id.clone();
             async move { D::keep(&table, &id, token, unsettled).await }
         };
         when_unlocked(self.table.home(), keep).await
@@ -155,7 +161,9 @@ impl<D: Records> ServerStore<D> {
         replacement: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
         let change = || {
-            let (table, id, replacement) = (Arc::clone(&self.table), id.clone(), replacement.cloned());
+            let table = Arc::clone(&self.table);
+            let id = id.clone();
+            let replacement = replacement.cloned();
             async move { D::change_completed(&table, &id, token, replacement.as_ref()).await }
         };
         when_unlocked(self.table.home(), change).await

@@ -151,7 +151,8 @@ impl<DB: Database> Open<DB> {
         is_awaited: impl Fn() -> bool + Send,
     ) -> Result<Committed, StoreError> {
         let written = self.database.write(self.transaction.as_mut().expect(OPEN), completion).await;
-        let (database, transaction) = (&self.database, self.transaction.take().expect(OPEN));
+        let database = &self.database;
+        let transaction = self.transaction.take().expect(OPEN);
         let refused = match written {
             #[cfg(any(feature = "mysql", feature = "postgres"))]
             Ok(Completion::Committed) => return Ok(Committed::Applied),
