@@ -182,7 +182,8 @@ async fn charge(tx: &mut PgConnection, fields: &Fields) -> sqlx::Result<Reply> {
         return invalid("a redirect needs a return_url");
     }
     if states == [CHALLENGED] && field("error_on_requires_action") == "true" {
-        (code, states) = (402, &[DECLINED]);
+        code = 402;
+        states = &[DECLINED];
     }
     let Some(first) = states.first() else {
         return Ok(error(code, "api_error", "internal error"));

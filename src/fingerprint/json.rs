@@ -152,7 +152,8 @@ impl<'a> Scanner<'a> {
             if *self.sent.get(at)? == b'"' {
                 return Some((at + 1, is_plain));
             }
-            (at, is_plain) = (self.character(at)?, false);
+            at = self.character(at)?;
+            is_plain = false;
         }
     }
 

@@ -242,7 +242,9 @@ impl Journal {
         let step = &mut self.steps[index];
         // A clash in an earlier attempt concerned a result that was never saved.
         step.stored.is_void &= step.work != Work::NotBegun;
-        (step.work, step.sent, step.effect) = (step.work.begin(), step.sent.begin(), Some(effect));
+        step.work = step.work.begin();
+        step.sent = step.sent.begin();
+        step.effect = Some(effect);
         if self.mode.tracks_half_done() && !step.stored.is_item && effect != Effect::Never {
             self.calls.running.push(index);
         }
@@ -291,7 +293,8 @@ impl Journal {
         if step.visit == Visit::Delivered {
             return Err(self.clash(index));
         }
-        (step.visit, step.commit) = (Visit::Delivered, Commit::None);
+        step.visit = Visit::Delivered;
+        step.commit = Commit::None;
         if step.work == Work::Dropped {
             step.work = Work::Returned;
         }

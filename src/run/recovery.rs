@@ -205,7 +205,8 @@ impl Due {
         };
         let waited = self.found_at.elapsed();
         let coordinator = owner.coordinator.without_retries(|policy| {
-            (policy.outage, policy.record_age) = (OnOutage::Refuse, Some(self.age + waited));
+            policy.outage = OnOutage::Refuse;
+            policy.record_age = Some(self.age + waited);
             policy.retention = policy.retention.max(LATE_RETRIES);
             policy.run_timeout.get_or_insert(TIME_LIMIT);
             match recoverer.kind.decision {
@@ -214,8 +215,8 @@ impl Due {
             }
         });
         let mut pending_claim = PendingClaim::new(&coordinator, self.id, self.fingerprint, MustFinish::default());
-        (pending_claim.claim.replaces, pending_claim.takeover.idle_secs) =
-            (Some(self.token), whole_secs(self.since + waited));
+        pending_claim.claim.replaces = Some(self.token);
+        pending_claim.takeover.idle_secs = whole_secs(self.since + waited);
         pending_claim.claim.token = Token::after(self.token.recoveries() + 1);
         // Without a `max_runs` permit, leave the record untouched.
         if pending_claim.try_acquire_permit() {
@@ -229,7 +230,8 @@ impl Due {
     /// retry may.
     fn complete(&self, policy: &mut Policy, retries: &OnAbandoned) {
         // A `recover_from` function propagates errors as resumable work does, whatever the layer's configuration is.
-        (policy.role, policy.mode) = (Role::Completer, Mode::Resumable);
+        policy.role = Role::Completer;
+        policy.mode = Mode::Resumable;
         match retries {
             OnAbandoned::Rerun => {}
             OnAbandoned::Ask(_) if self.has_unfinished_step => policy.abandoned = retries.clone(),

@@ -87,7 +87,8 @@ impl HalfDone {
         let describe = |step: &StoredStep| json!({ "name": step.name(), "is_finished": step.is_finished() });
         let mut document = output::record(summary);
         if let Some(attempt) = self.attempt {
-            (document["attempt"], document["attempt_id"]) = (attempt.attempt.into(), attempt.to_string().into());
+            document["attempt"] = attempt.attempt.into();
+            document["attempt_id"] = attempt.to_string().into();
         }
         document["steps"] = self.steps.as_ref().map_or(Value::Null, |steps| steps.iter().map(describe).collect());
         document["receipts"] = self.receipts.iter().map(|receipt| receipt.as_ref().map(describe)).collect();

@@ -229,8 +229,10 @@ impl<S> IdempotencyLayer<S> {
     #[track_caller]
     fn preset(self, preset: Preset) -> Self {
         assert!(self.shared.options.preset.is_none(), "a layer can have only one preset");
-        let layer = self
-            .change(|options| (options.preset, options.before_preset) = (Some(preset), mem::take(&mut options.own)));
+        let layer = self.change(|options| {
+            options.preset = Some(preset);
+            options.before_preset = mem::take(&mut options.own);
+        });
         // If the subscriber is installed later, the first request warns.
         if observe::is_heard() {
             layer.shared.warnings.of_replaced_scope(&layer.shared.rules);

@@ -144,7 +144,10 @@ impl<S> IdempotencyLayer<S> {
             check_key_header(name);
         }
         assert!(!headers.is_empty(), "an idempotency layer needs at least one header for the key");
-        self.change(|options| (options.own.key_headers, options.own.key_source) = (Some(headers), None))
+        self.change(|options| {
+            options.own.key_headers = Some(headers);
+            options.own.key_source = None;
+        })
     }
 
     /// Sets which keys are accepted. Default: [`KeySyntax::new()`]: quoted or bare, at most 255 characters.

@@ -48,7 +48,8 @@ impl RequestInfo {
     pub(crate) fn of(rules: &Rules, method: &Method, headers: &HeaderMap) -> Self {
         let mut info = Self { is_head: method == Method::HEAD, ..Self::default() };
         if rules.protocol.rejection_format == RejectionFormat::GrpcStatus {
-            (info.wire, info.earlier_attempts) = (Wire::of(headers), grpc::earlier_attempts(headers));
+            info.wire = Wire::of(headers);
+            info.earlier_attempts = grpc::earlier_attempts(headers);
         }
         // The scheme of the request itself may be that of a proxy.
         info.is_plain_http = rules.protocol.serves_browsers

@@ -14,7 +14,8 @@ use crate::{
 impl Journal {
     /// Switches to the rules of resumable work, for a resumable layer inside the layer that owns the record.
     pub(in crate::run) fn tighten(&mut self) {
-        (self.mode, self.is_stacked) = (Mode::Resumable, true);
+        self.mode = Mode::Resumable;
+        self.is_stacked = true;
     }
 
     /// Notes what later attempts have to know about a step that is about to start.
@@ -28,7 +29,8 @@ impl Journal {
                 stored.flags.add(Flag::Receipt);
             }
         } else if stored.flags.take(Flag::Receipt) {
-            (*sent, stored.begun_at) = (Sent::Nothing, Some(now));
+            *sent = Sent::Nothing;
+            stored.begun_at = Some(now);
             self.steps.unnamed.insert(index);
         } else if *sent == Sent::Nothing {
             stored.begun_at.get_or_insert(now);

@@ -71,8 +71,10 @@ impl Journal {
         if !self.is_finished(NAME) {
             self.finish(NAME, Some(now.to_string()));
             let step = self.step(NAME);
-            (step.stored.is_item, step.stored.within) = (true, OUTERMOST.to_owned());
-            (step.visit, step.sent) = (Visit::Delivered, Sent::Nothing);
+            step.stored.is_item = true;
+            step.stored.within = OUTERMOST.to_owned();
+            step.visit = Visit::Delivered;
+            step.sent = Sent::Nothing;
         }
         let is_stacked = self.is_stacked;
         let step = self.step(NAME);
@@ -109,7 +111,9 @@ impl Journal {
     pub(in crate::run) fn note_expired(&mut self, begun_at: u64) {
         self.note_call();
         let step = self.step(EXPIRED);
-        (step.stored.is_item, step.stored.within, step.sent) = (true, OUTERMOST.to_owned(), Sent::Earlier);
+        step.stored.is_item = true;
+        step.stored.within = OUTERMOST.to_owned();
+        step.sent = Sent::Earlier;
         step.stored.begun_at.get_or_insert(begun_at);
     }
 

@@ -43,7 +43,8 @@ impl Journal {
         };
         flags.iter().for_each(|flag| stored.flags.add(*flag));
         stored.order = result.map(|_| stored.order.unwrap_or(order));
-        (stored.result, stored.is_void) = (result.map(str::to_owned), false);
+        stored.result = result.map(str::to_owned);
+        stored.is_void = false;
     }
 
     /// Returns whether an operator has retracted this step, which allows one more call however old the step is. If the
@@ -83,7 +84,8 @@ impl Journal {
     pub(in crate::run) fn accept_settled(&mut self, name: &str) {
         let step = self.step(name);
         step.stored.flags.take(Flag::Settled);
-        (step.stored.begun_at, step.saved) = (None, Saved::NotYet);
+        step.stored.begun_at = None;
+        step.saved = Saved::NotYet;
     }
 
     pub(super) fn is_retracted(&self, name: &str) -> bool {

@@ -227,7 +227,8 @@ pub(super) mod tests {
         kinds.flat_map(|(flag, is_finished, is_item)| {
             VISITS.map(|visit| {
                 let mut step = Step { visit, ..Step::new("charge", Origin::AnotherRun) };
-                (step.stored.order, step.stored.is_item) = (is_finished.then_some(0), is_item);
+                step.stored.order = is_finished.then_some(0);
+                step.stored.is_item = is_item;
                 flag.into_iter().for_each(|flag| step.stored.flags.add(flag));
                 step
             })

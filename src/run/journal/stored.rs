@@ -117,7 +117,8 @@ impl Journal {
     }
 
     pub(in crate::run) fn note_saved(&mut self, written: &Snapshot) {
-        (self.record.content, self.record.has_failed_write) = (Content::Something, false);
+        self.record.content = Content::Something;
+        self.record.has_failed_write = false;
         if self.record.unconfirmed.is_some_and(|finished| finished != written.finished) {
             return;
         }
@@ -196,7 +197,8 @@ impl Journal {
             // Another run has finished the step, so this run's reaction to the failure of its own call is outdated.
             let is_overtaken = other.is_finished() && self.mode.tracks_half_done() && step.work == Work::Returned;
             if is_overtaken && step.visit == Visit::Called {
-                (step.visit, step.work) = (Visit::Unseen, Work::NotBegun);
+                step.visit = Visit::Unseen;
+                step.work = Work::NotBegun;
             }
             if is_new || other.is_finished() && step.visit == Visit::Unseen {
                 step.origin = Origin::AnotherRun;

@@ -60,7 +60,10 @@ impl Table {
         self.size = self.size + result.as_ref().map_or(0, String::len) - stored.result().map_or(0, str::len);
         let Step { stored, sent, .. } = &mut self[index];
         stored.flags.take(Flag::Retracted);
-        (stored.order, stored.result, stored.begun_at, *sent) = (Some(order), result, None, Sent::Earlier);
+        stored.order = Some(order);
+        stored.result = result;
+        stored.begun_at = None;
+        *sent = Sent::Earlier;
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Step> {
@@ -129,7 +132,10 @@ mod tests {
                 table.add(&format!("step \"{round}\""));
                 let step = &mut table[rng.usize(..=round)];
                 match rng.u8(..5) {
-                    0 => (step.stored.order, step.stored.result) = (Some(round), Some("[1,\n2]".to_owned())),
+                    0 => {
+                        step.stored.order = Some(round);
+                        step.stored.result = Some("[1,\n2]".to_owned());
+                    }
                     1 => step.stored.flags.add(Flag::Tolerated),
                     2 => step.saved = Saved::InReceipt,
                     3 => table.iter_mut().for_each(|step| step.stored.is_void ^= true),

@@ -236,7 +236,8 @@ impl PendingClaim {
             Admission::Refuse(rejection) => return Ok(refusal(rejection)),
             Admission::Conflict(conflict) => return Err(conflict),
             Admission::AwaitRecovery(rejection, wait) => {
-                (self.owner_lease_secs, self.awaits_recovery) = (whole_secs(wait), true);
+                self.owner_lease_secs = whole_secs(wait);
+                self.awaits_recovery = true;
                 return Ok(refusal(rejection));
             }
         };
@@ -248,7 +249,8 @@ impl PendingClaim {
         if record.fingerprint != self.claim.fingerprint
             && let Some(agreed) = recognize(&self.id, record.fingerprint, self.claim.fingerprint)
         {
-            (record.fingerprint, self.claim.fingerprint) = (agreed, agreed);
+            record.fingerprint = agreed;
+            self.claim.fingerprint = agreed;
         }
         // If this process is still running the key, the record only looks abandoned: a renewal failed, or a retry took
         // the record over and ran nothing.
@@ -256,7 +258,8 @@ impl PendingClaim {
             && record.token != self.claim.token
             && let Some(token) = self.coordinator.active_runs.local_owner(&self.id, record.token)
         {
-            (record.token, record.state) = (token, State::InFlight { lease_left: self.coordinator.policy.lease });
+            record.token = token;
+            record.state = State::InFlight { lease_left: self.coordinator.policy.lease };
         }
         match record.state {
             State::InFlight { lease_left } => self.owner_lease_secs = whole_secs(lease_left),

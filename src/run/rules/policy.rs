@@ -198,7 +198,8 @@ impl Policy {
 
     /// Adds the rules for steps that an inner resumable layer has. Its recovery functions take precedence.
     pub(in crate::run) fn add_rules_of(&mut self, inner: &Self) {
-        (self.enforces_shape, self.refuses_old_steps) = (true, true);
+        self.enforces_shape = true;
+        self.refuses_old_steps = true;
         self.repeat_steps_for = self.repeat_steps_for.min(inner.repeat_steps_for);
         self.unsettled = Some(self.lease().unsettled.max(inner.lease().unsettled));
         self.recovered.splice(..0, inner.recovered.iter().cloned());

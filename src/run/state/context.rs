@@ -364,7 +364,8 @@ impl RunState {
 
     /// Ends the renewals, and lets no step begin.
     pub(in crate::run) fn stop(&mut self) {
-        (self.stage, self.renew_at) = (RunStage::Ended, None);
+        self.stage = RunStage::Ended;
+        self.renew_at = None;
     }
 
     pub(super) fn wake_waiters(&mut self) {

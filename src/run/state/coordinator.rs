@@ -37,7 +37,8 @@ impl Coordinator {
     /// records keep their expiry.
     pub(crate) fn without_retries(&self, change: impl FnOnce(&mut Policy)) -> Arc<Self> {
         self.with_engine(|Engine { policy, .. }| {
-            (policy.unsettled, policy.abandoned) = (Some(policy.lease().unsettled), OnAbandoned::Rerun);
+            policy.unsettled = Some(policy.lease().unsettled);
+            policy.abandoned = OnAbandoned::Rerun;
             change(policy);
         })
     }

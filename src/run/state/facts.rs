@@ -80,7 +80,10 @@ impl RunContext {
         }
         match final_write {
             // A stream may last for as long as its client listens.
-            FinalWrite::Complete(_) => (state.has_response, state.slow_at) = (!is_partial, None),
+            FinalWrite::Complete(_) => {
+                state.has_response = !is_partial;
+                state.slow_at = None;
+            }
             // Another run of the key may begin as soon as the store allows it.
             FinalWrite::Release => state.stage = RunStage::Freeing,
             FinalWrite::Abandon => state.stop(),

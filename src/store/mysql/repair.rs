@@ -92,7 +92,8 @@ impl Table {
                 Err(StoreError::unavailable("the change has no effect"))
             };
             let Err(error) = outcome else {
-                (first_try, changes) = (Instant::now(), changes + 1);
+                first_try = Instant::now();
+                changes += 1;
                 continue;
             };
             if matches!(error.retry(), Retry::RowLocked | Retry::Conflict)
@@ -102,7 +103,8 @@ impl Table {
             } else if self.next_change(with_receipts, suffix).await?.as_ref() != Some(&change) {
                 changes += 1;
             } else if number_of(&error).is_some_and(|number| NAME_TAKEN.contains(&number)) {
-                (suffix, changes) = (suffix + 1, changes + 1);
+                suffix += 1;
+                changes += 1;
             } else if let Some(flaw) = change.0 {
                 return Err(flaw.unrepaired(&name, error));
             } else {

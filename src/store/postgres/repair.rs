@@ -124,7 +124,10 @@ impl Table {
                 Err(StoreError::unavailable("the change has no effect"))
             };
             match (outcome, change.flaw) {
-                (Ok(()), _) => (first_try, changes) = (Instant::now(), changes + 1),
+                (Ok(()), _) => {
+                    first_try = Instant::now();
+                    changes += 1;
+                }
                 (Err(error), flaw)
                     if matches!(error.retry(), Retry::RowLocked | Retry::Conflict)
                         && (flaw.is_some() || first_try.elapsed() < OPTIONAL_TIMEOUT) =>

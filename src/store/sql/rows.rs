@@ -209,7 +209,8 @@ pub(crate) fn page<'r, C: Columns + 'r>(
     let mut count = 0;
     for row in rows {
         page.add(filter, summary(row))?;
-        (last, count) = (Some(row), count + 1);
+        last = Some(row);
+        count += 1;
     }
     if let Some(last) = last.filter(|_| count >= limit) {
         page.next = Some(Position::cursor(&last.text(0)?, &last.text(1)?));

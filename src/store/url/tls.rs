@@ -53,7 +53,8 @@ impl Demands {
         let (level, lack) = match (name, value) {
             ("trustservercertificate", _) | ("sslfactory", "orgpostgresqlsslnonvalidatingfactory") => {
                 if !is_off {
-                    (self.switch, self.implied) = (Some(Tls::Required), self.implied.max(Some(Tls::Required)));
+                    self.switch = Some(Tls::Required);
+                    self.implied = self.implied.max(Some(Tls::Required));
                 }
                 (None, "")
             }

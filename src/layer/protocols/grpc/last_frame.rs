@@ -47,7 +47,8 @@ impl LastFrame {
         while !piece.is_empty() {
             if self.message_left > 0 {
                 let skipped = self.message_left.min(piece.len());
-                (self.message_left, piece) = (self.message_left - skipped, &piece[skipped..]);
+                self.message_left -= skipped;
+                piece = &piece[skipped..];
             } else if self.frame.len() >= PREFIX {
                 return self.frame.extend_from_slice(piece);
             } else {
@@ -79,7 +80,8 @@ impl LastFrame {
                     continue;
                 }
             };
-            (*bits, *number) = (*bits << 6 | u16::from(value), *number + 6);
+            *bits = *bits << 6 | u16::from(value);
+            *number += 6;
             if *number >= 8 {
                 *number -= 8;
                 bytes.push((*bits >> *number) as u8);

@@ -161,7 +161,8 @@ fn multipart_does_not_depend_on_the_boundary_and_does_on_the_rest_of_its_type() 
 fn a_function_takes_the_place_of_method_path_and_body() {
     let policy = Fingerprinter::custom(|head, body| {
         let mut bytes = [0; 32];
-        (bytes[0], bytes[1]) = (body.len() as u8, head.headers.len() as u8);
+        bytes[0] = body.len() as u8;
+        bytes[1] = head.headers.len() as u8;
         Fingerprint::from_bytes(bytes)
     });
     let first = scoped(&policy, &[], "abc");

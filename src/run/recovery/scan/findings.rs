@@ -100,7 +100,9 @@ impl Findings {
             Entry::Occupied(entry) => {
                 let known = entry.into_mut();
                 known.age = if summary.age.is_some() { age } else { age.max(known.age()) };
-                (known.summary, known.listed_at, known.listed_by) = (summary, now, listed_by);
+                known.summary = summary;
+                known.listed_at = now;
+                known.listed_by = listed_by;
             }
             Entry::Vacant(entry) => {
                 self.queue.push_back(entry.key().clone());

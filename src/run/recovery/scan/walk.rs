@@ -105,14 +105,18 @@ impl Walk {
     ) -> Result<Read, StoreError> {
         let start = Instant::now();
         if let Next::First = self.next {
-            (self.pass, self.begun, self.pages, self.has_skipped) = (self.pass + 1, start, 0, false);
+            self.pass += 1;
+            self.begun = start;
+            self.pages = 0;
+            self.has_skipped = false;
         }
         let after = if let Next::After(cursor) = &self.next { Some(cursor) } else { None };
         let mut filter = Filter::new().abandoned().part(self.part(retention));
         filter.for_recovery = true;
         let listed = with_timeout(warnings, || PAGE_TIMEOUT, "list", store.list(&filter, after, PAGE)).await;
         let page = listed.inspect_err(|_| self.fail(pause))?;
-        (self.pages, self.failures) = (self.pages.saturating_add(1), 0);
+        self.pages = self.pages.saturating_add(1);
+        self.failures = 0;
         self.has_marks |= page.has_marks;
         self.due = rest_after(start);
         let ends_pass = page.next.is_none() && !self.has_skipped;
@@ -150,7 +154,8 @@ impl Walk {
     }
 
     fn fail(&mut self, pause: Duration) {
-        (self.due, self.failures) = (Instant::now() + pause, self.failures + 1);
+        self.due = Instant::now() + pause;
+        self.failures += 1;
         if self.failures >= TRIES {
             self.failures = 0;
             // A server may accept only the positions that it has returned, so a failed jump leads to the beginning.
@@ -160,7 +165,8 @@ impl Walk {
     }
 
     fn skip(&mut self) {
-        (self.next, self.has_skipped) = (Next::Anywhere, true);
+        self.next = Next::Anywhere;
+        self.has_skipped = true;
     }
 }
 

@@ -58,7 +58,8 @@ impl<DB: Database> Session<DB> {
 
     /// Returns the connection for some statements. The session is busy until they have [finished](Self::finish).
     pub(crate) fn start(&mut self) -> Result<&mut DB::Connection, StoreError> {
-        (self.is_busy, self.has_written) = (true, false);
+        self.is_busy = true;
+        self.has_written = false;
         let failed = || io::Error::new(io::ErrorKind::NotConnected, "the connection has already failed");
         self.connection.as_deref_mut().ok_or_else(|| StoreError::unavailable(failed()).with(Retry::Resend))
     }
