@@ -23,7 +23,8 @@ use crate::{
             exchange::{ClearOnDrop, Exchange, call},
             handler::{HandlerBody, HandlerResponse, handle},
             read::{authenticate, read},
-            resubmission::with_other_values,
+            resubmission::handle_resubmission,
+            stacking::OuterClaim,
         },
         outcome::Outcome,
         protocols::form::remove_stamp,
@@ -54,8 +55,8 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     must_finish: MustFinish,
 ) -> Guarded<X> {
     let info = RequestInfo::of(&shared.rules, &head.method, &head.headers);
-    if shared.only_tightens(&head) {
-        return pass(&shared, exchange.as_mut(), Request::from_parts(head, None), info, false).await;
+    if shared.defers_to_outer_layer(&head) {
+        return pass(&shared, exchange.as_mut(), Request::from_parts(head, None), info, OuterClaim::Unknown).await;
     }
 
     // Read the request, and find its key and its fingerprint.
@@ -69,7 +70,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     let Some(mut pending_claim) = pending_claim else {
         observe::set_outcome(observe::Outcome::Keyless);
         shared.warnings.of_keyless(&shared.rules, request.head.method.as_str(), &Route::current);
-        return pass(&shared, exchange.as_mut(), request.into_request(None), info, false).await;
+        return pass(&shared, exchange.as_mut(), request.into_request(None), info, OuterClaim::Unknown).await;
     };
 
     // Claim the record.
@@ -83,7 +84,9 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
             let data = frame(&mut head, data, info.is_head);
             return Ok(Response::from_parts(head, data.into()));
         }
-        Ok(Start::Nested) => return pass(&shared, exchange.as_mut(), request.into_request(None), info, true).await,
+        Ok(Start::Nested) => {
+            return pass(&shared, exchange.as_mut(), request.into_request(None), info, OuterClaim::InThisStore).await;
+        }
         Ok(Start::Unprotected) => {
             let mut head = call(exchange.as_mut(), request.into_request(Some(pending_claim.unprotected()))).await?;
             remove_replay_marker(&mut head.headers);
@@ -104,8 +107,8 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
 
     // Finish the run: store the response, release the key, or leave it to the next attempt.
     let drop_stream = || handled.iter_mut().for_each(|handled| handled.drop_stream(exchange.as_mut()));
-    let ended = match run.end_with(report, drop_stream).await {
-        Ok(ended) => ended,
+    let final_state = match run.end_with(report, drop_stream).await {
+        Ok(final_state) => final_state,
         Err(reply) => return Ok(reply_with(&shared, &pending_claim, reply, info, None).map(Content::Own)),
     };
 
@@ -114,7 +117,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
     if shared.rules.protocol.serves_browsers {
         remove_stamp(&mut head.headers, None);
     }
-    match ended {
+    match final_state {
         FinalState::Completed => shared.warnings.of_stored(&shared.rules, &pending_claim.id, &head, progress),
         // Another idempotency layer around this one must not store what this one has not.
         FinalState::Released => drop(head.extensions.insert(Outcome::NothingDone)),
@@ -145,7 +148,7 @@ async fn claim(
     let start = pending_claim.start(request.outer_claim(), &request.recognize(shared), &encode).await;
     let is_mismatch = matches!(start, Start::Reply(Reply::Refused(Rejection::Mismatch, _)));
     // This may be a retry, and a mismatch would tell its client to start again with a new key.
-    if is_mismatch && let Some(number) = request.missing_key.get() {
+    if is_mismatch && let Some(number) = request.missing_encryption_key.get() {
         let error = StoreError::damaged(format!("the fingerprint needs the encryption key {number}, which is missing"));
         ObservedCall::start(&shared.engine.warnings, "claim").end(Some(&error));
         return Ok(Start::Reply(Reply::Refused(Rejection::RecordDamaged, Some(error))));
@@ -153,21 +156,20 @@ async fn claim(
     if !(is_mismatch && shared.rules.protocol.serves_browsers) {
         return Ok(start);
     }
-    with_other_values(shared, pending_claim, request, &encode).await.map_err(|first| {
+    handle_resubmission(shared, pending_claim, request, &encode).await.map_err(|first| {
         reject_for(shared, &Rejection::Mismatch, info, OtherRun { response: Some(&first), ..OtherRun::default() })
     })
 }
 
-/// Forwards a request for which this layer has no record of its own. `has_record` says whether an outer layer's claim
-/// is in this layer's store.
+/// Forwards a request for which this layer has no record of its own.
 async fn pass<X: Exchange + ?Sized>(
     shared: &Shared,
     mut exchange: Pin<&mut X>,
     request: Request<Option<OwnBody>>,
     info: RequestInfo,
-    has_record: bool,
+    outer_claim: OuterClaim,
 ) -> Guarded<X> {
-    let Some(outer) = shared.outer_run(request.extensions().get(), has_record) else {
+    let Some(outer) = shared.outer_run(request.extensions().get(), outer_claim) else {
         let head = call(exchange.as_mut(), request).await?;
         return Ok(Response::from_parts(head, Content::Passed(exchange.take_body())));
     };

@@ -17,7 +17,7 @@ pub(super) struct BufferedRequest {
     pub(super) data: Bytes,
     pub(super) trailers: Option<Box<HeaderMap>>,
     /// The number of the encryption key that the store lacks to compare this request with its record.
-    pub(super) missing_key: OnceLock<u32>,
+    pub(super) missing_encryption_key: OnceLock<u32>,
 }
 
 impl BufferedRequest {
@@ -28,7 +28,7 @@ impl BufferedRequest {
     }
 
     pub(super) fn recognize<'a>(&'a self, shared: &'a Shared) -> impl Recognize {
-        let Self { head, data, missing_key, .. } = self;
+        let Self { head, data, missing_encryption_key, .. } = self;
         move |id: &RecordId, stored: Fingerprint, own| {
             // This does not depend on `keyed_fingerprint`, so that instances with and without it can run side by side.
             let as_stored = |plain| stored.key_number().and_then(|key| shared.keyed(key, id, plain)).unwrap_or(plain);
@@ -37,7 +37,7 @@ impl BufferedRequest {
                 shared.rules.fingerprint.recognize(head, credentials.as_ref(), data, stored, own, as_stored);
             if recognized.is_none() {
                 match stored.key_number().filter(|key| shared.keyed(*key, id, own).is_none()) {
-                    Some(key) => _ = missing_key.set(key),
+                    Some(key) => _ = missing_encryption_key.set(key),
                     None => shared.warnings.of_mismatch(&shared.rules),
                 }
             }

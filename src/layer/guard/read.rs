@@ -119,7 +119,7 @@ pub(super) async fn read<X: Exchange + ?Sized>(
     if pending_claim.is_some() {
         shared.warnings.of_password(rules, &head, &data);
     }
-    Ok((BufferedRequest { head, data, trailers, missing_key: OnceLock::new() }, pending_claim))
+    Ok((BufferedRequest { head, data, trailers, missing_encryption_key: OnceLock::new() }, pending_claim))
 }
 
 async fn verify(shared: &Shared, verify: &Verifier, head: &request::Parts, body: &Bytes) -> Result<(), Rejection> {

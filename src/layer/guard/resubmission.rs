@@ -19,7 +19,7 @@ use crate::{
 /// an image button, and the browser shows only the response to the last one.
 ///
 /// Fails with the headers of the first response if the visitor changed the values on purpose.
-pub(super) async fn with_other_values(
+pub(super) async fn handle_resubmission(
     shared: &Shared,
     pending_claim: &mut PendingClaim,
     request: &BufferedRequest,

@@ -23,6 +23,15 @@ use crate::{
     run::{Attempt, OuterRun, ResponseKind},
 };
 
+/// Where an outer layer's claim for a request is stored, as far as this layer knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OuterClaim {
+    /// This layer's own claim has found it.
+    InThisStore,
+    /// This layer has sent no claim.
+    Unknown,
+}
+
 impl Shared {
     /// Returns what [`Attempt::layer`] holds for the runs of this layer.
     pub(crate) fn as_outer(self: &Arc<Self>) -> Weak<dyn Any + Send + Sync> {
@@ -39,16 +48,16 @@ impl Shared {
     /// Returns whether this layer handles a request only to add its rules to an outer run. In that case, it neither
     /// reads nor authenticates the request.
     #[inline]
-    pub(crate) fn only_tightens(&self, head: &request::Parts) -> bool {
+    pub(crate) fn defers_to_outer_layer(&self, head: &request::Parts) -> bool {
         head.extensions.get::<Attempt>().is_some()
             && !self.rules.guards(head.method.as_str(), head.uri.path(), |name| has(&head.headers, name))
     }
 
     /// Returns the run of an outer layer that needs the rules of this one, and logs the options that cannot apply to
     /// it.
-    pub(crate) fn outer_run(&self, attempt: Option<&Attempt>, has_record: bool) -> Option<OuterRun> {
+    pub(super) fn outer_run(&self, attempt: Option<&Attempt>, outer_claim: OuterClaim) -> Option<OuterRun> {
         self.engine.note_outer_layer(attempt?);
-        self.warn_of_ignored_options(attempt?, has_record);
+        self.warn_of_ignored_options(attempt?, outer_claim);
         OuterRun::weaker_than(&self.engine, attempt?)
     }
 

@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// How many takeover races a request may lose before it is rejected with 503.
-const TAKEOVERS: u32 = 64;
+const MAX_TAKEOVERS: u32 = 64;
 
 /// The longest wait for another run's lease if the user has configured no wait.
 const LONGEST_LEASE_WAIT: Duration = Duration::from_secs(60);
@@ -132,7 +132,7 @@ impl PendingClaim {
             return Start::Run(run);
         }
         let _ = Box::pin(run.end(WorkReport::nothing_done())).await;
-        refusal(Rejection::StoreUnavailable)
+        rejected(Rejection::StoreUnavailable)
     }
 
     pub(in crate::run) fn engine(&self) -> Arc<Engine> {
@@ -151,31 +151,31 @@ impl PendingClaim {
         let start = loop {
             let conflict = match self.claim(outer, recognize).await {
                 // The store has reported another run, so do not run unprotected beside it.
-                Ok(Start::Unprotected) if deadline.is_some() => break refusal(Rejection::StoreUnavailable),
-                Ok(Start::Unprotected) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                Ok(Start::Unprotected) if deadline.is_some() => break rejected(Rejection::StoreUnavailable),
+                Ok(Start::Unprotected) if !self.try_acquire_permit() => break rejected(Rejection::TooManyRuns),
                 // A drain waits for this run too.
                 Ok(Start::Unprotected) => return Start::Unprotected,
                 Ok(start) => break start,
                 // Another run was faster than this recovery. The next scan will show what that run has left.
-                Err(_) if self.coordinator.policy.role != Role::Handler => break refusal(Rejection::InFlight),
+                Err(_) if self.coordinator.policy.role != Role::Handler => break rejected(Rejection::InFlight),
                 Err(conflict) => conflict,
             };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.longest_wait(&conflict));
             takeovers += u32::from(!matches!(conflict, Conflict::Owner(_)));
             match conflict {
-                _ if takeovers >= TAKEOVERS => break refusal(Rejection::StoreUnavailable),
+                _ if takeovers >= MAX_TAKEOVERS => break rejected(Rejection::StoreUnavailable),
                 // Take the permit first, so that a rejected request leaves the record to the earlier run, which may
                 // only be slow.
-                Conflict::Abandoned(_) if !self.try_acquire_permit() => break refusal(Rejection::TooManyRuns),
+                Conflict::Abandoned(_) if !self.try_acquire_permit() => break rejected(Rejection::TooManyRuns),
                 Conflict::Abandoned(token) => self.claim.replaces = Some(token),
                 Conflict::Successor => {}
                 Conflict::Owner(token) => {
                     self.run_guard().pause();
-                    self.must_finish.set(false);
+                    self.must_finish.clear();
                     if deadline <= Instant::now()
                         || !place.enter(&self.coordinator.waiters, self.coordinator.policy.max_waiters)
                     {
-                        break refusal(Rejection::InFlight);
+                        break rejected(Rejection::InFlight);
                     }
                     if let Some(response) = Box::pin(self.wait(&mut place, token, deadline)).await {
                         break Start::Reply(Reply::Stored(response));
@@ -214,7 +214,7 @@ impl PendingClaim {
     async fn claim(&mut self, outer: Option<Token>, recognize: &dyn Recognize) -> Result<Start, Conflict> {
         self.run_guard();
         // From here on the record may be ours. So if the client disconnects, the run has to continue and find out.
-        self.must_finish.set(true);
+        self.must_finish.set();
         if let Some(previous) = self.claim.replaces {
             self.claim.token = self.claim.token.succeeding(previous);
         }
@@ -222,23 +222,23 @@ impl PendingClaim {
         let claimed =
             match self.coordinator.with_timeout("claim", self.coordinator.store.claim(&self.id, &self.claim)).await {
                 Ok(Claimed::Existing(record)) if Some(record.token) == outer => {
-                    self.must_finish.set(false);
+                    self.must_finish.clear();
                     observe::set_outcome(Outcome::Nested);
                     return Ok(Start::Nested);
                 }
                 Ok(Claimed::Existing(record)) => Claimed::Existing(self.interpret(record, recognize)),
                 Ok(acquired) => acquired,
-                Err(error) => return Ok(self.failed(error)),
+                Err(error) => return Ok(self.handle_failure(error)),
             };
         self.attempt = match admit(claimed, &self.claim, &self.coordinator.policy) {
             Admission::Run { attempt } => attempt,
             Admission::Replay(response) => return Ok(Start::Reply(Reply::Stored(response))),
-            Admission::Refuse(rejection) => return Ok(refusal(rejection)),
+            Admission::Refuse(rejection) => return Ok(rejected(rejection)),
             Admission::Conflict(conflict) => return Err(conflict),
             Admission::AwaitRecovery(rejection, wait) => {
                 self.owner_lease_secs = whole_secs(wait);
                 self.awaits_recovery = true;
-                return Ok(refusal(rejection));
+                return Ok(rejected(rejection));
             }
         };
         self.hold(sent).await
@@ -282,7 +282,7 @@ impl PendingClaim {
             // The store was slow, so another run may have taken the record over. A renewal has to rule that out.
             since = match Box::pin(self.coordinator.confirm(&self.id, self.claim.token)).await {
                 Ok(confirmed) => confirmed.ok_or(Conflict::Successor)?,
-                Err(error) => return Ok(self.failed(error)),
+                Err(error) => return Ok(self.handle_failure(error)),
             };
         }
         // The takeover is complete, so forget the replaced token. If this run loses the record, it has to find the new
@@ -301,13 +301,13 @@ impl PendingClaim {
             Registered::AlreadyRunning(live) => return Err(Box::pin(self.give_back(live)).await),
         }
         observe::claimed(&self.coordinator.warnings, &self.id, self.attempt);
-        let has_turn = self.try_acquire_permit();
+        let has_permit = self.try_acquire_permit();
         let mut run = Run { context, run_guard: self.run_guard.take(), transaction: None };
-        if has_turn {
+        if has_permit {
             return Ok(Start::Run(run));
         }
         let _ = Box::pin(async move { run.end(WorkReport::nothing_done()).await }).await;
-        Ok(refusal(Rejection::TooManyRuns))
+        Ok(rejected(Rejection::TooManyRuns))
     }
 
     /// Returns the record to a run of this process. The store lost it, or it expired while this process was paused.
@@ -316,13 +316,13 @@ impl PendingClaim {
         if let Ok(Fenced::Applied) = self.coordinator.write(&self.id, &self.claim, &FinalWrite::Abandon, None).await {
             // Nothing ran under this claim, whether it was for the same request or a different one. An attempt number
             // above 1 means that other runs came before it.
-            let _ = live.recover((self.attempt == 1).then_some(self.claim.token)).await;
+            let _ = live.reclaim_while_running((self.attempt == 1).then_some(self.claim.token)).await;
         }
         Conflict::Owner(live.token())
     }
 
     /// Handles a failed claim. In case the claim was written anyway, its record is released in the background.
-    fn failed(&mut self, error: StoreError) -> Start {
+    fn handle_failure(&mut self, error: StoreError) -> Start {
         if let Some(run_guard) = self.run_guard.take_if(|_| error.is_unavailable()) {
             self.context(None).undo_failed_claim(run_guard);
         }
@@ -364,6 +364,6 @@ pub(in crate::run) fn whole_secs(time: Duration) -> u32 {
     time.as_secs().try_into().unwrap_or(u32::MAX)
 }
 
-fn refusal(rejection: Rejection) -> Start {
+fn rejected(rejection: Rejection) -> Start {
     Start::Reply(rejection.into())
 }

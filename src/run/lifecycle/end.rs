@@ -2,7 +2,7 @@
 
 use std::{panic::resume_unwind, sync::Arc};
 
-use tokio::time::sleep;
+use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 
 use super::{run::Run, supervision::Stopped};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
             final_write::{ClientGets, FinalWrite, ResponseKind, WorkReport},
             mode::Role,
         },
-        state::{engine::FIRST_PAUSE, facts::Noticed},
+        state::{active_runs::RunGuard, engine::FIRST_PAUSE, facts::Noticed},
     },
     store::{Committed, Fenced, Record, State, StoreError},
 };
@@ -36,6 +36,33 @@ enum Written {
     Lost,
 }
 
+/// How a run treats its final write if that write abandons the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AbandonAs {
+    /// The run is logged as abandoned. If the write fails, the lease is left to expire.
+    Interruption,
+    /// The work did nothing, or its commit failed. The write is logged and retried as a release would be.
+    Release,
+}
+
+/// What a run holds while its final write is retried in the background.
+struct HeldUntilWritten {
+    /// Is dropped first, because the gauge must be at 0 when a drain ends with `run_guard`.
+    _pending: Option<observe::Level>,
+    run_guard: Option<RunGuard>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl FinalState {
+    fn after(final_write: &FinalWrite) -> Self {
+        match final_write {
+            FinalWrite::Complete(_) => Self::Completed,
+            FinalWrite::Release => Self::Released,
+            FinalWrite::Abandon => Self::Abandoned,
+        }
+    }
+}
+
 impl Run {
     /// Ends this run as [`judge`](crate::run::rules::final_write::judge) decides. After a partial report, the run
     /// continues instead, unless its transaction or an interruption has ended it.
@@ -48,8 +75,12 @@ impl Run {
         self.end_with(report, || ())
     }
 
-    /// Works like [`end`](Self::end). `let_go` drops whatever may still use the transaction.
-    pub(crate) async fn end_with(&mut self, report: WorkReport, let_go: impl FnOnce()) -> Result<FinalState, Reply> {
+    /// Works like [`end`](Self::end). `drop_stream` drops whatever may still use the transaction.
+    pub(crate) async fn end_with(
+        &mut self,
+        report: WorkReport,
+        drop_stream: impl FnOnce(),
+    ) -> Result<FinalState, Reply> {
         // Roll back first. The rollback may reveal that the transaction has failed, and a commit in doubt may be
         // waiting for the transaction's locks.
         if !report.commits || self.context.has_misused_transaction() {
@@ -59,8 +90,8 @@ impl Run {
             Box::pin(self.context.resolve_commits()).await;
         }
         let is_partial = report.is_partial;
-        let is_interrupted = !matches!(report.final_write, FinalWrite::Release);
-        let is_verdict = report.response_kind == ResponseKind::StatedError;
+        let may_have_effects = !matches!(report.final_write, FinalWrite::Release);
+        let is_stated_error = report.response_kind == ResponseKind::StatedError;
         let mut noticed = Noticed { has_writes: self.has_open_transaction(), is_behind: false };
         if noticed.has_writes && self.context.bars_commits() {
             noticed.has_writes = Box::pin(self.has_written()).await;
@@ -72,21 +103,23 @@ impl Run {
         if let FinalWrite::Complete(response) = &mut final_write {
             if self.transaction.is_some() {
                 // A `recover` function reports its successes as `StatedError` too, so check the status.
-                let is_verdict = is_verdict
+                let is_stated_error = is_stated_error
                     && (self.context.engine.policy.role != Role::Compensator || response.status().as_u16() >= 400);
                 match Box::pin(self.commit(response)).await {
                     Ok(Committed::Applied) => return Ok(FinalState::Completed),
                     Ok(Committed::Untouched) => {}
                     // The handler has seen its statement fail, and every retry would end in the same way.
                     Err(_)
-                        if is_verdict
+                        if is_stated_error
                             && self.context.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_aborted) =>
                     {
                         self.context.engine.warnings.emit(&Event::WritesAborted(self.id()));
                     }
                     failed => {
-                        let_go();
-                        return Box::pin(self.end_after_commit(failed.err())).await.map(|()| FinalState::Completed);
+                        drop_stream();
+                        return Box::pin(self.end_after_unconfirmed_commit(failed.err()))
+                            .await
+                            .map(|()| FinalState::Completed);
                     }
                 }
             }
@@ -94,26 +127,23 @@ impl Run {
                 return Ok(FinalState::Completed);
             }
         } else if client_gets == ClientGets::NotCommitted {
-            let_go();
+            drop_stream();
         }
         self.roll_back().await;
-        let ended = match final_write {
-            FinalWrite::Complete(_) => FinalState::Completed,
-            FinalWrite::Release => FinalState::Released,
-            FinalWrite::Abandon => FinalState::Abandoned,
-        };
-        let written = self.write_last(final_write, is_interrupted).await;
-        if written == Written::Lost && is_interrupted {
+        let final_state = FinalState::after(&final_write);
+        let abandon_as = if may_have_effects { AbandonAs::Interruption } else { AbandonAs::Release };
+        let written = self.send_final_write(final_write, abandon_as).await;
+        if written == Written::Lost && may_have_effects {
             self.context.report_loss();
             // A key has only one response.
-            if ended == FinalState::Completed
-                && let Some(reply) = Box::pin(self.context.superseding()).await
+            if final_state == FinalState::Completed
+                && let Some(reply) = Box::pin(self.context.superseding_reply()).await
             {
                 return Err(reply);
             }
         }
         match (client_gets, written) {
-            (ClientGets::Own, _) | (ClientGets::OwnIfSaved, Written::Confirmed) => Ok(ended),
+            (ClientGets::Own, _) | (ClientGets::OwnIfSaved, Written::Confirmed) => Ok(final_state),
             _ => Err(Reply::Refused(Rejection::NotCommitted, self.context.misuse())),
         }
     }
@@ -133,11 +163,11 @@ impl Run {
     }
 
     /// Ends a run whose commit has not reported a success. Succeeds if the record shows that it has committed.
-    async fn end_after_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
+    async fn end_after_unconfirmed_commit(&mut self, cause: Option<StoreError>) -> Result<(), Reply> {
         // This write carries the fencing token, so its result shows whether the commit succeeded. The key is not
         // released, because the work may have had side effects outside the database.
         self.context.state().stop();
-        let superseding = match self.write_last(FinalWrite::Abandon, false).await {
+        let superseding = match self.send_final_write(FinalWrite::Abandon, AbandonAs::Release).await {
             Written::Confirmed | Written::Unconfirmed => None,
             Written::Lost => match self.context.engine.look_up(&self.context.id).await.ok().flatten() {
                 Some(Record { token, state: State::Completed(_), .. }) if token == self.context.token() => {
@@ -160,7 +190,7 @@ impl Run {
     ///
     /// At most [`BACKLOG`](crate::run::state::engine::BACKLOG) full responses wait for the store. Further responses,
     /// and any response that the store rejects, are stored as not replayable.
-    async fn write_last(&mut self, mut final_write: FinalWrite, is_interrupted: bool) -> Written {
+    async fn send_final_write(&mut self, mut final_write: FinalWrite, abandon_as: AbandonAs) -> Written {
         let run = &*self.context;
         if let FinalWrite::Abandon = final_write {
             Box::pin(run.prepare_abandoning()).await;
@@ -168,19 +198,19 @@ impl Run {
         let mut written = run.write(&final_write).await;
         let mut fenced = *written.as_ref().unwrap_or(&Fenced::Applied);
         if fenced == Fenced::Lost && !matches!(final_write, FinalWrite::Release) {
-            written = Box::pin(run.write_again(&final_write)).await;
+            written = Box::pin(run.reclaim_and_write(&final_write)).await;
             // From now on, another run may have the key, and its response takes precedence.
             fenced = *written.as_ref().unwrap_or(&Fenced::Lost);
         }
         let mut run_guard = self.run_guard.take();
         let is_confirmed = written.is_ok();
         if let Ok(Fenced::Applied) = written {
-            run.remove_copies(!matches!(final_write, FinalWrite::Abandon), run_guard.as_ref());
+            run.remove_copies(FinalState::after(&final_write), run_guard.as_ref());
         }
         let outcome = match (&final_write, written) {
             (FinalWrite::Complete(_), Ok(Fenced::Lost)) => Outcome::Superseded,
             (FinalWrite::Complete(_), Ok(_)) => Outcome::Completed,
-            (FinalWrite::Abandon, _) if is_interrupted => Outcome::Abandoned,
+            (FinalWrite::Abandon, _) if abandon_as == AbandonAs::Interruption => Outcome::Abandoned,
             (_, Ok(_)) => Outcome::Released,
             (_, Err(error)) => {
                 let permit = Arc::clone(&run.engine.backlog).try_acquire_owned().ok();
@@ -192,12 +222,11 @@ impl Run {
                 let run = Arc::clone(&self.context);
                 let pending = (fenced == Fenced::Applied).then(observe::Level::pending);
                 tokio::spawn(async move {
-                    // When a drain ends with this guard, the gauge must be at 0.
-                    let until_then = (pending, run_guard, permit);
-                    let is_over = !matches!(final_write, FinalWrite::Abandon);
+                    let held = HeldUntilWritten { _pending: pending, run_guard, _permit: permit };
+                    let final_state = FinalState::after(&final_write);
                     sleep(FIRST_PAUSE).await;
                     match run.retry(final_write, run.engine.policy.retention).await {
-                        Some(Fenced::Applied) => run.remove_copies(is_over, until_then.1.as_ref()),
+                        Some(Fenced::Applied) => run.remove_copies(final_state, held.run_guard.as_ref()),
                         Some(Fenced::Lost) => {}
                         None => run.engine.warnings.emit(&Event::GivenUp(&run.id)),
                     }

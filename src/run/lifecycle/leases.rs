@@ -36,7 +36,7 @@ use crate::{
 
 /// The maximum number of concurrent renewals. A slow renewal gives up its permit, so if part of the store hangs, the
 /// other leases are still renewed.
-const CONCURRENT: usize = 1024;
+const MAX_CONCURRENT_RENEWALS: usize = 1024;
 
 /// Starts to renew the leases of this runtime's runs.
 ///
@@ -46,21 +46,21 @@ pub(in crate::run) async fn start(coordinator: &Coordinator, dropped: oneshot::R
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
     let awake = has_workers.then(|| keep_awake(coordinator.policy.lease / (4 * RENEWALS_PER_LEASE)));
     let schedule = (RuntimeId::current(), coordinator.policy.lease);
-    tokio::spawn(run(Arc::downgrade(&coordinator.active_runs), schedule, dropped, awake));
+    tokio::spawn(renew_leases(Arc::downgrade(&coordinator.active_runs), schedule, dropped, awake));
     // The current worker keeps a task that it has just spawned. If the handler blocked the thread now, no other worker
     // would start the task.
     yield_now().await;
 }
 
 /// Renews leases until there are none, or until the last layer is dropped. It keeps no store alive while it sleeps.
-async fn run(
+async fn renew_leases(
     active_runs: Weak<ActiveRuns>,
     schedule: Schedule,
     mut dropped: oneshot::Receiver<()>,
     _awake: Option<Sender<()>>,
 ) {
     let (_, term) = schedule;
-    let permits = Arc::new(Semaphore::new(CONCURRENT));
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_RENEWALS));
     let mut renewals = JoinSet::new();
     while let Some(active_runs) = active_runs.upgrade() {
         let now = Instant::now();
@@ -94,30 +94,30 @@ impl RunContext {
         let engine = &self.engine;
         let Claim { token, lease, .. } = self.claim();
         let sent = Instant::now();
-        let third = lease.term / RENEWALS_PER_LEASE;
-        let short = lease.term / (4 * RENEWALS_PER_LEASE);
+        let interval = lease.term / RENEWALS_PER_LEASE;
+        let retry_delay = lease.term / (4 * RENEWALS_PER_LEASE);
         // If a renewal hangs, it is given up early enough for another one before the lease ends.
         let mut renewal =
-            pin!(timeout(third, engine.with_timeout("renew", engine.store.renew(&self.id, token, lease, None))));
-        let outcome = match timeout(short, &mut renewal).await {
+            pin!(timeout(interval, engine.with_timeout("renew", engine.store.renew(&self.id, token, lease, None))));
+        let outcome = match timeout(retry_delay, &mut renewal).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 drop(permit);
                 renewal.await
             }
         };
-        let soon = Instant::now() + short;
+        let soon = Instant::now() + retry_delay;
         let next = match outcome {
             Ok(Ok(Fenced::Applied)) => {
                 self.state().set_tenure(Tenure::Since(sent));
-                Some(sent + third)
+                Some(sent + interval)
             }
             Ok(Ok(Fenced::Lost)) => match self.regain().await {
                 Reclaimed::Ours => Some(soon),
                 lost => {
                     self.state().set_tenure(Tenure::Taken);
                     // Keep trying, because the other run may end without a response while this run continues.
-                    matches!(lost, Reclaimed::Taken).then(|| Instant::now() + third)
+                    matches!(lost, Reclaimed::Taken).then(|| Instant::now() + interval)
                 }
             },
             Ok(Err(_)) => Some(soon),
@@ -134,7 +134,7 @@ impl RunContext {
     async fn regain(&self) -> Reclaimed {
         self.state().set_tenure(Tenure::Unknown);
         if self.state().journal.is_none() {
-            return self.recover(None).await.unwrap_or(Reclaimed::Ours);
+            return self.reclaim_while_running(None).await.unwrap_or(Reclaimed::Ours);
         }
         // The store may have lost the steps together with the record.
         match self.save_steps(|_| true).await {

@@ -30,7 +30,7 @@ use crate::{
 pub(in crate::run) type Encode<'a> = dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync + 'a;
 
 /// The rejection for a retry that cannot read the earlier attempts' steps, and the store error that caused it.
-pub(in crate::run) type Unread = (Rejection, Option<StoreError>);
+pub(in crate::run) type StepsUnreadable = (Rejection, Option<StoreError>);
 
 impl Run {
     /// Prepares an attempt after the first.
@@ -69,7 +69,7 @@ impl Run {
                 Ok(None) => {
                     // If no other run has the key, the next one has to learn of the earlier runs.
                     self.abandon().await;
-                    run.superseding().await.unwrap_or(Rejection::InFlight.into())
+                    run.superseding_reply().await.unwrap_or(Rejection::InFlight.into())
                 }
                 Err(_) => {
                     let _ = self.end(WorkReport::nothing_done()).await;
@@ -99,7 +99,7 @@ impl Run {
 }
 
 impl RunContext {
-    pub(in crate::run) async fn read_earlier_steps(&self) -> Result<(), Unread> {
+    pub(in crate::run) async fn read_earlier_steps(&self) -> Result<(), StepsUnreadable> {
         self.load_steps().await.map_err(|failure| match failure {
             StepError::Store(error) if error.is_damaged() => (Rejection::RecordDamaged, Some(error)),
             StepError::Store(error) => (Rejection::StoreUnavailable, Some(error)),

@@ -11,7 +11,10 @@ use std::{
 
 use http::Extensions;
 
-use super::run::{Run, Transaction};
+use super::{
+    end::FinalState,
+    run::{Run, Transaction},
+};
 use crate::{
     observe::{self, Outcome},
     response::StoredResponse,
@@ -76,7 +79,7 @@ impl Run {
         }
         drop(transaction);
         if let Ok(Committed::Applied) = committed {
-            self.context.remove_copies(true, self.run_guard.take().as_ref());
+            self.context.remove_copies(FinalState::Completed, self.run_guard.take().as_ref());
             observe::set_outcome(Outcome::Completed);
         }
         committed

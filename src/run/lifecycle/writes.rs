@@ -32,7 +32,7 @@ use crate::{
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// How many more times to look for a failed claim, at intervals of the store timeout.
-const LATE_CLAIMS: u32 = 3;
+const LATE_CLAIM_CHECKS: u32 = 3;
 
 /// Whether a run can get its record back.
 pub(super) enum Reclaimed {
@@ -60,9 +60,9 @@ impl RunContext {
             let _permit = permit;
             let mut run_guard = Some(run_guard);
             let policy = &self.engine.policy;
-            let is_rerun = matches!(policy.abandoned, OnAbandoned::Rerun);
-            let longest = if is_rerun { policy.lease } else { policy.retention.max(policy.lease) };
-            for look in 0..=LATE_CLAIMS {
+            let allows_reruns = matches!(policy.abandoned, OnAbandoned::Rerun);
+            let longest = if allows_reruns { policy.lease } else { policy.retention.max(policy.lease) };
+            for look in 0..=LATE_CLAIM_CHECKS {
                 let final_write =
                     if self.claim().replaces.is_some() { FinalWrite::Abandon } else { FinalWrite::Release };
                 match self.retry(final_write, longest).await {
@@ -85,14 +85,14 @@ impl RunContext {
             return Ok(());
         }
         let begun = Instant::now();
-        let mut is_recovered = false;
+        let mut is_reclaimed = false;
         // The run may end in the meantime.
         while self.is_running() {
             match self.write_steps().await {
                 Ok(Fenced::Applied) => return Ok(()),
-                Ok(Fenced::Lost) if is_recovered => break,
-                Ok(Fenced::Lost) => match self.recover(None).await.map_err(Failure::Store)? {
-                    Reclaimed::Ours => is_recovered = true,
+                Ok(Fenced::Lost) if is_reclaimed => break,
+                Ok(Fenced::Lost) => match self.reclaim_while_running(None).await.map_err(Failure::Store)? {
+                    Reclaimed::Ours => is_reclaimed = true,
                     Reclaimed::Taken | Reclaimed::Over => break,
                 },
                 Err(error) if error.is_rejected() && self.journal().shrink() => {}
@@ -107,7 +107,7 @@ impl RunContext {
 
     /// Reclaims the record of a run that is still running, so that no second run starts. `replaces` is a claim under
     /// which nothing ran.
-    pub(super) async fn recover(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
+    pub(super) async fn reclaim_while_running(&self, replaces: Option<Token>) -> Result<Reclaimed, StoreError> {
         // Untouched work is not reclaimed: a retry that found nothing done may have returned a business error, and
         // released the key.
         let is_untouched = self.is_untouched(self.state().journal.as_deref());
@@ -129,7 +129,7 @@ impl RunContext {
     }
 
     /// Returns the reply for a key that another run has taken over, or `None` if there is no such run.
-    pub(super) async fn superseding(&self) -> Option<Reply> {
+    pub(super) async fn superseding_reply(&self) -> Option<Reply> {
         let rejection = match self.engine.look_up(&self.id).await {
             Ok(record) => return self.reply_of(record?),
             Err(error) if error.is_damaged() => Rejection::RecordDamaged,
@@ -176,7 +176,7 @@ impl RunContext {
 
     /// Ends a run that has lost its record, if it can get the record back. Even if the record is gone, the next run has
     /// to learn that this run happened.
-    pub(super) async fn write_again(&self, final_write: &FinalWrite) -> Result<Fenced, StoreError> {
+    pub(super) async fn reclaim_and_write(&self, final_write: &FinalWrite) -> Result<Fenced, StoreError> {
         let has_response = matches!(final_write, FinalWrite::Complete(_));
         if !has_response && self.could_erase_steps() {
             return Ok(Fenced::Lost);
@@ -227,7 +227,7 @@ impl RunContext {
                 {
                     return Ok(Reclaimed::Over);
                 }
-                State::Abandoned { .. } if !self.would_bury(&record).await? && self.share() => {
+                State::Abandoned { .. } if !self.would_ignore_step(&record).await? && self.try_share() => {
                     claim.replaces = Some(record.token);
                 }
                 State::Abandoned { .. } | State::Completed(_) => return Ok(Reclaimed::Over),
@@ -238,24 +238,24 @@ impl RunContext {
     }
 
     /// Returns whether this run's response would ignore a step that another run has started on this record.
-    async fn would_bury(&self, record: &Record) -> Result<bool, StoreError> {
+    async fn would_ignore_step(&self, record: &Record) -> Result<bool, StoreError> {
         if !self.policy().mode.tracks_half_done() || !self.state().has_response {
             return Ok(false);
         }
         let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(true) };
         let mut lists = record.steps.iter().chain(&receipts).map(decode);
-        Ok(lists.any(|list| !list.is_ok_and(|list| !self.journal().is_behind(&list))))
+        Ok(lists.any(|list| list.ok().is_none_or(|list| self.journal().is_behind(&list))))
     }
 
     /// Records that this run is about to replace another run's claim. Returns `false` if that is unsafe: this run is
     /// being released, the other run may have committed what this run reports as failed, the other run may have decided
     /// differently, or a late write could overwrite the other run's steps.
-    fn share(&self) -> bool {
+    fn try_share(&self) -> bool {
         let mut state = self.state();
         let is_unsafe =
             |journal: &Journal| journal.has_declined_commit() || journal.has_failed_write() || journal.has_decided();
         // A retry of resumable work produces the same response, so such work never needs its record back.
-        let may_share = state.stage != RunStage::Freeing
+        let may_share = state.stage != RunStage::Releasing
             && self.policy().mode != Mode::Resumable
             && !state.journal.as_deref().is_some_and(is_unsafe);
         state.is_shared |= may_share;
@@ -272,12 +272,12 @@ impl RunContext {
                 FinalWrite::Complete(_) => None,
                 // After an outage, thousands of these may be waiting. They must neither overload a recovering store nor
                 // delay a response.
-                FinalWrite::Release | FinalWrite::Abandon => self.engine.freeing.acquire().await.ok(),
+                FinalWrite::Release | FinalWrite::Abandon => self.engine.release_retries.acquire().await.ok(),
             };
             let mut written = self.write(&final_write).await;
             drop(permit);
             if let (Ok(Fenced::Lost), FinalWrite::Complete(_)) = (&written, &final_write) {
-                written = self.write_again(&final_write).await;
+                written = self.reclaim_and_write(&final_write).await;
             }
             match written {
                 Ok(fenced) => return Some(fenced),

@@ -17,7 +17,7 @@ use crate::{
     response::StoredResponse,
     run::{
         journal::Journal,
-        lifecycle::{claim::PendingClaim, run::Run},
+        lifecycle::{claim::PendingClaim, end::FinalState, run::Run},
         rules::final_write::{Effects, FinalWrite, WorkReport},
         state::{
             active_runs::RunGuard,
@@ -195,9 +195,9 @@ impl Run {
 }
 
 impl RunContext {
-    /// Removes the copies that no later attempt can need, after the store has confirmed the final write. `is_over` says
-    /// whether the key is completed or released.
-    pub(in crate::run) fn remove_copies(&self, is_over: bool, run_guard: Option<&RunGuard>) {
+    /// Removes the copies that no later attempt can need, after the store has confirmed the final write.
+    pub(in crate::run) fn remove_copies(&self, final_state: FinalState, run_guard: Option<&RunGuard>) {
+        let is_over = final_state != FinalState::Abandoned;
         let mut state = self.state();
         let Some(copies) = &mut state.copies else { return };
         copies.is_over = is_over;

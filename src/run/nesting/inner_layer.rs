@@ -12,7 +12,7 @@ use http::Response;
 
 use crate::{
     run::{
-        lifecycle::rerun::Unread,
+        lifecycle::rerun::StepsUnreadable,
         rules::{
             final_write::ResponseKind,
             policy::{Abandoned, OnAbandoned, Verdict},
@@ -37,7 +37,7 @@ impl OuterRun {
     }
 
     /// Adds the rules of the inner engine. Returns the response of its `ask` callback, if that replaces the work.
-    pub(crate) async fn tighten(&self, inner: &Engine) -> Result<Option<Response<Bytes>>, Unread> {
+    pub(crate) async fn tighten(&self, inner: &Engine) -> Result<Option<Response<Bytes>>, StepsUnreadable> {
         let run = &self.0;
         let inner = &inner.policy;
         run.tighten(|policy| policy.add_rules_of(inner));

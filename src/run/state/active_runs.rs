@@ -96,7 +96,7 @@ impl ActiveRuns {
             let state = run.state();
             match state.stage {
                 RunStage::Running => run.id == *id,
-                RunStage::Freeing => state.claim.token == token,
+                RunStage::Releasing => state.claim.token == token,
                 RunStage::Ended => false,
             }
         };

@@ -123,7 +123,7 @@ pub(in crate::run) enum RunStage {
     /// The handler is running, or its response is being stored.
     Running,
     /// Nothing was executed under this claim, and the key is being released.
-    Freeing,
+    Releasing,
     /// The claim is being abandoned, or the last write is done.
     Ended,
 }
@@ -176,7 +176,7 @@ impl RunContext {
             saving: AsyncMutex::default(),
             tightened: OnceLock::new(),
             state: Mutex::new(RunState {
-                stage: if since.is_some() { RunStage::Running } else { RunStage::Freeing },
+                stage: if since.is_some() { RunStage::Running } else { RunStage::Releasing },
                 tenure: since.map_or(Tenure::Unknown, Tenure::Since),
                 renew_at: since.map(|since| since + claim.lease.term / RENEWALS_PER_LEASE),
                 slow_at: since.map(|since| since + (claim.lease.term * SLOW_LEASES).max(SHORTEST_SLOW)),

@@ -46,7 +46,7 @@ pub(crate) struct Engine {
     pub(crate) policy: Policy,
     pub(in crate::run) backlog: Arc<Semaphore>,
     pub(in crate::run) failed_claims: Arc<Semaphore>,
-    pub(in crate::run) freeing: Arc<Semaphore>,
+    pub(in crate::run) release_retries: Arc<Semaphore>,
     pub(crate) warnings: Throttle,
     /// How many more of the recent runs needed a [mark](super::scan_marks) than did not.
     pub(super) lead_of_marks: Arc<AtomicU32>,
@@ -55,7 +55,7 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(store: Arc<dyn store::Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Self {
-        let [backlog, failed_claims, freeing] =
+        let [backlog, failed_claims, release_retries] =
             [BACKLOG, FAILED_CLAIMS, BACKLOG].map(|places| Arc::new(Semaphore::new(places)));
         Self {
             store,
@@ -63,7 +63,7 @@ impl Engine {
             policy: Policy::default(),
             backlog,
             failed_claims,
-            freeing,
+            release_retries,
             warnings: Throttle::default(),
             lead_of_marks: Arc::default(),
             usage: Arc::default(),

@@ -85,7 +85,7 @@ impl RunContext {
                 state.slow_at = None;
             }
             // Another run of the key may begin as soon as the store allows it.
-            FinalWrite::Release => state.stage = RunStage::Freeing,
+            FinalWrite::Release => state.stage = RunStage::Releasing,
             FinalWrite::Abandon => state.stop(),
         }
         drop(state);

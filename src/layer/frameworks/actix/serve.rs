@@ -51,7 +51,7 @@ pub(super) async fn serve(
     }
     let mut echo = shared.rules.echo(&head.headers);
     let upload = Upload::take(&mut request);
-    match if shared.only_tightens(&head) { Ok(None) } else { caller(&shared, request.request()).await } {
+    match if shared.defers_to_outer_layer(&head) { Ok(None) } else { caller(&shared, request.request()).await } {
         Ok(None) => {}
         Ok(Some(scope)) => drop(head.extensions.insert(CallerScope(scope))),
         Err(error) => {

@@ -2,6 +2,7 @@
 
 use std::{mem::discriminant, sync::Arc};
 
+use super::OuterClaim;
 use crate::{
     layer::config::{options::Options, preset::Replaceable, rules::DeprecatedRules, shared::Shared},
     observe::{self, Event},
@@ -10,13 +11,13 @@ use crate::{
 };
 
 impl Shared {
-    pub(super) fn warn_of_ignored_options(&self, attempt: &Attempt, has_record: bool) {
+    pub(super) fn warn_of_ignored_options(&self, attempt: &Attempt, outer_claim: OuterClaim) {
         let outer = || attempt.layer.as_ref()?.upgrade()?.downcast::<Self>().ok();
         if self.has_met_outer.get().is_none()
             && let Some(outer) = outer().filter(|_| attempt.has_own_key())
             && self.has_met_outer.set(()).is_ok()
         {
-            let ignored = self.ignored_within(&outer, has_record);
+            let ignored = self.ignored_within(&outer, outer_claim);
             if !ignored.is_empty() {
                 observe::emit(&Event::OptionsIgnored(&ignored.join(", ")));
             }
@@ -24,7 +25,7 @@ impl Shared {
     }
 
     /// Returns the options that the user has set for this layer, and that only the owner of a record can apply in full.
-    fn ignored_within(&self, outer: &Self, has_record: bool) -> Vec<&'static str> {
+    fn ignored_within(&self, outer: &Self, outer_claim: OuterClaim) -> Vec<&'static str> {
         // These patterns name every field, so a new option does not compile until it is classified here. An option that
         // is bound to `_` applies to the inner layer in full, or is compared in its resolved form.
         let Options {
@@ -79,7 +80,7 @@ impl Shared {
         let other = &outer.engine.policy;
         let is_resumable = *set_up == SetUp::Resumable;
         // The recovery scan of this layer reads only its own store.
-        let is_scanned = has_record || Arc::ptr_eq(&self.engine.store, &outer.engine.store);
+        let is_scanned = outer_claim == OuterClaim::InThisStore || Arc::ptr_eq(&self.engine.store, &outer.engine.store);
         let recovers = is_resumable && is_scanned || own.is_recovered_by(other);
         let has_permits = |own| other.max_runs.as_ref().is_some_and(|other| Arc::ptr_eq(own, other));
         let has_fingerprint = !fingerprints.is_empty() || !before_preset.fingerprints.is_empty();

@@ -18,7 +18,7 @@ pub(crate) struct OtherWork {
 impl PendingClaim {
     /// Waits as a retry does while the record is in flight, whatever its fingerprint. It changes nothing.
     pub(crate) async fn wait_for_other_work(&mut self) -> Result<OtherWork, StoreError> {
-        self.must_finish.set(false);
+        self.must_finish.clear();
         // A drain waits for this caller, because it may yet run.
         let mut run_guard = self.coordinator.active_runs.enter();
         run_guard.pause();
