@@ -23,9 +23,37 @@ pub(in crate::run) struct Noticed {
     pub(in crate::run) is_behind: bool,
 }
 
+/// How a run ends, and what to log once its state is unlocked.
+struct Conclusion {
+    final_write: FinalWrite,
+    gets: ClientGets,
+    warning: Option<StepWarning>,
+}
+
+/// A warning about the named step, which the ending run has not accounted for.
+enum StepWarning {
+    /// The response is not stored, because the step has failed.
+    Failed(String),
+    /// The response is not stored, because this attempt has not replayed the step.
+    NotReplayed(String),
+    /// The response is stored, although the step is unresolved.
+    StoredOver(String),
+    /// The response is stored, although this attempt has omitted a finished step. Another step may be unresolved.
+    LeftOut { name: String, unresolved: Option<String> },
+}
+
 impl RunContext {
     /// Returns how the run ends. Unless it completes, no step can begin afterwards.
-    pub(in crate::run) fn conclude(&self, mut report: WorkReport, noticed: Noticed) -> (FinalWrite, ClientGets) {
+    pub(in crate::run) fn conclude(&self, report: WorkReport, noticed: Noticed) -> (FinalWrite, ClientGets) {
+        let Conclusion { final_write, gets, warning } = self.decide_end(report, noticed);
+        if let Some(warning) = &warning {
+            self.log_step_warning(warning);
+        }
+        (final_write, gets)
+    }
+
+    /// Decides how the run ends, and updates its state under the same lock, so that no step can begin in between.
+    fn decide_end(&self, mut report: WorkReport, noticed: Noticed) -> Conclusion {
         let of_transaction = match &self.monitor {
             Some(monitor) if monitor.is_misused() => Effects::Misused,
             Some(monitor) if monitor.has_failed() => Effects::Failed,
@@ -54,11 +82,12 @@ impl RunContext {
         // Middleware between two layers may have had side effects, so only the outer layer's mode can classify a run as
         // untouched.
         let mode = if self.is_half_done(journal) { self.policy().mode } else { self.engine.policy.mode };
-        let owed = journal.filter(|_| mode == self.policy().mode).and_then(|journal| journal.restriction(is_error));
+        let unaccounted =
+            journal.filter(|_| mode == self.policy().mode).and_then(|journal| journal.restriction(is_error));
         let is_resumable = mode == Mode::Resumable;
         // The rest of a stream may still replay the step.
         let most = if is_resumable && report.is_partial { Restriction::Commits } else { Restriction::Everything };
-        let restriction = owed.map_or(Restriction::None, |(restriction, _)| restriction.min(most));
+        let restriction = unaccounted.map_or(Restriction::None, |(restriction, _)| restriction.min(most));
         let facts = self.facts(&state, mode, of_transaction, restriction, noticed);
         let is_partial = report.is_partial;
         let is_barred = report.is_barred_by(restriction, noticed.has_writes);
@@ -68,13 +97,19 @@ impl RunContext {
             if is_stored { !is_partial } else { is_barred && (is_error || gets == ClientGets::NotCommitted) };
         // Without a side effect, a failed decision or commit is an ordinary error, and is not logged.
         let is_logged = is_logged && (!is_resumable || facts.is_half_done || facts.has_writes);
-        let has_failed = owed.is_some_and(|(_, step)| journal.is_some_and(|journal| journal.has_failed(step.name())));
-        let logged = owed.filter(|_| is_logged).map(|(_, step)| (step.name().to_owned(), step.is_finished()));
-        // The warning about a harmless omitted step must not hide a charge that may have arrived.
-        let hidden = journal
-            .filter(|_| is_stored && matches!(logged, Some((_, true))))
-            .and_then(Journal::first_unfinished_unresolved);
-        let hidden = hidden.map(|step| step.name().to_owned());
+        let warning = unaccounted.zip(journal).filter(|_| is_logged).map(|((_, step), journal)| {
+            let name = step.name().to_owned();
+            if !is_stored && journal.has_failed(&name) {
+                StepWarning::Failed(name)
+            } else if !is_stored {
+                StepWarning::NotReplayed(name)
+            } else if step.is_finished() {
+                let unresolved = journal.first_unfinished_unresolved().map(|step| step.name().to_owned());
+                StepWarning::LeftOut { name, unresolved }
+            } else {
+                StepWarning::StoredOver(name)
+            }
+        });
         if let (FinalWrite::Abandon, Some(step)) = (&final_write, journal.and_then(Journal::unresolved_step)) {
             observe::left_unresolved(step.name());
         }
@@ -88,20 +123,23 @@ impl RunContext {
             FinalWrite::Release => state.stage = RunStage::Releasing,
             FinalWrite::Abandon => state.stop(),
         }
-        drop(state);
-        match &logged {
-            Some((name, _)) if !is_stored && has_failed => {
-                self.engine.warnings.emit(&Event::FailurePassedOn(&self.id, name))
+        Conclusion { final_write, gets, warning }
+    }
+
+    fn log_step_warning(&self, warning: &StepWarning) {
+        let warnings = &self.engine.warnings;
+        match warning {
+            StepWarning::Failed(name) => warnings.emit(&Event::FailurePassedOn(&self.id, name)),
+            StepWarning::NotReplayed(name) => warnings.emit(&Event::StepOwed(&self.id, name)),
+            StepWarning::StoredOver(name) => warnings.emit(&Event::StepUnfinished(&self.id, name)),
+            StepWarning::LeftOut { name, unresolved } => {
+                warnings.emit(&Event::StepLeftOut(&self.id, name));
+                // The warning about a harmless omitted step must not hide a charge that may have arrived.
+                if let Some(name) = unresolved {
+                    warnings.emit(&Event::StepUnfinished(&self.id, name));
+                }
             }
-            Some((name, _)) if !is_stored => self.engine.warnings.emit(&Event::StepOwed(&self.id, name)),
-            Some((name, true)) => self.engine.warnings.emit(&Event::StepLeftOut(&self.id, name)),
-            Some((name, false)) => self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name)),
-            None => {}
         }
-        if let Some(name) = &hidden {
-            self.engine.warnings.emit(&Event::StepUnfinished(&self.id, name));
-        }
-        (final_write, gets)
     }
 
     /// Returns whether a release could give the retry other keys for an unresolved step. The retry would key its

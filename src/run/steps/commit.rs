@@ -28,6 +28,20 @@ enum Intent {
     Refuse(Checked),
 }
 
+/// The end of a transaction whose work has returned a value.
+struct Prepared {
+    /// Inserts the receipt. A business error has none.
+    statement: Option<ReceiptStatement>,
+    intent: Intent,
+}
+
+/// Why a transaction ends without a result.
+enum Aborted<E> {
+    /// The work has returned this error.
+    ByWork(E),
+    ByEngine(Failure),
+}
+
 /// sqlx transactions that commit exactly once.
 impl Attempt {
     /// Runs `work` in a database transaction that commits at most once per key, and returns its result.
@@ -113,7 +127,7 @@ impl Attempt {
             };
             let work = Box::pin(work(level.connection()));
             let returned = Scoped::new(work, call.scope(Some(call.watch(Part::Receipt)), true)).await;
-            let (statement, intent) = match guard.end_work(returned) {
+            let Prepared { statement, intent } = match guard.end_work(returned) {
                 Ok(prepared) => prepared,
                 Err(error) => return Err(guard.end_with(error)),
             };
@@ -124,40 +138,37 @@ impl Attempt {
 }
 
 impl WorkGuard<'_> {
-    /// Decides how the transaction ends. Also returns the statement that inserts the receipt, if there is one.
+    /// Decides how the transaction ends.
     // No value or error of the work is held across an await, so a commit is `Send` even with `Box<dyn Error>`.
-    fn end_work<T: Value, E>(
-        &mut self,
-        returned: (Result<T, E>, Use),
-    ) -> Result<(Option<ReceiptStatement>, Intent), Result<E, Failure>> {
+    fn end_work<T: Value, E>(&mut self, returned: (Result<T, E>, Use)) -> Result<Prepared, Aborted<E>> {
         self.has_returned = true;
         self.call.run.journal().end_transaction(self.call.name);
         match returned {
-            (_, Use::Foreign) => Err(Err(self.call.misused())),
-            (Err(error), _) => Err(Ok(error)),
-            (Ok(value), _) => self.prepare(&value).map_err(Err),
+            (_, Use::Foreign) => Err(Aborted::ByEngine(self.call.misused())),
+            (Err(error), _) => Err(Aborted::ByWork(error)),
+            (Ok(value), _) => self.prepare(&value).map_err(Aborted::ByEngine),
         }
     }
 
-    fn prepare(&mut self, value: &dyn Value) -> Result<(Option<ReceiptStatement>, Intent), Failure> {
+    fn prepare(&mut self, value: &dyn Value) -> Result<Prepared, Failure> {
         if value.is_refusal() {
             let refusal = self.call.encode(value);
             self.has_returned = false;
             // The rollback fails if the transaction has ended early, because the business error may then result from an
             // ignored database error.
-            return Ok((None, Intent::Refuse(refusal)));
+            return Ok(Prepared { statement: None, intent: Intent::Refuse(refusal) });
         }
         let (statement, receipt) = self.call.statement(value)?;
         self.has_returned = false;
         self.call.expect_commit()?;
-        Ok((Some(statement), Intent::Commit(receipt)))
+        Ok(Prepared { statement: Some(statement), intent: Intent::Commit(receipt) })
     }
 
     /// Ends the call with the error of its work, or with a failure of the engine.
-    fn end_with<E>(self, error: Result<E, Failure>) -> StepError<E> {
+    fn end_with<E>(self, error: Aborted<E>) -> StepError<E> {
         match error {
-            Ok(error) => self.pass_on(error),
-            Err(failure) => self.fail(failure),
+            Aborted::ByWork(error) => self.pass_on(error),
+            Aborted::ByEngine(failure) => self.fail(failure),
         }
     }
 }
