@@ -153,127 +153,137 @@ impl Outcome {
 }
 
 /// An event to log or count, inside or outside of a request.
+///
+/// Each variant is named after its logged code, so that a search leads from a log line to its source. A variant with
+/// several codes lists them in camel case.
 #[derive(Debug)]
 #[allow(dead_code, reason = "each feature reads some of it")]
 pub(crate) enum Event<'a> {
     /// A request has claimed a record after an interrupted run. The number is the attempt.
-    TakenOver(&'a RecordId, u32),
+    KeyTakenOver(&'a RecordId, u32),
     /// A guarded request has ended with an outcome that is logged as a warning. `attempt` is 0 if it had no record.
+    ///
+    /// The outcome selects the code: `RunAbandoned`, `RunStoppedByShutdown`, `RunSuperseded`, `RunUnprotected` or
+    /// `WritePending`.
     EndedBadly { outcome: Outcome, key_hash: Option<&'a String>, attempt: u32 },
     /// A store cannot log in to its database. The text says why.
-    Unreachable(&'a str),
+    StoreUnreachable(&'a str),
     /// A run of this process ended after another run had taken over its record.
     LeaseLost(&'a RecordId),
     /// A slow renewal was cancelled, so that another can be sent before the lease expires.
     RenewalTooSlow(&'a RecordId),
     /// The store failed for too long, so the outcome of a run was never stored.
-    GivenUp(&'a RecordId),
+    WriteGivenUp(&'a RecordId),
     /// The result of some work is too large, or cannot be serialized as JSON.
     ResultNotStored(&'a RecordId),
     /// A step was rejected, for example because it does not match an earlier attempt. The texts are its name and the
     /// reason.
-    StepsChanged(&'a RecordId, &'a str, &'a str),
+    StepRejected(&'a RecordId, &'a str, &'a str),
     /// The receipt with this name was committed, although its closure returned an error.
-    ReceiptOverError(&'a RecordId, &'a str),
+    CommitDespiteError(&'a RecordId, &'a str),
     /// The transaction with this name has a receipt for an `Err`, outside of resumable work.
-    RefusalCommits(&'a RecordId, &'a str),
+    BusinessErrorCommitted(&'a RecordId, &'a str),
     /// A response was stored by an attempt that omitted this step, which an earlier attempt had finished.
     StepLeftOut(&'a RecordId, &'a str),
     /// A response was stored, although the step with this name is unresolved.
-    StepUnfinished(&'a RecordId, &'a str),
+    StoredOverUnresolvedStep(&'a RecordId, &'a str),
     /// A new step starts before its attempt has replayed the step with this name, or although that step has failed.
     StepOvertaken(&'a RecordId, &'a str),
     /// A response was not stored, because its attempt has not replayed the step with this name.
-    StepOwed(&'a RecordId, &'a str),
+    StepNotReplayed(&'a RecordId, &'a str),
     /// A response was not stored, because the step with this name has failed.
-    FailurePassedOn(&'a RecordId, &'a str),
+    StepFailed(&'a RecordId, &'a str),
     /// The step with this name starts without a decision that `recover_from` can read.
-    Unrecoverable(&'a RecordId, &'a str),
+    DecisionMissing(&'a RecordId, &'a str),
     /// A recovery would repeat the unresolved step with this name, which `on_abandoned` forbids.
-    RepeatRefused(&'a RecordId, &'a str),
+    StepRepeatBlocked(&'a RecordId, &'a str),
     /// A nested `Once` key has no record, but may have run for this work and then expired.
-    NestedExpired(&'a RecordId),
+    NestedKeysExpired(&'a RecordId),
     /// `release` has released work that had nested runs, whose copies remain.
-    NestedReleased(&'a RecordId),
+    NestedWorkReleased(&'a RecordId),
     /// An operator has settled a step with a result of the wrong type. The texts name the step and the expected type.
-    SettledWrongly(&'a RecordId, &'a str, &'static str),
+    SettledWithWrongType(&'a RecordId, &'a str, &'static str),
     /// An operator's result for this step has replaced a finding that their lookup may not have shown.
     FindingReplaced(&'a RecordId, &'a str),
     /// `release` has erased the finished steps with these names.
     StepsErased(&'a RecordId, &'a str),
     /// An inner layer's options are ignored, because an outer layer owns the request's record. The text lists them.
-    OptionsIgnored(&'a str),
-    /// An attempt calls an unresolved step whose key the gateway may have forgotten.
-    StepTooOld { id: &'a RecordId, name: &'a str, is_refused: bool },
+    InnerOptionsIgnored(&'a str),
+    /// The unresolved step with this name is not repeated, because the gateway may have forgotten its key.
+    StepTooOld(&'a RecordId, &'a str),
+    /// The unresolved step with this name is repeated, although the gateway may have forgotten its key.
+    OldStepRepeated(&'a RecordId, &'a str),
     /// A step, or a nested run if there is no name, is saved inside an open transaction, in which it may have written.
-    SavedInTransaction(&'a RecordId, Option<&'a str>),
+    StepInTransaction(&'a RecordId, Option<&'a str>),
     /// A later attempt skips a step that was saved inside a transaction that then rolled back.
-    StepMayBeUndone(&'a RecordId, &'a str),
+    StepRolledBack(&'a RecordId, &'a str),
     /// An error with `Outcome::Done` is stored without its writes, because a statement has failed.
-    WritesAborted(&'a RecordId),
+    WritesRolledBack(&'a RecordId),
     /// A call of `begin` has timed out waiting for the guard of an earlier call.
     TransactionHeld(&'a RecordId),
     /// A run has lasted unusually long.
-    SlowRun(&'a RecordId),
+    RunSlow(&'a RecordId),
     /// A transaction was used where its rollback would not undo what depends on it.
     TransactionMisused(&'a RecordId),
     /// A purge removed this many records.
-    Purged(usize),
+    RecordsPurged(usize),
     /// A recovery scan has counted the partially completed records. These are the maxima over all scans in the process.
-    HalfDoneFound(HalfDone),
+    HalfDoneCounted(HalfDone),
     /// No retry and no recovery has finished these records in time.
-    HalfDoneOverdue(HalfDone),
-    /// Like `HalfDoneOverdue`, for records that have commits but no steps.
-    ReceiptsOverdue(HalfDone),
+    StepsOverdue(HalfDone),
+    /// Like `StepsOverdue`, for records that have commits but no steps.
+    CommitsOverdue(HalfDone),
     /// A recovery has stored its response. The number is the attempt.
-    Recovered(&'a RecordId, u32),
+    RecoverySucceeded(&'a RecordId, u32),
     /// No recovery can finish this key.
-    Stuck { id: &'a RecordId, reason: &'static str, step: Option<&'a str> },
+    KeyStuck { id: &'a RecordId, reason: &'static str, step: Option<&'a str> },
     /// `Refuse` or `ask` has blocked a retry.
     RetryBlocked(&'a RecordId),
     /// A recovery has failed with this error.
-    NotRecovered(&'a RecordId, &'a (dyn Error + Send + Sync)),
+    RecoveryFailed(&'a RecordId, &'a (dyn Error + Send + Sync)),
     /// Partially completed work cannot be found, because the store does not list its records.
-    UnlistedStore,
+    StoreCannotList,
     /// A request carries credentials, but the layer has no scope.
-    Unscoped,
+    ScopeMissing,
     /// A built-in fingerprint covers the password field of a request with this method.
-    PasswordHashed(&'a str),
+    PasswordInFingerprint(&'a str),
     /// A preset has replaced the scope function of the layer.
     ScopeReplaced,
     /// The list for `never_replay` lacks `Set-Cookie`.
     CookiesReplayed,
     /// A recommended layer has stored a success without its `Set-Cookie`.
-    CookieLost,
+    CookieNotReplayed,
     /// A webhook got a non-retryable rejection. The texts are the rejection's name and detail.
-    DeliveryRefused(&'static str, &'a str),
+    WebhookRejected(&'static str, &'a str),
     /// A request may be lost or run twice, because of how it was sent.
     Sent(Sent<'a>),
     /// A verified webhook has no ID.
-    DeliveryWithoutId,
+    WebhookWithoutId,
     /// Webhooks arrive on several paths with one scope.
-    EndpointsShareScope,
+    WebhookScopeShared,
     /// An error response was stored for a key with finished steps.
     ErrorStoredOverSteps(&'a RecordId),
     /// A 401 or 403 was stored.
-    DenialStored(&'a RecordId),
+    AuthErrorStored(&'a RecordId),
     /// A recommended layer has a store that loses its keys at a restart.
-    ForgetfulStore,
+    StoreInMemory,
     /// A request without a key has passed a recommended layer.
-    KeylessPassed,
+    KeyMissing,
     /// A recommended layer has rejected a duplicate that could not wait any longer.
-    WaitedInVain(&'a RecordId),
+    DuplicateRejected(&'a RecordId),
     /// A recommended layer has stored only the status of a response.
     OnlyStatusStored(&'a RecordId),
     /// A recommended layer has stored a 5xx or 408.
-    FailureStored(&'a RecordId),
+    ServerErrorStored(&'a RecordId),
     /// A fingerprint that compares bytes has rejected a request.
-    Mismatch,
+    KeyReused,
     /// A request has claimed its record. The number is the attempt.
     Claimed(u32),
     /// A guarded request has ended.
     Ended(Outcome),
     /// A store call ended. If it failed, `failure` is the kind of failure.
+    ///
+    /// Only a failure is logged, as `StoreCallStopped` if it is routine, and otherwise as `StoreCallFailed`.
     Called {
         operation: &'static str,
         took: Option<Duration>,
@@ -405,7 +415,7 @@ pub(crate) fn claimed(warnings: &Throttle, id: &RecordId, attempt: u32) {
     #[cfg(feature = "tracing")]
     request::began(warnings, attempt);
     if attempt > 1 {
-        warnings.emit(&Event::TakenOver(id, attempt));
+        warnings.emit(&Event::KeyTakenOver(id, attempt));
     }
 }
 

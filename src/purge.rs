@@ -232,7 +232,7 @@ impl Purge {
             }
             let wakes_at = backoff.sleeps_until()?;
             // An exporter with an idle timeout would otherwise drop the counter.
-            observe::emit(&Event::Purged(0));
+            observe::emit(&Event::RecordsPurged(0));
             // The count is polled, so that a request has to wake nothing.
             Some(every.min(wakes_at - Instant::now()))
         };
@@ -242,7 +242,7 @@ impl Purge {
     async fn step(&self) -> Result<(usize, Duration), StoreError> {
         let start = Instant::now();
         let removed = with_timeout(&self.warnings, || LONGEST, "purge", self.store.purge(self.batch)).await?;
-        observe::emit(&Event::Purged(removed));
+        observe::emit(&Event::RecordsPurged(removed));
         Ok((removed, start.elapsed()))
     }
 

@@ -41,6 +41,6 @@ impl HalfDoneGauges {
             oldest: highest.oldest.max(other.oldest),
         });
         drop(searches);
-        emit(&Event::HalfDoneFound(highest));
+        emit(&Event::HalfDoneCounted(highest));
     }
 }

@@ -46,7 +46,7 @@ fn kind(event: &Event<'_>, code: &str) -> String {
             let cause = cause(failure, error).map(|cause| format!(", {cause}")).unwrap_or_default();
             format!("{code} ({operation}: {failure}{cause})")
         }
-        Event::Unreachable(cause) => format!("{code} ({cause})"),
+        Event::StoreUnreachable(cause) => format!("{code} ({cause})"),
         _ => code.to_owned(),
     }
 }
@@ -57,20 +57,20 @@ fn needs_check(event: &Event<'_>) -> bool {
     matches!(
         event,
         Event::LeaseLost(_)
-            | Event::GivenUp(_)
-            | Event::Stuck { .. }
+            | Event::WriteGivenUp(_)
+            | Event::KeyStuck { .. }
             | Event::RetryBlocked(_)
-            | Event::ReceiptOverError(..)
+            | Event::CommitDespiteError(..)
             | Event::StepLeftOut(..)
-            | Event::StepUnfinished(..)
+            | Event::StoredOverUnresolvedStep(..)
             | Event::StepOvertaken(..)
-            | Event::StepTooOld { is_refused: false, .. }
-            | Event::StepMayBeUndone(..)
-            | Event::SettledWrongly(..)
+            | Event::OldStepRepeated(..)
+            | Event::StepRolledBack(..)
+            | Event::SettledWithWrongType(..)
             | Event::FindingReplaced(..)
             | Event::StepsErased(..)
-            | Event::NestedReleased(_)
-            | Event::WritesAborted(_)
+            | Event::NestedWorkReleased(_)
+            | Event::WritesRolledBack(_)
             | Event::ErrorStoredOverSteps(_)
     )
 }
@@ -106,30 +106,30 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
     }
     match *event {
         // Errors.
-        Event::GivenUp(id) => error!(idempotency.key_hash = id.key_hash()),
-        Event::RepeatRefused(id, name) | Event::StepTooOld { id, name, is_refused: true } => {
+        Event::WriteGivenUp(id) => error!(idempotency.key_hash = id.key_hash()),
+        Event::StepRepeatBlocked(id, name) | Event::StepTooOld(id, name) => {
             error!(idempotency.key_hash = id.key_hash(), step = name);
         }
-        Event::NestedExpired(id) => error!(idempotency.key_hash = id.key_hash(), step = "(expired Once)"),
-        Event::SettledWrongly(id, name, expected) => {
+        Event::NestedKeysExpired(id) => error!(idempotency.key_hash = id.key_hash(), step = "(expired Once)"),
+        Event::SettledWithWrongType(id, name, expected) => {
             error!(idempotency.key_hash = id.key_hash(), step = name, expected)
         }
 
         // Warnings about a key.
         Event::LeaseLost(id)
         | Event::RenewalTooSlow(id)
-        | Event::WritesAborted(id)
+        | Event::WritesRolledBack(id)
         | Event::TransactionHeld(id)
-        | Event::SlowRun(id)
+        | Event::RunSlow(id)
         | Event::TransactionMisused(id)
         | Event::ResultNotStored(id)
         | Event::RetryBlocked(id)
         | Event::ErrorStoredOverSteps(id)
-        | Event::DenialStored(id)
-        | Event::WaitedInVain(id)
+        | Event::AuthErrorStored(id)
+        | Event::DuplicateRejected(id)
         | Event::OnlyStatusStored(id)
-        | Event::FailureStored(id) => warn!(idempotency.key_hash = id.key_hash()),
-        Event::TakenOver(id, attempt) => warn!(idempotency.key_hash = id.key_hash(), idempotency.attempt = attempt),
+        | Event::ServerErrorStored(id) => warn!(idempotency.key_hash = id.key_hash()),
+        Event::KeyTakenOver(id, attempt) => warn!(idempotency.key_hash = id.key_hash(), idempotency.attempt = attempt),
         Event::EndedBadly { outcome, key_hash, attempt } => {
             let name = outcome.name();
             let attempt = (attempt > 0).then_some(attempt);
@@ -141,49 +141,49 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
                 step
             );
         }
-        Event::NestedReleased(id) => warn!(idempotency.key_hash = id.key_hash()),
+        Event::NestedWorkReleased(id) => warn!(idempotency.key_hash = id.key_hash()),
         Event::FindingReplaced(id, step) => warn!(idempotency.key_hash = id.key_hash(), step),
         Event::StepsErased(id, steps) => warn!(idempotency.key_hash = id.key_hash(), steps),
-        Event::Stuck { id, reason, step } => warn!(idempotency.key_hash = id.key_hash(), reason, step),
-        Event::NotRecovered(id, error) => {
+        Event::KeyStuck { id, reason, step } => warn!(idempotency.key_hash = id.key_hash(), reason, step),
+        Event::RecoveryFailed(id, error) => {
             warn!(idempotency.key_hash = id.key_hash(), step = context.step.as_deref(), error = error.to_string());
         }
 
         // Warnings about a step.
-        Event::ReceiptOverError(id, name)
-        | Event::RefusalCommits(id, name)
+        Event::CommitDespiteError(id, name)
+        | Event::BusinessErrorCommitted(id, name)
         | Event::StepLeftOut(id, name)
-        | Event::StepUnfinished(id, name)
+        | Event::StoredOverUnresolvedStep(id, name)
         | Event::StepOvertaken(id, name)
-        | Event::StepOwed(id, name)
-        | Event::FailurePassedOn(id, name)
-        | Event::Unrecoverable(id, name)
-        | Event::StepTooOld { id, name, is_refused: false }
-        | Event::StepMayBeUndone(id, name) => warn!(idempotency.key_hash = id.key_hash(), step = name),
-        Event::SavedInTransaction(id, name) => warn!(idempotency.key_hash = id.key_hash(), step = name),
-        Event::StepsChanged(id, name, why) => warn!(idempotency.key_hash = id.key_hash(), step = name, reason = why),
+        | Event::StepNotReplayed(id, name)
+        | Event::StepFailed(id, name)
+        | Event::DecisionMissing(id, name)
+        | Event::OldStepRepeated(id, name)
+        | Event::StepRolledBack(id, name) => warn!(idempotency.key_hash = id.key_hash(), step = name),
+        Event::StepInTransaction(id, name) => warn!(idempotency.key_hash = id.key_hash(), step = name),
+        Event::StepRejected(id, name, why) => warn!(idempotency.key_hash = id.key_hash(), step = name, reason = why),
 
         // Warnings without a key.
-        Event::UnlistedStore
-        | Event::Mismatch
-        | Event::Unscoped
+        Event::StoreCannotList
+        | Event::KeyReused
+        | Event::ScopeMissing
         | Event::ScopeReplaced
         | Event::CookiesReplayed
-        | Event::CookieLost
-        | Event::DeliveryWithoutId
-        | Event::EndpointsShareScope
-        | Event::ForgetfulStore
-        | Event::KeylessPassed => warn!(),
-        Event::PasswordHashed(method) => warn!(http.request.method = method),
-        Event::OptionsIgnored(options) => warn!(options),
-        Event::DeliveryRefused(name, detail) => warn!(idempotency.outcome = name, reason = detail),
+        | Event::CookieNotReplayed
+        | Event::WebhookWithoutId
+        | Event::WebhookScopeShared
+        | Event::StoreInMemory
+        | Event::KeyMissing => warn!(),
+        Event::PasswordInFingerprint(method) => warn!(http.request.method = method),
+        Event::InnerOptionsIgnored(options) => warn!(options),
+        Event::WebhookRejected(name, detail) => warn!(idempotency.outcome = name, reason = detail),
         Event::Sent(ref sent) => warn!(cause = sent.cause()),
-        Event::HalfDoneOverdue(found) | Event::ReceiptsOverdue(found) => {
+        Event::StepsOverdue(found) | Event::CommitsOverdue(found) => {
             warn!(records = found.records, oldest_seconds = found.oldest.as_secs());
         }
 
         // Store calls.
-        Event::Unreachable(cause) => warn!(cause),
+        Event::StoreUnreachable(cause) => warn!(cause),
         Event::Called { operation, failure: Some(failure), error, .. } if is_routine(operation, failure, error) => {
             debug!(target: TARGET, event = code, idempotency.operation = operation, "{event}");
         }
@@ -194,13 +194,13 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         }
 
         // Routine work.
-        Event::Recovered(id, attempt) => info!(
+        Event::RecoverySucceeded(id, attempt) => info!(
             target: TARGET,
             { event = code, idempotency.key_hash = id.key_hash(), idempotency.attempt = attempt, http.response.status_code = status },
             "{event}"
         ),
-        Event::Purged(records) => debug!(target: TARGET, event = code, records, "{event}"),
-        Event::HalfDoneFound(found) => debug!(target: TARGET, event = code, records = found.records, "{event}"),
+        Event::RecordsPurged(records) => debug!(target: TARGET, event = code, records, "{event}"),
+        Event::HalfDoneCounted(found) => debug!(target: TARGET, event = code, records = found.records, "{event}"),
         // These are fields of the span.
         Event::Called { .. } | Event::Claimed(_) | Event::Ended(_) | Event::Entered(_) | Event::Left(_) => {}
     }

@@ -14,14 +14,14 @@ const RECONCILE: &str = "Get the step's key from `idempotency list --half-done`,
 impl fmt::Display for Event<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
-            Self::TakenOver(..) => {
+            Self::KeyTakenOver(..) => {
                 "a key was taken over after an interrupted run. Resumable work needs no action, but in plain mode, check \
                  whether the interrupted run had side effects that are now repeated"
             }
             Self::EndedBadly { outcome, .. } => {
                 return write!(f, "a guarded request ended {}", outcome.alarm().unwrap_or_default());
             }
-            Self::Unreachable(..) => {
+            Self::StoreUnreachable(..) => {
                 "the store cannot connect to its database, so its calls fail or time out. The field `cause` says why"
             }
             Self::LeaseLost(..) => {
@@ -32,19 +32,19 @@ impl fmt::Display for Event<'_> {
                 "a lease renewal took more than a third of the lease, so the run may lose its key. Check the store's \
                  latency, or raise `lease`"
             }
-            Self::GivenUp(..) => {
+            Self::WriteGivenUp(..) => {
                 "the store failed for too long, so the outcome of a run was never stored. Check this key, because a \
                  retry will run the work again"
             }
-            Self::StepsChanged(..) => {
+            Self::StepRejected(..) => {
                 "a step has no result, because the call was rejected or its result is unusable. The field `reason` \
                  says why"
             }
-            Self::ReceiptOverError(..) => {
+            Self::CommitDespiteError(..) => {
                 "a receipt was committed although its closure returned an error, so the call counts as a success. \
                  Check this key's writes, which are missing if the receipt's statement ran outside your transaction"
             }
-            Self::RefusalCommits(..) => {
+            Self::BusinessErrorCommitted(..) => {
                 "a receipt was created for an `Err`, so the writes of its transaction will commit. For a business \
                  error such as \"sold out\", roll back and return the error without a receipt statement"
             }
@@ -53,7 +53,7 @@ impl fmt::Display for Event<'_> {
                  paths. Check this key, and make such choices in `decide`, or use `step` instead of `item` to try \
                  alternatives in turn"
             }
-            Self::StepUnfinished(..) => {
+            Self::StoredOverUnresolvedStep(..) => {
                 "a response was stored although a step has begun and not finished, so that step may have taken effect \
                  unnoticed. Check this key, and make each attempt call the step until it returns `Ok`, or call \
                  `Attempt::skip_step`"
@@ -63,38 +63,38 @@ impl fmt::Display for Event<'_> {
                  the handler had ignored an error such as `StepError::Store`. Check this key, because if the two steps \
                  are alternatives, such as two ways to pay or a booking and its refund, both take effect"
             }
-            Self::StepOwed(..) => {
+            Self::StepNotReplayed(..) => {
                 "this attempt did not replay a step that an earlier attempt started, so its response was not stored \
                  and the work stays partially completed. Move the checks before that step into `decide`, or call \
                  `Attempt::skip_step` if the step is optional"
             }
-            Self::FailurePassedOn(..) => {
+            Self::StepFailed(..) => {
                 "a step failed, so the response was not stored, and the work stays partially completed until a retry \
                  or a recovery gets past that step. Return a business error such as a declined card as `Ok`, and call \
                  `Attempt::skip_step` if the step is optional"
             }
-            Self::Unrecoverable(..) => {
+            Self::DecisionMissing(..) => {
                 "a run started its first step without a decision that `recover_from` can read, so it cannot be \
                  recovered if it is interrupted now. Call `decide` before that step, with the name and type that \
                  `recover_from` expects"
             }
-            Self::RepeatRefused(..) => {
+            Self::StepRepeatBlocked(..) => {
                 return write!(
                     f,
                     "this key needs a person to reconcile it, because `on_abandoned` does not let the recovery repeat \
                      an unresolved step. {RECONCILE}"
                 );
             }
-            Self::NestedExpired(..) => {
+            Self::NestedKeysExpired(..) => {
                 "this key needs a person to reconcile it, because the keys of a nested `Once` may have expired and \
                  would run again. Store the result of each nested key that has already run, then use `idempotency \
                  retract-step` to run the others"
             }
-            Self::SettledWrongly(..) => {
+            Self::SettledWithWrongType(..) => {
                 "this key needs a person to reconcile it, because a step was settled with a result of the wrong type. \
                  Repeat `idempotency settle-step` with JSON of the type in the field `expected`"
             }
-            Self::NestedReleased(_) => {
+            Self::NestedWorkReleased(_) => {
                 "`release` released work that had nested runs, and a retry with its key can still get their old \
                  results, even after the nested keys have expired. Start the work over under a new key"
             }
@@ -105,37 +105,37 @@ impl fmt::Display for Event<'_> {
                 "`release` erased finished steps, so the next retry runs them again. Undo their side effects, and in \
                  future use `retract_step` or `resume` to keep finished steps"
             }
-            Self::OptionsIgnored(..) => {
+            Self::InnerOptionsIgnored(..) => {
                 "some options of an inner layer are wholly or partly ignored, because the outer layer owns each \
                  request's record. Set these options on the outer layer too, or add the route after the outer layer"
             }
-            Self::StepTooOld { is_refused: true, .. } => {
+            Self::StepTooOld(..) => {
                 return write!(
                     f,
                     "this key needs a person to reconcile it, because an unresolved step is older than \
                      `repeat_steps_for` and its gateway may no longer deduplicate a repeated call. {RECONCILE}"
                 );
             }
-            Self::StepTooOld { is_refused: false, .. } => {
+            Self::OldStepRepeated(..) => {
                 "a retry is repeating a step that is older than `repeat_steps_for`. Check this key, because the step \
                  takes effect twice if the gateway has forgotten the step's key"
             }
-            Self::SavedInTransaction(..) => {
+            Self::StepInTransaction(..) => {
                 "a step or a nested run was saved inside an open transaction, so a retry will skip it even if a \
                  rollback undoes its writes. Write outside of steps or borrow `&mut *tx` within the step, and call \
                  other services before the transaction begins"
             }
-            Self::StepMayBeUndone(..) => {
+            Self::StepRolledBack(..) => {
                 "a retry is skipping a step that finished inside a transaction that was later rolled back. Check this \
                  key, because any writes that the step made in that transaction are missing"
             }
-            Self::WritesAborted(..) => {
+            Self::WritesRolledBack(..) => {
                 "an error response with `Outcome::Done` was stored, but its writes were rolled back instead of \
                  committed, because a statement had failed. To keep the other writes, run that statement in a \
                  savepoint"
             }
             Self::TransactionHeld(..) => TransactionMonitor::HELD,
-            Self::SlowRun(..) => {
+            Self::RunSlow(..) => {
                 "a run is taking unusually long, and holds its key until it ends. Set `run_timeout` to stop runs that \
                  hang"
             }
@@ -144,19 +144,19 @@ impl fmt::Display for Event<'_> {
                 "a result was not stored, because it is too large or cannot be serialized as JSON. Return a smaller \
                  result, such as an ID, or correct its serialization"
             }
-            Self::Purged(..) => "expired records were removed",
-            Self::HalfDoneFound(..) => "the recovery scan counted the partially completed records",
-            Self::HalfDoneOverdue(..) => {
+            Self::RecordsPurged(..) => "expired records were removed",
+            Self::HalfDoneCounted(..) => "the recovery scan counted the partially completed records",
+            Self::StepsOverdue(..) => {
                 "work was interrupted after it had begun a step, and nothing has finished it, so a customer may be \
                  charged without an order. Find the keys with `idempotency list --half-done`, and if no recovery \
                  finishes them, reconcile them with `settle-step`, `retract-step` or `resume`"
             }
-            Self::ReceiptsOverdue(..) => {
+            Self::CommitsOverdue(..) => {
                 "work was interrupted after it had committed a transaction, and nothing has finished the rest. Find \
                  the keys with `idempotency list --half-done`, and settle them or add a recovery function"
             }
-            Self::Recovered(..) => "a recovery completed the work of an interrupted run",
-            Self::Stuck { .. } => {
+            Self::RecoverySucceeded(..) => "a recovery completed the work of an interrupted run",
+            Self::KeyStuck { .. } => {
                 "this key is stuck, because no recovery can finish it. Find it with `idempotency list`, check which \
                  side effects it has had, and reconcile it with `settle-step`, `retract-step`, `resume` or `settle`"
             }
@@ -164,25 +164,25 @@ impl fmt::Display for Event<'_> {
                 "a retry was blocked by `on_abandoned`, because the outcome of an interrupted run is unknown. Find out \
                  what that run did, then settle, resume or release the key"
             }
-            Self::NotRecovered(..) => {
+            Self::RecoveryFailed(..) => {
                 "a recovery has not finished its work, and leaves it for another try. The field `error` says why, but \
                  may lack the error that a step returned, so log that error in the step"
             }
-            Self::UnlistedStore => {
+            Self::StoreCannotList => {
                 "this store cannot list its records, so partially completed work is neither reported nor recovered. \
                  Implement `Inspect` and `Store::as_inspect` for the store, and forward `as_inspect` in each wrapper"
             }
-            Self::Mismatch => {
+            Self::KeyReused => {
                 "a key was reused with a different request. If this was a retry with reordered JSON members, form \
                  fields or query parameters, `+` for `%20`, or an added charset, `Fingerprinter::semantic` would \
                  accept it"
             }
-            Self::Unscoped => {
+            Self::ScopeMissing => {
                 "requests carry credentials but the layer has no `scope`, so it rejects a second caller who uses the \
                  same key, and any retry whose token or cookie has changed. Set a scope with \
                  `IdempotencyLayer::scope_from`, `actix_scope_from`, `scope_async` or `scope`"
             }
-            Self::PasswordHashed(_) => {
+            Self::PasswordInFingerprint(_) => {
                 "this route's requests have a password field, so anyone who can read the store can guess passwords \
                  against their fingerprints. Wrap the store in an `EncryptedStore` and call `keyed_fingerprint`, as \
                  `guide::production` shows. If the route is a login, move it outside the layer"
@@ -197,22 +197,22 @@ impl fmt::Display for Event<'_> {
                  stored and replayed. Unless you want that, add `Set-Cookie` to the list, or pass each header name in \
                  a separate call"
             }
-            Self::CookieLost => {
+            Self::CookieNotReplayed => {
                 "this route sets a cookie, but a retry gets the response without it. If the client needs the cookie, \
                  add `never_replay([])` to this route's layer, with an `EncryptedStore` and `keyed_fingerprint`. \
                  Otherwise, add `never_replay(SET_COOKIE)` to silence this warning"
             }
-            Self::DeliveryRefused(..) => {
+            Self::WebhookRejected(..) => {
                 "a webhook was rejected for a reason that its sender cannot correct, so the event may be lost. Raise \
                  `request_limit` for a large body, use `Once` for a batch, or else check the layer's key source, scope \
                  and fingerprint"
             }
             Self::Sent(ref sent) => return write!(f, "{}", sent.text()),
-            Self::DeliveryWithoutId => {
+            Self::WebhookWithoutId => {
                 "a verified webhook has no ID, so its deliveries are not deduplicated. Unless it is a handshake, \
                  correct the key source, and set `require_key` to reject such deliveries"
             }
-            Self::EndpointsShareScope => {
+            Self::WebhookScopeShared => {
                 "webhooks arrive on several paths that share one scope, so an event that is sent to two of them is \
                  processed only by the first. If the paths are different receivers, set a `scope` after `webhook`"
             }
@@ -221,20 +221,20 @@ impl fmt::Display for Event<'_> {
                  retry resume it, respond with a 5xx in a `recommended` layer, or add `Outcome::Interrupted` to the \
                  response"
             }
-            Self::DenialStored(..) => {
+            Self::AuthErrorStored(..) => {
                 "a 401 or 403 was stored, so even a retry with valid credentials gets that error. Check the caller in \
                  the scope function (`scope_from`), or before the first step in a `recommended` layer"
             }
-            Self::ForgetfulStore => {
+            Self::StoreInMemory => {
                 "`MemoryStore` loses its keys at a restart and does not share them between instances, so a retry can \
                  run the handler again. In production, use a database store"
             }
-            Self::KeylessPassed => {
+            Self::KeyMissing => {
                 "a request without an idempotency key bypassed the layer and its scope function, so a retry would run \
                  the handler again. Reject such requests with `require_key`, or guard them with `guard_keyless`. \
                  First exclude logins, and protect routes with secrets as `guide::production` shows"
             }
-            Self::WaitedInVain(..) => {
+            Self::DuplicateRejected(..) => {
                 "a duplicate got 409 while the first request was still running, and few clients retry a 409. Raise \
                  `wait` or set `run_timeout` if the handler is slow, or raise `max_waiters` if many requests are \
                  waiting"
@@ -243,7 +243,7 @@ impl fmt::Display for Event<'_> {
                 "only the status of a response was stored, so a retry gets `not-replayable`. Raise `response_limit` \
                  for a large response, or `stream_grace_period` for a stream that outlasts its client"
             }
-            Self::FailureStored(..) => {
+            Self::ServerErrorStored(..) => {
                 "a server error or timeout response was stored, so every retry gets that error. Respond with 503 if \
                  the handler did nothing, or add `Outcome::Interrupted` to the response if the handler is safe to run \
                  again"

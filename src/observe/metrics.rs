@@ -71,7 +71,7 @@ pub(crate) fn emit(event: &Event<'_>) {
         }
         Event::Claimed(attempt) if attempt > 1 => counter(&TAKEOVERS).increment(1),
         Event::LeaseLost(_) => counter(&LOST_LEASES).increment(1),
-        Event::Purged(records) => counter(&PURGED_RECORDS).increment(records as u64),
+        Event::RecordsPurged(records) => counter(&PURGED_RECORDS).increment(records as u64),
         Event::Called { operation, took, failure, .. } => {
             let histogram = match (failure, find(&OPERATIONS, operation)) {
                 (None, Some(key)) => with_recorder(|recorder| recorder.register_histogram(key, &METADATA)),
@@ -83,7 +83,7 @@ pub(crate) fn emit(event: &Event<'_>) {
         }
         Event::Entered(what) => gauge(what).increment(1.0),
         Event::Left(what) => gauge(what).decrement(1.0),
-        Event::HalfDoneFound(found) => with_recorder(|recorder| {
+        Event::HalfDoneCounted(found) => with_recorder(|recorder| {
             recorder.register_gauge(&HALF_DONE, &METADATA).set(found.records as f64);
             recorder.register_gauge(&STUCK, &METADATA).set(found.stuck as f64);
             recorder.register_gauge(&OLDEST_HALF_DONE, &METADATA).set(found.oldest);

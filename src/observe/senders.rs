@@ -5,14 +5,14 @@ use std::error::Error;
 /// A request that may be lost or run twice, because of how it was sent.
 #[derive(Debug)]
 pub(crate) enum Sent<'a> {
-    BadSignature,
+    WebhookSignatureInvalid,
     /// The signature check has failed with this error.
-    UncheckedSignature(&'a (dyn Error + Send + Sync)),
+    WebhookSignatureUnchecked(&'a (dyn Error + Send + Sync)),
     /// A request with this method has a key, but is not guarded.
-    UnguardedMethod(&'a str),
+    MethodUnguarded(&'a str),
     /// A request has its key in this header, which the layer does not read.
-    UnreadHeader(&'a str),
-    SpacesAroundKey,
+    KeyHeaderUnread(&'a str),
+    KeyHasSpaces,
     /// A form from a page without HTTPS has no scope.
     FormWithoutHttps,
 }
@@ -20,24 +20,24 @@ pub(crate) enum Sent<'a> {
 impl Sent<'_> {
     pub(super) fn text(&self) -> &'static str {
         match self {
-            Self::BadSignature => {
+            Self::WebhookSignatureInvalid => {
                 "a webhook failed its signature check, so the event may be lost if it was genuine. Check the signing \
                  key and the clock, and use `webhook_async` if verification needs the network"
             }
-            Self::UncheckedSignature(_) => {
+            Self::WebhookSignatureUnchecked(_) => {
                 "a webhook's signature could not be checked, so the sender was asked to redeliver it. The field \
                  `cause` says why"
             }
-            Self::UnguardedMethod(_) => {
+            Self::MethodUnguarded(_) => {
                 "the layer ignored a request's key because it does not guard that HTTP method, so a retry would run \
                  the handler again. Unless your handlers for this method are safe to repeat, add the method to \
                  `methods`. First protect routes with a password or another secret as `guide::production` shows"
             }
-            Self::UnreadHeader(_) => {
+            Self::KeyHeaderUnread(_) => {
                 "a request has its key in a header that the layer does not read, so a retry would run the handler \
                  again. Correct the client, or add the header to `key_headers`"
             }
-            Self::SpacesAroundKey => {
+            Self::KeyHasSpaces => {
                 "a key in a request body has spaces around it, which count as part of the key, so a retry without them \
                  would run the handler again. Correct the client or the form's template"
             }
@@ -51,9 +51,9 @@ impl Sent<'_> {
 
     pub(super) fn cause(&self) -> Option<String> {
         match self {
-            Self::UncheckedSignature(error) => Some(error.to_string()),
-            Self::UnguardedMethod(name) | Self::UnreadHeader(name) => Some((*name).to_owned()),
-            Self::BadSignature | Self::SpacesAroundKey | Self::FormWithoutHttps => None,
+            Self::WebhookSignatureUnchecked(error) => Some(error.to_string()),
+            Self::MethodUnguarded(name) | Self::KeyHeaderUnread(name) => Some((*name).to_owned()),
+            Self::WebhookSignatureInvalid | Self::KeyHasSpaces | Self::FormWithoutHttps => None,
         }
     }
 }

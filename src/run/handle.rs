@@ -71,10 +71,10 @@ impl EngineHandle {
     pub(crate) fn with_policy(&self, policy: Policy, recovery: Option<Recovery>, needs_scan: bool) -> Arc<Self> {
         let can_scan = self.store.as_inspect().is_some();
         if policy.searches && !self.policy.searches && !can_scan {
-            observe::emit(&observe::Event::UnlistedStore);
+            observe::emit(&observe::Event::StoreCannotList);
         }
         if policy.expects_durable_store && !self.policy.expects_durable_store && self.store.is_in_memory() {
-            observe::emit(&observe::Event::ForgetfulStore);
+            observe::emit(&observe::Event::StoreInMemory);
         }
         let coordinator = self.coordinator.with_engine(|engine| engine.policy = policy);
         let scans = coordinator.policy.searches && can_scan;

@@ -255,7 +255,7 @@ impl Recoverer {
             Err(stopped) => Err(run.stop(stopped).await),
         };
         if let Ok(FinalState::Completed) = ended {
-            observe::emit(&Event::Recovered(run.id(), run.context.attempt));
+            observe::emit(&Event::RecoverySucceeded(run.id(), run.context.attempt));
         }
         if matches!(ended, Ok(FinalState::Completed | FinalState::Released)) { Tried::Finished } else { Tried::Failed }
     }
@@ -274,7 +274,7 @@ impl Recoverer {
             Either::Left(_) => WorkReport::interrupted(),
             Either::Right(((report, error), _)) => {
                 run.context.journal().unresolved_step().inspect(|step| observe::left_unresolved(step.name()));
-                error.inspect(|error| run.context.engine.warnings.emit(&Event::NotRecovered(run.id(), &**error)));
+                error.inspect(|error| run.context.engine.warnings.emit(&Event::RecoveryFailed(run.id(), &**error)));
                 report
             }
         }

@@ -68,7 +68,7 @@ impl Warnings {
     pub(crate) fn of_set_up(&self, rules: &Rules, credentials: Option<&Credentials<'_>>) {
         self.of_replaced_scope(rules);
         self.of_cookies(rules);
-        once_if(credentials.is_some_and(|credentials| !credentials.is_empty()), &self.unscoped, &Event::Unscoped);
+        once_if(credentials.is_some_and(|credentials| !credentials.is_empty()), &self.unscoped, &Event::ScopeMissing);
     }
 
     pub(crate) fn of_replaced_scope(&self, rules: &Rules) {
@@ -81,7 +81,7 @@ impl Warnings {
 
     /// Warns that an equivalent retry can be rejected as a mismatch, if the fingerprint compares raw bytes.
     pub(crate) fn of_mismatch(&self, rules: &Rules) {
-        once_if(rules.fingerprint.compares_bytes(), &self.mismatch, &Event::Mismatch);
+        once_if(rules.fingerprint.compares_bytes(), &self.mismatch, &Event::KeyReused);
     }
 
     /// Warns once for each route whose stored fingerprints would let an attacker guess passwords offline.
@@ -99,7 +99,7 @@ impl Warnings {
             }
         });
         if let Some(is_logged) = is_logged {
-            once_if(has_password(&head.headers, body), is_logged, &Event::PasswordHashed(method));
+            once_if(has_password(&head.headers, body), is_logged, &Event::PasswordInFingerprint(method));
         }
     }
 
@@ -118,7 +118,7 @@ impl Warnings {
             && !self.unguarded_methods[at].load(Relaxed)
             && headers.any(|name| may_carry_key(rules, name))
         {
-            route().during(|| once_if(true, &self.unguarded_methods[at], &Event::Sent(Sent::UnguardedMethod(method))));
+            route().during(|| once_if(true, &self.unguarded_methods[at], &Event::Sent(Sent::MethodUnguarded(method))));
         }
     }
 
@@ -132,14 +132,14 @@ impl Warnings {
         if !self.unread_header.load(Relaxed)
             && let Some(name) = headers.find(|name| may_carry_key(rules, name))
         {
-            route().during(|| once_if(true, &self.unread_header, &Event::Sent(Sent::UnreadHeader(name))));
+            route().during(|| once_if(true, &self.unread_header, &Event::Sent(Sent::KeyHeaderUnread(name))));
         }
     }
 
     /// Warns of a key with surrounding spaces, which a header would have trimmed to a different key.
     pub(crate) fn of_spaces(&self, id: &RecordId) {
         let key = id.key().as_str();
-        once_if(key.trim().len() < key.len(), &self.spaces, &Event::Sent(Sent::SpacesAroundKey));
+        once_if(key.trim().len() < key.len(), &self.spaces, &Event::Sent(Sent::KeyHasSpaces));
     }
 
     /// Warns of a request that passes only because it has no key.
@@ -150,14 +150,14 @@ impl Warnings {
             && !self.keyless.load(Relaxed)
             && rules.methods.iter().any(|guarded| guarded == method)
         {
-            route().during(|| once_if(true, &self.keyless, &Event::KeylessPassed));
+            route().during(|| once_if(true, &self.keyless, &Event::KeyMissing));
         }
     }
 
     /// Warns of a duplicate that gets 409, unless waiting is turned off.
     pub(crate) fn of_in_flight(&self, rules: &Rules, policy: &Policy, id: &RecordId) {
         if rules.warns_of_risks && policy.max_waiters != Some(0) {
-            self.in_flight.emit(&Event::WaitedInVain(id));
+            self.in_flight.emit(&Event::DuplicateRejected(id));
         }
     }
 
@@ -177,7 +177,7 @@ impl Warnings {
             && let Some(is_logged) =
                 Route::with_current_pattern(|pattern| self.routes_with_cookies.sample("", pattern.into_iter()))
         {
-            once_if(true, is_logged, &Event::CookieLost);
+            once_if(true, is_logged, &Event::CookieNotReplayed);
         }
     }
 
@@ -194,20 +194,20 @@ impl Warnings {
         if progress.has_finished_steps && !rules.is_resumable {
             self.error_over_steps.emit(&Event::ErrorStoredOverSteps(id));
         } else if rules.warns_of_risks && is_failure(status) {
-            self.failure.emit(&Event::FailureStored(id));
+            self.failure.emit(&Event::ServerErrorStored(id));
         }
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            self.denial.emit(&Event::DenialStored(id));
+            self.denial.emit(&Event::AuthErrorStored(id));
         }
     }
 
     /// Warns if a verified delivery suggests a configuration mistake.
     pub(crate) fn of_delivery(&self, rules: &Rules, head: &request::Parts, id: Option<&RecordId>) {
         let Some(deliveries) = &rules.protocol.deliveries else { return };
-        let Some(id) = id else { return self.without_id.emit(&Event::DeliveryWithoutId) };
+        let Some(id) = id else { return self.without_id.emit(&Event::WebhookWithoutId) };
         let path = sent_uri(head).path();
         if *id.scope() == deliveries.endpoint && self.first_path.get_or_init(|| path.to_owned()) != path {
-            self.second_path.emit(&Event::EndpointsShareScope);
+            self.second_path.emit(&Event::WebhookScopeShared);
         }
     }
 
@@ -218,7 +218,7 @@ impl Warnings {
     }
 
     pub(crate) fn of_unchecked_signature(&self, error: &(dyn Error + Send + Sync)) {
-        self.unchecked_signature.emit(&Event::Sent(Sent::UncheckedSignature(error)));
+        self.unchecked_signature.emit(&Event::Sent(Sent::WebhookSignatureUnchecked(error)));
     }
 
     /// Warns if a delivery is rejected for a reason that will also apply to its redeliveries.
@@ -227,7 +227,7 @@ impl Warnings {
             _ if rules.protocol.deliveries.is_none() => return,
             // The sender tries again.
             _ if rejection.retry_after().is_some() => return,
-            Rejection::BadSignature => return self.bad_signature.emit(&Event::Sent(Sent::BadSignature)),
+            Rejection::BadSignature => return self.bad_signature.emit(&Event::Sent(Sent::WebhookSignatureInvalid)),
             Rejection::BodyTooLarge { .. } => &self.large_delivery,
             Rejection::KeyMissing
             | Rejection::KeyMalformed(_)
@@ -237,7 +237,7 @@ impl Warnings {
             | Rejection::Custom { .. } => &self.rejected_delivery,
             _ => return,
         };
-        throttle.emit(&Event::DeliveryRefused(rejection.name(), &rejection.detail()));
+        throttle.emit(&Event::WebhookRejected(rejection.name(), &rejection.detail()));
     }
 }
 

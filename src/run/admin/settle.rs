@@ -217,7 +217,7 @@ impl Coordinator {
         }
         let steps = abandoned.decode_steps().unwrap_or_default();
         if settled == Settled::Done && steps.iter().any(|step| step.name() == nested::NAME) {
-            self.warnings.emit(&Event::NestedReleased(id));
+            self.warnings.emit(&Event::NestedWorkReleased(id));
         }
         Ok(settled)
     }

@@ -113,7 +113,7 @@ impl Run {
                         if is_stated_error
                             && self.context.monitor.as_ref().is_some_and(|monitor| monitor.activity().is_aborted) =>
                     {
-                        self.context.engine.warnings.emit(&Event::WritesAborted(self.id()));
+                        self.context.engine.warnings.emit(&Event::WritesRolledBack(self.id()));
                     }
                     failed => {
                         drop_stream();
@@ -228,7 +228,7 @@ impl Run {
                     match run.retry(final_write, run.engine.policy.retention).await {
                         Some(Fenced::Applied) => run.remove_copies(final_state, held.run_guard.as_ref()),
                         Some(Fenced::Lost) => {}
-                        None => run.engine.warnings.emit(&Event::GivenUp(&run.id)),
+                        None => run.engine.warnings.emit(&Event::WriteGivenUp(&run.id)),
                     }
                 });
                 if fenced == Fenced::Applied { Outcome::Pending } else { Outcome::Superseded }

@@ -89,7 +89,7 @@ impl RunContext {
             return;
         }
         if self.state().slow_at.take_if(|at| *at <= Instant::now()).is_some() {
-            self.engine.warnings.emit(&Event::SlowRun(&self.id));
+            self.engine.warnings.emit(&Event::RunSlow(&self.id));
         }
         let engine = &self.engine;
         let Claim { token, lease, .. } = self.claim();

@@ -92,7 +92,7 @@ impl Nested {
         }
         // With this age, the recovery scan reports the key at once.
         run.journal().note_expired(ago(run.policy().repeat_steps_for));
-        run.engine.warnings.emit(&Event::NestedExpired(&run.id));
+        run.engine.warnings.emit(&Event::NestedKeysExpired(&run.id));
         true
     }
 

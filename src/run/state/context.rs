@@ -317,7 +317,7 @@ impl RunContext {
 
     /// Warns that this step, or this run itself, is saved although a transaction around it can undo its writes.
     pub(in crate::run) fn warn_of_transaction_around(&self, step: Option<&str>) {
-        self.engine.warnings.emit(&Event::SavedInTransaction(&self.id, step));
+        self.engine.warnings.emit(&Event::StepInTransaction(&self.id, step));
     }
 
     pub(in crate::run) fn has_open_transaction(&self) -> bool {

@@ -129,14 +129,14 @@ impl RunContext {
     fn log_step_warning(&self, warning: &StepWarning) {
         let warnings = &self.engine.warnings;
         match warning {
-            StepWarning::Failed(name) => warnings.emit(&Event::FailurePassedOn(&self.id, name)),
-            StepWarning::NotReplayed(name) => warnings.emit(&Event::StepOwed(&self.id, name)),
-            StepWarning::StoredOver(name) => warnings.emit(&Event::StepUnfinished(&self.id, name)),
+            StepWarning::Failed(name) => warnings.emit(&Event::StepFailed(&self.id, name)),
+            StepWarning::NotReplayed(name) => warnings.emit(&Event::StepNotReplayed(&self.id, name)),
+            StepWarning::StoredOver(name) => warnings.emit(&Event::StoredOverUnresolvedStep(&self.id, name)),
             StepWarning::LeftOut { name, unresolved } => {
                 warnings.emit(&Event::StepLeftOut(&self.id, name));
                 // The warning about a harmless omitted step must not hide a charge that may have arrived.
                 if let Some(name) = unresolved {
-                    warnings.emit(&Event::StepUnfinished(&self.id, name));
+                    warnings.emit(&Event::StoredOverUnresolvedStep(&self.id, name));
                 }
             }
         }

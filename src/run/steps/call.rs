@@ -159,7 +159,7 @@ impl<'a> Call<'a> {
             failure @ (Failure::Changed(_) | Failure::BadResult(_) | Failure::TooMany(_) | Failure::NoReceipt(_)),
         ) = failure
         {
-            self.run.engine.warnings.emit(&Event::StepsChanged(&self.attempt.id, self.name, &failure.to_string()));
+            self.run.engine.warnings.emit(&Event::StepRejected(&self.attempt.id, self.name, &failure.to_string()));
         }
     }
 

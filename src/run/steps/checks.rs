@@ -55,7 +55,7 @@ impl Call<'_> {
         let policy = self.run.policy();
         let name = self.name;
         if !policy.repeats_steps && self.run.journal().would_repeat(name) {
-            self.run.engine.warnings.emit(&Event::RepeatRefused(&self.attempt.id, name));
+            self.run.engine.warnings.emit(&Event::StepRepeatBlocked(&self.attempt.id, name));
             self.note_rejection();
             return Err(Failure::Changed(format!(
                 "the step {name:?} was started and has not finished, and `on_abandoned` does not allow a rerun; \
@@ -74,14 +74,11 @@ impl Call<'_> {
         if age.is_none_or(|age| age < policy.repeat_steps_for) {
             return Ok(());
         }
-        self.run.engine.warnings.emit(&Event::StepTooOld {
-            id: &self.attempt.id,
-            name,
-            is_refused: policy.refuses_old_steps,
-        });
         if !policy.refuses_old_steps {
+            self.run.engine.warnings.emit(&Event::OldStepRepeated(&self.attempt.id, name));
             return Ok(());
         }
+        self.run.engine.warnings.emit(&Event::StepTooOld(&self.attempt.id, name));
         self.note_rejection();
         Err(Failure::Changed(format!(
             "the step {name:?} started more than {:?} ago and has not finished, so the gateway may have forgotten its \
@@ -95,7 +92,7 @@ impl Call<'_> {
     pub(super) async fn accept_settled(&self, result: ResultType) -> Result<(), Failure> {
         let Some(json) = self.run.journal().settled_result(self.name) else { return Ok(()) };
         if let Some(lack) = (result.check)(&json).err().map(|error| missing_field(&error)) {
-            self.run.engine.warnings.emit(&Event::SettledWrongly(&self.attempt.id, self.name, result.name));
+            self.run.engine.warnings.emit(&Event::SettledWithWrongType(&self.attempt.id, self.name, result.name));
             self.note_rejection();
             return Err(Failure::Changed(format!(
                 "the result that an operator recorded for the step {:?} is not valid JSON for `{}`{lack}; run \

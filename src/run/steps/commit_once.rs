@@ -253,7 +253,7 @@ impl<'a> Call<'a> {
                 self.run.warn_of_transaction_around(Some(self.name));
             }
             if matches!(returned, Returned::Error) {
-                self.run.engine.warnings.emit(&Event::ReceiptOverError(&self.attempt.id, self.name));
+                self.run.engine.warnings.emit(&Event::CommitDespiteError(&self.attempt.id, self.name));
             }
             drop(guard);
             self.deliver().await.map(Transacted::Finished)

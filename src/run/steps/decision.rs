@@ -160,7 +160,7 @@ impl Call<'_> {
         };
         if !recovered.is_empty() && !recovered.iter().any(is_served) {
             drop(journal);
-            self.run.engine.warnings.emit(&Event::Unrecoverable(&self.attempt.id, self.name));
+            self.run.engine.warnings.emit(&Event::DecisionMissing(&self.attempt.id, self.name));
         }
     }
 

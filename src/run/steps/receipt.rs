@@ -138,7 +138,7 @@ impl Issuer {
             return ReceiptStatement::refused();
         }
         if result.is_refusal() {
-            call.run.engine.warnings.emit(&Event::RefusalCommits(&self.attempt.id, &self.name));
+            call.run.engine.warnings.emit(&Event::BusinessErrorCommitted(&self.attempt.id, &self.name));
         }
         let statement = if (self.has_used_transaction.0)() { Err(call.misused()) } else { call.statement(result) };
         let mut issue = lock(&self.issue);

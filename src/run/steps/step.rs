@@ -294,7 +294,7 @@ impl<'a> Call<'a> {
                 return Ok(Begun::Work(guard));
             }
             if self.run.journal().find(self.name).is_some_and(|step| step.flags.has(Flag::InTransaction)) {
-                self.run.engine.warnings.emit(&Event::StepMayBeUndone(&self.attempt.id, self.name));
+                self.run.engine.warnings.emit(&Event::StepRolledBack(&self.attempt.id, self.name));
             }
             self.accept_settled(result).await?;
             self.deliver().await.map(Begun::Saved)

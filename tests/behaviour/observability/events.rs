@@ -35,6 +35,21 @@ async fn send(app: &Router, method: &str, order: &str) -> u16 {
 }
 
 #[test]
+fn each_event_is_named_after_its_code() {
+    let table = read("src/observe/code.rs");
+    let events = read("src/observe.rs");
+    let (_, arms) = table.split_once("match self").unwrap();
+    let codes = Vec::from_iter(arms.lines().filter_map(|arm| Some((arm, arm.split('"').nth(1)?))));
+    assert!(!codes.is_empty());
+    for (arm, code) in codes {
+        let name = String::from_iter(code.split('_').map(|word| word[..1].to_uppercase() + &word[1..]));
+        let is_variant = arm.split(|letter: char| !letter.is_alphanumeric()).any(|word| word == name);
+        // A variant with several codes lists them in its documentation.
+        assert!(is_variant || events.contains(&format!("`{name}`")), "no event is named {name}");
+    }
+}
+
+#[test]
 fn the_monitoring_page_lists_exactly_the_codes_of_the_source() {
     let (table, page) = (read("src/observe/code.rs"), read("docs/observability.md"));
     let codes = BTreeSet::from_iter(table.split('"').skip(1).step_by(2).filter(|word| word.contains('_')));

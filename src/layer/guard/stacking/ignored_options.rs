@@ -19,7 +19,7 @@ impl Shared {
         {
             let ignored = self.ignored_within(&outer, outer_claim);
             if !ignored.is_empty() {
-                observe::emit(&Event::OptionsIgnored(&ignored.join(", ")));
+                observe::emit(&Event::InnerOptionsIgnored(&ignored.join(", ")));
             }
         }
     }

@@ -192,11 +192,7 @@ impl Findings {
         } else if self.warned.is_none_or(is_news) {
             self.warned = Some((overdue, Instant::now()));
             let found = HalfDone { records: overdue.records, ..found };
-            observe::emit(&if overdue.has_calls {
-                Event::HalfDoneOverdue(found)
-            } else {
-                Event::ReceiptsOverdue(found)
-            });
+            observe::emit(&if overdue.has_calls { Event::StepsOverdue(found) } else { Event::CommitsOverdue(found) });
         }
     }
 }

@@ -96,7 +96,7 @@ pub(super) async fn report(
     let Some(Obstacle { reason, step, .. }) = obstacle else { return };
     if finding.logged.is_none_or(|(logged, at)| logged != reason || at.elapsed() >= REMINDER) {
         finding.logged = Some((reason, Instant::now()));
-        engine.warnings.emit(&Event::Stuck { id, reason: reason.name(), step });
+        engine.warnings.emit(&Event::KeyStuck { id, reason: reason.name(), step });
     }
     // Do not mark a record that its layer wants to expire, because the mark would keep it. Marks only increase, so
     // scans with different options converge on one reason.

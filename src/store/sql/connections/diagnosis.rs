@@ -62,7 +62,7 @@ impl<DB: Database> Connections<DB> {
                 Ok(Err(error)) => with_advice(error).to_string(),
                 Err(_) => format!("no response to a login within {} s", LOGIN_TIMEOUT.as_secs()),
             };
-            warnings.emit(&Event::Unreachable(&cause));
+            warnings.emit(&Event::StoreUnreachable(&cause));
         });
     }
 }
