@@ -46,9 +46,9 @@ mod once {
 
 /// Steps, which a later attempt does not repeat.
 mod steps {
-    mod debts;
     mod resuming;
     mod rules;
+    mod unresolved_steps;
 }
 
 /// The recommended set-up, and the scope from an extractor.
@@ -81,7 +81,6 @@ mod resumable {
 
     mod combined;
     mod completer;
-    mod debts;
     mod decisions;
     mod forgotten;
     mod grpc;
@@ -91,12 +90,13 @@ mod resumable {
     mod operators;
     mod outcomes;
     mod recovery;
+    mod responses;
     mod retracted;
     mod spawned;
     mod stacked;
     mod store_errors;
     mod stuck;
-    mod told;
+    mod unresolved_steps;
 }
 
 /// Keys in the body, webhooks, and the presets for other protocols.
@@ -110,7 +110,6 @@ mod recovery {
 
     mod backlog;
     mod backoff;
-    mod debts;
     mod function;
     mod idle;
     #[cfg(any(feature = "sql", feature = "redis"))]
@@ -123,6 +122,7 @@ mod recovery {
     mod sharing;
     mod stores;
     mod tasks;
+    mod unresolved_steps;
 }
 
 /// Erasing responses, forgetting keys, and responses of which only the status is stored.

@@ -38,7 +38,6 @@ mod commits {
 /// Transactional mode on real databases.
 mod transactions {
     mod app;
-    mod debts;
     mod endings;
     #[cfg(feature = "mysql")]
     mod mysql;
@@ -51,6 +50,7 @@ mod transactions {
     mod sqlite;
     mod steps;
     mod traps;
+    mod unresolved_steps;
 }
 
 /// Receipts on real databases.
@@ -62,7 +62,6 @@ mod receipts {
     mod commits;
     mod commits_in_doubt;
     mod crashes;
-    mod debts;
     mod fencing;
     mod loops;
     mod nesting;
@@ -78,4 +77,5 @@ mod receipts {
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod snapshots;
     mod tokens;
+    mod unresolved_steps;
 }

@@ -12,13 +12,13 @@ use tower_idempotency::{
 };
 
 use super::{
-    books::HOUR,
     client::{Answer, Instance},
     ledger::Ledger,
     limits::Limit,
     network::pause,
     operator::{Action, Command, Listed, Operator, Service},
     setup::Setup,
+    shop_ledger::HOUR,
 };
 
 /// A service whose faults have stopped.
@@ -37,10 +37,10 @@ impl Aftermath {
         if self.setup.program.sale().is_some() {
             let mut ledger = self.ledger.lock();
             // These warnings say "Check this key".
-            if !ledger.books.warned_of.is_empty() {
+            if !ledger.shop.warned_of.is_empty() {
                 ledger.refund_by_hand();
             }
-            ledger.close_books_for_good(&self.setup);
+            ledger.check_sale_for_good(&self.setup);
         }
     }
 
@@ -82,7 +82,7 @@ impl Service for Aftermath {
     fn look_up(&mut self, step: &Entry) -> Option<Value> {
         let ledger = self.ledger.lock();
         match self.setup.program.sale() {
-            Some(_) => ledger.books.look_up(&step.key).map(|found| json!(found)),
+            Some(_) => ledger.shop.look_up(&step.key).map(|found| json!(found)),
             None => ledger.calls.replies.get(&step.name).map(|reply| json!(reply)),
         }
     }

@@ -125,7 +125,7 @@ impl Instance {
         answer
     }
 
-    /// Judges a sale by the books, after a last request unless the client has given up or believes a refusal.
+    /// Judges a sale by the shop's ledger, after a last request unless the client has given up or believes a refusal.
     /// Returns whether the client would still retry.
     pub(crate) async fn close_sale(
         &self,
@@ -152,7 +152,7 @@ impl Instance {
         });
         let orders_again = {
             let mut ledger = ledger.lock();
-            ledger.close_books(setup, is_half_done);
+            ledger.check_sale(setup, is_half_done);
             let has = |name: &str| steps.iter().any(|step| step.name() == name && step.is_finished());
             let has_open_step = !open_steps.is_empty();
             let is_resumable = setup.program.is_resumable;
@@ -166,8 +166,8 @@ impl Instance {
             let is_kept_out = is_within_step && ledger.is_recovering;
             let has_retry = !gives_up && !ledger.refuses_reruns && !is_kept_out;
             let limits = [
-                (Limit::CallKeepsFailing, open_steps.iter().any(|step| ledger.books.keeps_failing(&step.key))),
-                (Limit::StepTooOld, ledger.books.is_late() && has_open_step),
+                (Limit::CallKeepsFailing, open_steps.iter().any(|step| ledger.shop.keeps_failing(&step.key))),
+                (Limit::StepTooOld, ledger.shop.is_late() && has_open_step),
                 (Limit::RefundBegun, ledger.has_recovery && !is_resumable),
                 (Limit::StepRenamed, ledger.occurred.contains("a deployment renames a step")),
                 (Limit::RerunRefused, ledger.refuses_reruns && (has_open_step || setup.recovery.is_none())),
@@ -178,7 +178,7 @@ impl Instance {
             let has_answer = !setup.program.sale().unwrap().is_repeatable() || last != Some(Answer::TryAgain);
             let limits = [limits[0], limits[1], limits[2], (Limit::NoDecision, is_kept_out)];
             ledger.require_unless(has_answer, "once faults stop, a repeatable sale finishes", &limits);
-            ledger.books.was_refused || matches!(last, Some(Answer::RefusalOf(_))) && !ledger.books.was_sold
+            ledger.shop.was_refused || matches!(last, Some(Answer::RefusalOf(_))) && !ledger.shop.was_sold
         };
         if orders_again {
             let (second, key) = (ledger.for_another_order(), format!("{}-again", setup.key));

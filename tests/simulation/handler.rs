@@ -139,7 +139,7 @@ impl Run {
         let asks_again = matches!(result, Err(Failure::NothingDone | Failure::Interrupted | Failure::Unexpected));
         ledger.runs[self.number].is_interrupted |= asks_again && ledger.is_resumable;
         ledger.runs[self.number].ending = Some(result.clone());
-        ledger.runs[self.number].charges = ledger.books.charges.len();
+        ledger.runs[self.number].charges = ledger.shop.charges.len();
         result.clone()
     }
 

@@ -25,7 +25,6 @@ use tower_idempotency::{
 
 use super::{
     aftermath::Aftermath,
-    books::HOUR,
     client::{Answer, Instance},
     ledger::Ledger,
     network::{LATE_COPY, Link, RESOLUTION, pause},
@@ -34,6 +33,7 @@ use super::{
     recovery::{RECOVER_AFTER, Recovery},
     report::{Report, seeds},
     setup::Setup,
+    shop_ledger::HOUR,
     transactions::{RECEIPT_TROUBLES, RUN_TROUBLES},
     warnings,
 };

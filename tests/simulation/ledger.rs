@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use tower_idempotency::{StoredResponse, store::RecordId};
 
 use super::{
-    books::Books,
     calls::{Calls, RunCalls},
     client::Answer,
     handler::Failure,
     limits::Limit,
     setup::{Front, Setup},
+    shop_ledger::ShopLedger,
     warnings::Alarm,
     world::Trouble,
 };
@@ -68,7 +68,7 @@ pub(crate) struct Entries {
     pub(super) receipts: BTreeMap<String, BTreeMap<String, StoredResponse>>,
     /// The runs whose response the store has failed to confirm. The client may get it all the same.
     pub(super) unconfirmed: BTreeSet<usize>,
-    pub(crate) books: Books,
+    pub(crate) shop: ShopLedger,
     /// A run's number is its position.
     pub(crate) runs: Vec<RunEntry>,
     /// The first promise that was broken. The history ends there.
@@ -276,17 +276,17 @@ impl Entries {
             let is_success = matches!(self.runs[run].ending, Some(Ok(_)));
             if !self.unconfirmed.contains(&run) {
                 self.settle(run);
-                *(if is_success { &mut self.books.was_sold } else { &mut self.books.was_refused }) = true;
+                *(if is_success { &mut self.shop.was_sold } else { &mut self.shop.was_refused }) = true;
             } else {
                 self.judge_response(run);
                 // In plain mode, the result of a `Once` does not show that it is a refusal.
                 let is_seen = setup.keeps_debts() && (self.is_resumable || setup.front != Front::Once);
-                self.books.was_refused |= !is_success && is_seen && self.runs[run].has_step;
+                self.shop.was_refused |= !is_success && is_seen && self.runs[run].has_step;
             }
         }
         // The key is free afterwards, so a duplicate that is still on its way may buy the ticket.
         if let Answer::RefusalOf(run) = answer {
-            let is_unpaid = !self.books.charges[..self.runs[run].charges].contains(&0);
+            let is_unpaid = !self.shop.charges[..self.runs[run].charges].contains(&0);
             self.require(is_unpaid, "a refusal that is not stored never hides a charge");
             let is_open = self.runs[..run].iter().any(|earlier| earlier.has_step);
             self.require(!is_open, "a refusal that is not stored leaves nothing for a recovery to finish");

@@ -3,7 +3,6 @@
 #![cfg_attr(not(feature = "full"), allow(unused, reason = "the test on real databases uses the rest"))]
 
 mod aftermath;
-pub(crate) mod books;
 mod calls;
 pub(crate) mod client;
 mod handler;
@@ -19,6 +18,7 @@ pub(crate) mod recovery;
 pub(crate) mod report;
 mod sale;
 pub(crate) mod setup;
+pub(crate) mod shop_ledger;
 mod transactions;
 pub(crate) mod warnings;
 pub(crate) mod world;

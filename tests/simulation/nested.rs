@@ -14,15 +14,15 @@ use tokio::time::{advance, timeout};
 use tower_idempotency::{MemoryStore, Store, store::State};
 
 use self::{
-    order::{Books, Process, id},
+    order::{Process, SideEffects, id},
     plan::{Plan, STARTS},
 };
 use crate::{
-    books::HOUR,
     histories::{for_each_seed, on_paused_time},
     ledger::Ledger,
     limits::Limit,
     network::pause,
+    shop_ledger::HOUR,
 };
 
 /// What the test has to see happen, besides each way to start the nested runs.
@@ -51,7 +51,7 @@ struct History {
     plan: Plan,
     ledger: Ledger,
     store: Arc<MemoryStore>,
-    books: Arc<Mutex<Books>>,
+    effects: Arc<Mutex<SideEffects>>,
     process: Process,
     /// Whether the store has had a response for the order.
     is_completed: bool,
@@ -63,9 +63,9 @@ async fn simulate(seed: u64) -> (Plan, Ledger) {
     let ledger = Ledger::new(seed);
     ledger.occurs(format!("{:?}", plan.start));
     let store = Arc::new(MemoryStore::new());
-    let books = Arc::new(Mutex::new(Books::default()));
-    let process = Process::start(plan, &ledger, &store, &books);
-    let mut history = History { plan, ledger, store, books, process, is_completed: false };
+    let effects = Arc::new(Mutex::new(SideEffects::default()));
+    let process = Process::start(plan, &ledger, &store, &effects);
+    let mut history = History { plan, ledger, store, effects, process, is_completed: false };
 
     for episode in 0..rng.u8(1..6) {
         history.ledger.lock().is_healed = !plan.has_faults;
@@ -76,7 +76,7 @@ async fn simulate(seed: u64) -> (Plan, Ledger) {
         history.pass(rng.choice(if plan.is_resumable { [1, 26, 500] } else { [1, 13, 20] }).unwrap()).await;
     }
     history.ledger.lock().is_healed = true;
-    history.books.lock().unwrap().is_healed = true;
+    history.effects.lock().unwrap().is_healed = true;
     if plan.has_client {
         history.send().await;
     }
@@ -89,9 +89,9 @@ impl History {
     /// Retries until an attempt has begun. A request after the retention would be a new order, so the client sends none
     /// once the order is complete.
     async fn send(&mut self) {
-        let attempts = self.books.lock().unwrap().attempts;
+        let attempts = self.effects.lock().unwrap().attempts;
         for _ in 0..20 {
-            if self.is_completed || self.books.lock().unwrap().attempts > attempts {
+            if self.is_completed || self.effects.lock().unwrap().attempts > attempts {
                 return;
             }
             tokio::spawn(timeout(Duration::from_secs(60), self.process.clone().call()));
@@ -111,7 +111,7 @@ impl History {
         for _ in 0..40 {
             pause(4000).await;
             if self.process.link.is_dead() {
-                self.process = Process::start(self.plan, &self.ledger, &self.store, &self.books);
+                self.process = Process::start(self.plan, &self.ledger, &self.store, &self.effects);
             } else if self.process.is_idle().await {
                 let record = self.store.lookup(&id()).await.unwrap();
                 self.is_completed |= record.is_some_and(|record| matches!(record.state, State::Completed(_)));
@@ -122,19 +122,19 @@ impl History {
     }
 
     fn judge(&self) {
-        let books = self.books.lock().unwrap();
+        let effects = self.effects.lock().unwrap();
         let mut ledger = self.ledger.lock();
-        ledger.note(format!("completed: {}, {books:?}", self.is_completed));
-        let paid: Vec<_> = (0..self.plan.people).map(|person| books.payouts_to(person)).collect();
+        ledger.note(format!("completed: {}, {effects:?}", self.is_completed));
+        let paid: Vec<_> = (0..self.plan.people).map(|person| effects.payouts_to(person)).collect();
         ledger.require(paid.iter().all(|count| *count <= 1), "nobody is paid twice");
-        let limits = [(Limit::StoreErrorIgnored, books.has_ignored_store_error)];
-        let outcomes = books.bookings.len() + books.refunds;
-        ledger.require(books.bookings.len() <= 1, "an order is booked under one key");
+        let limits = [(Limit::StoreErrorIgnored, effects.has_ignored_store_error)];
+        let outcomes = effects.bookings.len() + effects.refunds;
+        ledger.require(effects.bookings.len() <= 1, "an order is booked under one key");
         ledger.require_unless(outcomes <= 1, "an order is booked or refunded at most once", &limits);
-        let is_whole = paid.iter().all(|count| *count == 1) && books.bookings.len() == 1;
+        let is_whole = paid.iter().all(|count| *count == 1) && effects.bookings.len() == 1;
         ledger.require(is_whole || !self.is_completed, "a completed order has all its payouts and its booking");
         let (is_answered, is_finished) =
-            (self.is_completed || !self.plan.has_client, self.is_completed || books.payouts.is_empty());
+            (self.is_completed || !self.plan.has_client, self.is_completed || effects.payouts.is_empty());
         ledger.require_unless(is_answered, "a client who keeps retrying gets a result", &limits);
         ledger.require_unless(is_finished, "an order that has paid somebody is finished", &limits);
     }

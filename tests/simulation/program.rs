@@ -64,7 +64,7 @@ pub(super) enum Node {
     /// A node whose failure is not simply propagated.
     React(Reaction, String, Box<Node>),
     Mistake(Mistake, String),
-    /// A whole handler, which the books of its gateway judge.
+    /// A whole handler, whose oracle is its gateway's ledger.
     Sale(Sale),
 }
 

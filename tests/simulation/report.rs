@@ -9,11 +9,11 @@ use std::{
 };
 
 use super::{
-    books::EVENTS,
     handler::{INGREDIENTS, RESUMABLE_INGREDIENTS},
     ledger::Ledger,
     limits::Limit,
     setup::Setup,
+    shop_ledger::EVENTS,
 };
 
 const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
@@ -49,7 +49,7 @@ impl Report {
         self.is_resumable = setup.program.is_resumable;
         if setup.program.sale().is_some() {
             self.sales += 1;
-            self.half_done += usize::from(entries.books.is_half_done);
+            self.half_done += usize::from(entries.shop.is_half_done);
         }
         let has_occurred = NEVER_RESUMABLE.iter().any(|event| entries.occurred.contains(*event));
         entries

@@ -69,9 +69,9 @@ impl Subscriber for Listener {
             "step_left_out" | "stored_over_unresolved_step" | "step_overtaken" | "old_step_repeated"
                 if key_hashes.contains(&own_hash) =>
             {
-                ledger.books.warned_of.insert(step.clone());
-                ledger.books.has_overtaken |= code == "step_overtaken";
-                ledger.books.has_old_step |= code == "old_step_repeated";
+                ledger.shop.warned_of.insert(step.clone());
+                ledger.shop.has_overtaken |= code == "step_overtaken";
+                ledger.shop.has_old_step |= code == "old_step_repeated";
             }
             _ => return,
         }

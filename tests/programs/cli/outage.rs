@@ -39,7 +39,7 @@ const NO_STEP: &str = r#""action": "resume""#;
 
 /// A gateway that does not deduplicate, and the shop's ledger.
 #[derive(Default)]
-struct Books {
+struct Ledger {
     /// For the key of each step, its order and how often it was called.
     calls: HashMap<String, (usize, usize)>,
     charged: BTreeMap<usize, usize>,
@@ -47,14 +47,14 @@ struct Books {
     booked: BTreeMap<usize, Option<usize>>,
 }
 
-type Shared = Arc<Mutex<Books>>;
+type Shared = Arc<Mutex<Ledger>>;
 
 /// The gateway has stored an error for the key of such an order.
 fn is_failed(order: usize) -> bool {
     order % 10 == 1
 }
 
-impl Books {
+impl Ledger {
     /// Each first call times out, and those of even orders take effect.
     fn charge(&mut self, order: usize, key: String) -> Result<Option<usize>, StatusCode> {
         let (_, calls) = self.calls.entry(key).or_insert((order, 0));
@@ -79,25 +79,25 @@ impl Books {
     }
 }
 
-async fn fulfil(books: Shared, attempt: Attempt, order: usize) -> Result<StatusCode, StepError<StatusCode>> {
-    let charge = attempt.step("charge", async |key| books.lock().unwrap().charge(order, key)).await?;
-    books.lock().unwrap().booked.insert(order, charge);
+async fn fulfil(ledger: Shared, attempt: Attempt, order: usize) -> Result<StatusCode, StepError<StatusCode>> {
+    let charge = attempt.step("charge", async |key| ledger.lock().unwrap().charge(order, key)).await?;
+    ledger.lock().unwrap().booked.insert(order, charge);
     Ok(if charge.is_some() { StatusCode::CREATED } else { StatusCode::PAYMENT_REQUIRED })
 }
 
 struct Operator {
     url: String,
     folder: Folder,
-    books: Shared,
+    ledger: Shared,
 }
 
 impl Operator {
     /// Runs a line of the runbook, and returns its exit code, its standard output and its standard error.
     fn run(&self, command: &str) -> (i32, String, String) {
         if let Some((from, to)) = command.strip_prefix("./look-up < ").and_then(|files| files.split_once(" > ")) {
-            let (listed, books) =
-                (fs::read_to_string(self.folder.path().join(from)).unwrap(), self.books.lock().unwrap());
-            let findings: String = listed.lines().map(|line| books.look_up(line)).collect();
+            let (listed, ledger) =
+                (fs::read_to_string(self.folder.path().join(from)).unwrap(), self.ledger.lock().unwrap());
+            let findings: String = listed.lines().map(|line| ledger.look_up(line)).collect();
             fs::write(self.folder.path().join(to), findings).unwrap();
             return Default::default();
         }
@@ -119,17 +119,17 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     let block = runbook.split("```").find(|block| block.contains("./look-up <")).unwrap();
     let commands = Vec::from_iter(block.lines().skip(1));
     let [list, look_up, dry_run, apply, check] = commands[..] else { panic!("{commands:?}") };
-    let books = Shared::default();
-    let operator = Operator { url: url.to_owned(), folder: Folder::new(), books: books.clone() };
+    let ledger = Shared::default();
+    let operator = Operator { url: url.to_owned(), folder: Folder::new(), ledger: ledger.clone() };
     let service = |searches: bool| {
         let layer = IdempotencyLayer::new(store.clone()).resumable().scope(|_| Some("shop".into()));
         let layer = layer.on_abandoned(OnAbandoned::Refuse).store_timeout(Duration::from_secs(60));
-        let (layer, books) = (if searches { layer } else { layer.without_search() }, books.clone());
+        let (layer, ledger) = (if searches { layer } else { layer.without_search() }, ledger.clone());
         layer
             .recover_after(Duration::from_secs(1))
-            .recover_from("order", |attempt, order| fulfil(books, attempt, order))
+            .recover_from("order", |attempt, order| fulfil(ledger, attempt, order))
     };
-    let own = books.clone();
+    let own = ledger.clone();
     let handler = async |attempt: Attempt, order: String| {
         let order = attempt.decide("order", async || Ok(order.parse().unwrap())).await?;
         fulfil(own, attempt, order).await
@@ -157,9 +157,9 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     let _ = recovering.status(&id("shop", "cart-0")).await.unwrap();
     // Each is progress that the test can wait for, however slow the machine is.
     for done in (1..=20).map(|part| part * ORDERS / 20 - UNLUCKY.len()) {
-        until("orders are booked", async || (books.lock().unwrap().booked.len() >= done).then_some(())).await;
+        until("orders are booked", async || (ledger.lock().unwrap().booked.len() >= done).then_some(())).await;
     }
-    until("the calls are repeated", async || (books.lock().unwrap().charged.len() == ORDERS / 10 * 9).then_some(()))
+    until("the calls are repeated", async || (ledger.lock().unwrap().charged.len() == ORDERS / 10 * 9).then_some(()))
         .await;
 
     // The old findings say that the unlucky orders were not charged.
@@ -170,13 +170,13 @@ async fn rescue(url: &str, store: impl Store + Clone) {
         for command in [list, list, look_up, look_up, dry_run, apply, apply] {
             assert!([0, 3].contains(&operator.run(command).0), "{command}");
         }
-        (books.lock().unwrap().booked.len() == ORDERS && operator.run(check).1.is_empty()).then_some(())
+        (ledger.lock().unwrap().booked.len() == ORDERS && operator.run(check).1.is_empty()).then_some(())
     };
     until("no key is listed", start_again).await;
     let paid = (0..ORDERS).filter(|order| !is_failed(*order));
     let booked = (0..ORDERS).map(|order| (order, (!is_failed(order)).then_some(order)));
-    let books = books.lock().unwrap();
-    assert_eq!((&books.charged, &books.booked), (&paid.map(|order| (order, 1)).collect(), &booked.collect()));
+    let ledger = ledger.lock().unwrap();
+    assert_eq!((&ledger.charged, &ledger.booked), (&paid.map(|order| (order, 1)).collect(), &booked.collect()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,12 +3,12 @@
 //!
 //! There are more [buyers] than seats, and half of them never retry. The gateway of the [shop] loses replies, and kills
 //! handlers and recoveries at [chosen points](plans). Other kills come at random, and `scripts/faults` adds all other
-//! faults. At the end, the [oracle](judge) compares the gateway's charges with the shop's [ledger](books).
+//! faults. At the end, the [oracle] compares the gateway's charges with the shop's [ledger].
 
-mod books;
 mod buyers;
 mod failover;
-mod judge;
+mod ledger;
+mod oracle;
 mod plans;
 mod shop;
 
@@ -92,12 +92,12 @@ async fn kill(deployment: Deployment, setup: Setup) {
         campaign.hit_each_point().await;
         faults
     });
-    campaign.judge(&format!("{} random faults", faults.await), Vec::new()).await;
+    campaign.verify(&format!("{} random faults", faults.await), Vec::new()).await;
 }
 
 impl Campaign {
     async fn start(deployment: Deployment, setup: Setup, seed: u64) -> Self {
-        books::open(&deployment).await;
+        ledger::open(&deployment).await;
         let fleet = Fleet::start(deployment, shop::TEST, &[setup.variable()]).await;
         Self { fleet, setup, seed, private_shows: AtomicI64::new(0) }
     }

@@ -15,13 +15,13 @@ use super::{
     world::{Database, FAILED_SAVEPOINT, PATIENCE},
 };
 use crate::{
-    books::HOUR,
     client::{Answer, Instance},
     ledger::Ledger,
     program::Shape,
     recovery::Recovery,
     report::{Report, seeds},
     setup::Setup,
+    shop_ledger::HOUR,
     warnings,
     world::World,
 };
@@ -109,8 +109,8 @@ async fn is_recoverable(instance: &Instance, setup: &Setup, ledger: &Ledger) -> 
     let status = instance.layer.status(&setup.id()).await;
     let ledger = ledger.lock();
     ledger.is_recoverable(&setup.key)
-        && !ledger.books.has_stored_error
-        && !ledger.books.is_late()
+        && !ledger.shop.has_stored_error
+        && !ledger.shop.is_late()
         && !matches!(status, Ok(KeyStatus::Completed(_)))
 }
 

@@ -3,9 +3,9 @@
 use tower_idempotency::StepError;
 
 use super::super::{
-    books::{CANCELLED, Facts, LOST, Request, booking},
     recovery::Recovery,
     sale::{Booking, Charge, Check, Order, Prelude, Sale, SecondCheck},
+    shop_ledger::{CANCELLED, Facts, LOST, Request, booking},
 };
 use super::{Failure, Line, Rows, Run};
 
@@ -25,7 +25,7 @@ pub(in super::super) struct Selling<'a> {
 impl<'a> Selling<'a> {
     pub(in super::super) fn new(run: &'a Run, sale: &'a Sale) -> Self {
         run.ledger.let_the_world_change();
-        Self { run, sale, is_deployed: run.ledger.lock().books.facts.is_deployed }
+        Self { run, sale, is_deployed: run.ledger.lock().shop.facts.is_deployed }
     }
 
     pub(super) async fn handle(&self) -> Rows {
@@ -117,7 +117,7 @@ impl<'a> Selling<'a> {
                 if self.sale.is_repeatable() {
                     attempt.skip_step("refund");
                 }
-                let cancel = || run.ledger.lock().books.unique_row.get_or_insert(CANCELLED.to_owned()) != CANCELLED;
+                let cancel = || run.ledger.lock().shop.unique_row.get_or_insert(CANCELLED.to_owned()) != CANCELLED;
                 self.step("cancel", |_| async { Ok(cancel()) }).await?
             }
         };
@@ -126,12 +126,12 @@ impl<'a> Selling<'a> {
     }
 
     fn facts(&self) -> Facts {
-        self.run.ledger.lock().books.facts.clone()
+        self.run.ledger.lock().shop.facts.clone()
     }
 
     /// A booking outside of steps is the only trace of itself, so each attempt has to look for it.
     fn is_already_paid(&self) -> bool {
-        let row = self.run.ledger.lock().books.unique_row.clone();
+        let row = self.run.ledger.lock().shop.unique_row.clone();
         self.sale.booking == Booking::Bare && row.is_some_and(|row| row != CANCELLED)
     }
 
@@ -158,7 +158,7 @@ impl<'a> Selling<'a> {
                     self.run.ledger.occurs("a one-time code is used twice");
                     return Err(422);
                 }
-                Check::OneTimeCode => self.run.ledger.lock().books.facts.is_code_used = true,
+                Check::OneTimeCode => self.run.ledger.lock().shop.facts.is_code_used = true,
                 Check::Stock | Check::Conflict | Check::Token => {}
             }
         }
@@ -181,7 +181,7 @@ impl<'a> Selling<'a> {
             return self.refund(charge).await;
         }
         let row = booking(charge);
-        let insert = || match run.ledger.lock().books.unique_row.get_or_insert(row.clone()).as_str() {
+        let insert = || match run.ledger.lock().shop.unique_row.get_or_insert(row.clone()).as_str() {
             CANCELLED => Err(Failure::Refused(409)),
             _ => Ok(Vec::new()),
         };

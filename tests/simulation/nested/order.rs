@@ -17,14 +17,14 @@ use tower_idempotency::{
 };
 
 use super::plan::{Plan, Start};
-use crate::{books::HOUR, ledger::Ledger, network::Link, world::World};
+use crate::{ledger::Ledger, network::Link, shop_ledger::HOUR, world::World};
 
 const SCOPE: &str = "shop";
 const KEY: &str = "order";
 
 /// What has really happened at the bank and at the booking service.
 #[derive(Debug, Default)]
-pub(super) struct Books {
+pub(super) struct SideEffects {
     /// The times of the payouts that stand, by their batch and person.
     pub(super) payouts: BTreeMap<(u32, usize), Vec<Instant>>,
     /// The keys of the bookings, by which that service deduplicates.
@@ -49,7 +49,7 @@ pub(super) struct Process {
 struct Work {
     plan: Plan,
     link: Link,
-    books: Arc<Mutex<Books>>,
+    effects: Arc<Mutex<SideEffects>>,
     payouts: Once,
 }
 
@@ -57,18 +57,23 @@ pub(super) fn id() -> RecordId {
     RecordId::new(SCOPE.into(), IdempotencyKey::new(KEY).unwrap())
 }
 
-impl Books {
+impl SideEffects {
     pub(super) fn payouts_to(&self, person: usize) -> usize {
         self.payouts.iter().filter(|((_, paid), _)| *paid == person).map(|(_, times)| times.len()).sum()
     }
 }
 
 impl Process {
-    pub(super) fn start(plan: Plan, ledger: &Ledger, store: &Arc<MemoryStore>, books: &Arc<Mutex<Books>>) -> Self {
+    pub(super) fn start(
+        plan: Plan,
+        ledger: &Ledger,
+        store: &Arc<MemoryStore>,
+        effects: &Arc<Mutex<SideEffects>>,
+    ) -> Self {
         let link = Link::new(0, ledger.clone(), Arc::clone(store));
         let (lease, store_timeout) = link.limits();
         let new = || IdempotencyLayer::new(link.clone()).without_purge().lease(lease).store_timeout(store_timeout);
-        let work = Work { plan, link: link.clone(), books: Arc::clone(books), payouts: Once::from(new()) };
+        let work = Work { plan, link: link.clone(), effects: Arc::clone(effects), payouts: Once::from(new()) };
         // The booking service never forgets a key.
         let layer = new().recommended().repeat_steps_for(10_000 * HOUR).scope(|_| Some(SCOPE.into()));
         let mut layer = if plan.is_resumable { layer.resumable() } else { layer };
@@ -124,7 +129,7 @@ impl Work {
             return self.clean_up_after(self.book(&attempt).await, batch).await;
         }
         // Only resumable work keeps a decision for its nested runs. If it lost one, it would pay under new keys.
-        let batch = if self.plan.is_resumable { self.books().attempts } else { 0 };
+        let batch = if self.plan.is_resumable { self.effects().attempts } else { 0 };
         let batch = self.decide(&attempt, batch).await?;
         self.fulfil(&attempt, batch).await
     }
@@ -135,7 +140,7 @@ impl Work {
     }
 
     fn begin(&self, attempt: &Attempt) -> Result<(), &'static str> {
-        self.books().attempts += 1;
+        self.effects().attempts += 1;
         self.link.ledger.note(format!("attempt {} begins", attempt.number()));
         self.may_fail(if attempt.is_rerun() { 4 } else { 1 }, "an attempt fails before the payouts")
     }
@@ -168,8 +173,8 @@ impl Work {
         let work = self.clone();
         self.payouts.key("payouts", format!("{batch}/{person}")).run(async move |own| {
             work.link.hazard().await;
-            if !own.is_rerun() || !work.books().payouts.contains_key(&(batch, person)) {
-                work.books().payouts.entry((batch, person)).or_default().push(Instant::now());
+            if !own.is_rerun() || !work.effects().payouts.contains_key(&(batch, person)) {
+                work.effects().payouts.entry((batch, person)).or_default().push(Instant::now());
                 work.link.ledger.note(format!("person {person} is paid in batch {batch}"));
             }
             work.link.work().await;
@@ -178,7 +183,7 @@ impl Work {
     }
 
     fn note_payout(&self, batch: u32, person: usize, ran: Ran<()>) {
-        let is_old = self.books().payouts.get(&(batch, person)).is_some_and(|times| times[0].elapsed() > 25 * HOUR);
+        let is_old = self.effects().payouts.get(&(batch, person)).is_some_and(|times| times[0].elapsed() > 25 * HOUR);
         if is_old && matches!(ran, Ran::Earlier(())) {
             let mode = if self.plan.is_resumable { "resumable" } else { "recommended" };
             self.link.ledger.occurs(format!("{mode} work replays a payout after its key has expired"));
@@ -189,17 +194,17 @@ impl Work {
         let call = async |key| {
             self.may_fail(3, "the booking is never sent").inspect_err(|_| attempt.retract_step("book"))?;
             self.may_fail(1, "the booking is rejected")?;
-            self.books().bookings.insert(key);
+            self.effects().bookings.insert(key);
             self.link.hazard().await;
             self.may_fail(2, "the reply to the booking is lost")
         };
         let booking = async {
             let booked = attempt.step("book", call).await;
             if booked.is_err() && self.plan.refunds_in_item {
-                self.books().has_ignored_store_error |= matches!(booked, Err(StepError::Store(_)));
+                self.effects().has_ignored_store_error |= matches!(booked, Err(StepError::Store(_)));
                 self.link.ledger.occurs("an item tries to refund after a failed booking");
                 let refund = async |_| {
-                    self.books().refunds += 1;
+                    self.effects().refunds += 1;
                     Ok::<_, ()>(())
                 };
                 let _ = attempt.step("refund", refund).await;
@@ -218,7 +223,7 @@ impl Work {
         for person in (0..self.plan.people).filter(|_| self.plan.forgets && result.is_err()) {
             let id = self.payouts.key("payouts", format!("{batch}/{person}")).id().unwrap();
             if self.payouts.forget(&id).await.unwrap() == Settled::Done {
-                self.books().payouts.remove(&(batch, person));
+                self.effects().payouts.remove(&(batch, person));
                 self.link.ledger.note(format!("the payout to person {person} is taken back"));
                 self.link.ledger.occurs("a payout is taken back and forgotten");
             }
@@ -229,7 +234,7 @@ impl Work {
     /// Fails in so many of eight calls.
     fn may_fail(&self, eighths: u8, how: &'static str) -> Result<(), &'static str> {
         let ledger = &self.link.ledger;
-        if self.books().is_healed || ledger.lock().dice(how).u8(..8) >= eighths {
+        if self.effects().is_healed || ledger.lock().dice(how).u8(..8) >= eighths {
             return Ok(());
         }
         ledger.note(how.to_owned());
@@ -237,7 +242,7 @@ impl Work {
         Err(how)
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
-        self.books.lock().unwrap()
+    fn effects(&self) -> MutexGuard<'_, SideEffects> {
+        self.effects.lock().unwrap()
     }
 }

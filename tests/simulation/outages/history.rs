@@ -23,12 +23,12 @@ use super::{
     plan::{Mode, Plan, Policy},
 };
 use crate::{
-    books::{HOUR, MEMORY, booking},
     histories::on_paused_time,
     ledger::Ledger,
     limits::Limit,
     network::{Link, pause},
     operator::{Action, Command, Listed, Operator, Service},
+    shop_ledger::{HOUR, MEMORY, booking},
     warnings,
 };
 
@@ -254,7 +254,7 @@ impl Outage {
         let (mut bookings, mut gateway) = (self.bookings(), self.gateway());
         let (mut ledger, mut paid) = (self.ledger.lock(), self.stored.clone().unwrap_or_default().0);
         ledger.note(format!("stored: {:?}, booked: {bookings:?}, {:?}", self.stored, gateway.charges));
-        let is_warned = self.plan.mode != Mode::Resumable && !self.plan.has_recovery && ledger.books.has_old_step;
+        let is_warned = self.plan.mode != Mode::Resumable && !self.plan.has_recovery && ledger.shop.has_old_step;
         let late_repeat = [(Limit::LateRepeat, is_warned)];
         let charges_of = |line| gateway.charges.iter().filter(|charge| charge.line == line).count();
         let is_paid_once = (0..self.plan.lines).all(|line| charges_of(line) <= 1);

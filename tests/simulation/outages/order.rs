@@ -19,8 +19,8 @@ use super::{
     plan::{Mode, Plan, Policy, Shape},
 };
 use crate::{
-    books::booking,
     network::Link,
+    shop_ledger::booking,
     world::{SoldOut, World},
 };
 

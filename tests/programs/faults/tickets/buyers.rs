@@ -8,7 +8,7 @@ use std::{
 use fastrand::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::{Campaign, Order, books, shop::Setup};
+use super::{Campaign, Order, ledger, shop::Setup};
 use crate::faults::{campaign::INSTANCES, gateway::Point, traffic::next_order};
 
 /// How long an order may stay open. Leases last a second, and the rest is for a failover on a busy machine.
@@ -20,11 +20,11 @@ pub(super) struct Buyer {
     pub(super) show: i64,
     pub(super) retries: bool,
     /// Its responses, without immediate repeats.
-    pub(super) told: Vec<Told>,
+    pub(super) received: Vec<Received>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum Received {
     Final(u16, String),
     /// A "sold out" that had no side effect, and that the buyer retried after a switchover.
     ///
@@ -46,7 +46,7 @@ pub(super) fn user(number: usize) -> String {
     format!("user-{}", number % 7)
 }
 
-/// Repeats an attempt until it succeeds or [`BLOCKED`] has passed. The books then say more than a panic would.
+/// Repeats an attempt until it succeeds or [`BLOCKED`] has passed. The ledger then says more than a panic would.
 pub(super) async fn in_time(mut attempt: impl AsyncFnMut() -> bool) -> bool {
     let start = Instant::now();
     while !attempt().await {
@@ -63,8 +63,8 @@ impl Campaign {
     pub(super) async fn buy_until(&self, is_over: &AtomicBool, seed: u64) {
         let mut random = Rng::with_seed(seed);
         while !is_over.load(Ordering::Relaxed) {
-            let show = books::public_show(self.fleet.gateway.orders().len());
-            let mut order = Order::new(Buyer { show, retries: random.bool(), told: Vec::new() }, &[]);
+            let show = ledger::public_show(self.fleet.gateway.orders().len());
+            let mut order = Order::new(Buyer { show, retries: random.bool(), received: Vec::new() }, &[]);
             order.is_declined = random.u8(..10) == 0;
             order.losses.extend([Point::Charged, Point::Refunded].into_iter().filter(|_| random.u8(..10) == 0));
             self.buy(self.expect(order), random.usize(..INSTANCES)).await;
@@ -80,23 +80,23 @@ impl Campaign {
 
     /// Returns a buyer that is alone in wanting the one seat of its show.
     pub(super) fn private_buyer(&self, retries: bool) -> Buyer {
-        let show = books::private_show(self.private_shows.fetch_add(1, Ordering::Relaxed));
-        Buyer { show, retries, told: Vec::new() }
+        let show = ledger::private_show(self.private_shows.fetch_add(1, Ordering::Relaxed));
+        Buyer { show, retries, received: Vec::new() }
     }
 
     /// Sends an order to an instance, and any retries to the next ones.
     pub(super) async fn buy(&self, number: usize, mut instance: usize) {
         let retries = self.fleet.gateway.orders()[number].client.retries;
         in_time(async || {
-            let told = self.send(number, instance % INSTANCES).await;
+            let received = self.send(number, instance % INSTANCES).await;
             instance += 1;
-            !retries || !matches!(told, Told::Later(_))
+            !retries || !matches!(received, Received::Later(_))
         })
         .await;
     }
 
     /// Sends an order once, and notes the response.
-    pub(super) async fn send(&self, number: usize, instance: usize) -> Told {
+    pub(super) async fn send(&self, number: usize, instance: usize) -> Received {
         if self.fleet.deployment.may_read_stale_data() {
             self.note_release(number);
         }
@@ -105,25 +105,26 @@ impl Campaign {
         let request = request.bearer_auth(user(number)).header("idempotency-key", key(number));
         let request = request.header("content-type", "application/json").body(format!("[{number}, {show}]"));
         let _in_flight = self.fleet.traffic.count(instance);
-        let told = Told::of(request).await.unwrap_or_else(|_| Told::Later("no response".to_owned()));
-        let earlier = &mut self.fleet.gateway.orders()[number].client.told;
-        if earlier.last() != Some(&told) {
-            earlier.push(told.clone());
+        let received = Received::of(request).await.unwrap_or_else(|_| Received::Later("no response".to_owned()));
+        let earlier = &mut self.fleet.gateway.orders()[number].client.received;
+        if earlier.last() != Some(&received) {
+            earlier.push(received.clone());
         }
-        told
+        received
     }
 
-    /// Marks an order's last response as [`Told::Released`], if it was "sold out" and the gateway has not been called.
+    /// Marks an order's last response as [`Received::Released`], if it was "sold out" before any gateway call.
     fn note_release(&self, number: usize) {
         let Order { passed, client, .. } = &mut self.fleet.gateway.orders()[number];
-        let is_sold_out = |told: &&mut Told| matches!(told, Told::Final(409, text) if text == "sold out");
-        if let Some(told) = client.told.last_mut().filter(is_sold_out).filter(|_| passed.is_empty()) {
-            *told = Told::Released;
+        let is_sold_out =
+            |received: &&mut Received| matches!(received, Received::Final(409, text) if text == "sold out");
+        if let Some(received) = client.received.last_mut().filter(is_sold_out).filter(|_| passed.is_empty()) {
+            *received = Received::Released;
         }
     }
 }
 
-impl Told {
+impl Received {
     async fn of(request: reqwest::RequestBuilder) -> reqwest::Result<Self> {
         let response = request.send().await?;
         let has = |name| response.headers().contains_key(name);

@@ -8,8 +8,9 @@ use support::calls::until;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Campaign, Order, books,
-    buyers::{Told, in_time},
+    Campaign, Order,
+    buyers::{Received, in_time},
+    ledger,
     plans::Plan,
     shop::{CONNECTIONS, Setup},
 };
@@ -38,7 +39,7 @@ pub(super) async fn fail_over(deployment: impl AsyncFn() -> Deployment, failover
     for (seed, setup) in (seed()..).zip(setups.iter().cycle()) {
         let campaign = Campaign::start(deployment().await, *setup, seed).await;
         let breaches = campaign.beside_the_crowd(campaign.fail_over(failover)).await;
-        campaign.judge(&format!("{failover:?} failover").to_lowercase(), breaches).await;
+        campaign.verify(&format!("{failover:?} failover").to_lowercase(), breaches).await;
         if !is_long() || Instant::now() > end {
             break;
         }
@@ -83,7 +84,7 @@ impl Campaign {
     async fn buy_withdrawn_seats(&self) {
         for instance in 0..INSTANCES {
             let buyer = self.private_buyer(true);
-            books::withdraw(&self.fleet.deployment, buyer.show).await;
+            ledger::withdraw(&self.fleet.deployment, buyer.show).await;
             let number = self.expect(Order::new(buyer, &[]));
             for _ in 0..CONNECTIONS {
                 self.buy(number, instance).await;
@@ -93,11 +94,11 @@ impl Campaign {
 
     /// Sends new orders until an instance books one itself, because the others could finish its work and hide that it is stuck.
     async fn sell_at(&self, instance: usize) -> Result<(), String> {
-        let mut told = Told::OutcomeUnknown;
+        let mut received = Received::OutcomeUnknown;
         let sells = in_time(async || {
-            told = self.send(self.expect(Order::new(self.private_buyer(false), &[])), instance).await;
-            matches!(told, Told::Final(201, _))
+            received = self.send(self.expect(Order::new(self.private_buyer(false), &[])), instance).await;
+            matches!(received, Received::Final(201, _))
         });
-        if sells.await { Ok(()) } else { Err(format!("instance {instance} sells nothing any more: {told:?}")) }
+        if sells.await { Ok(()) } else { Err(format!("instance {instance} sells nothing any more: {received:?}")) }
     }
 }

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 
-use super::{Campaign, Order, books, buyers::in_time, shop::Setup};
+use super::{Campaign, Order, buyers::in_time, ledger, shop::Setup};
 use crate::faults::{
     campaign::INSTANCES,
     gateway::Point::{self, Booked, Charged, Charging, Decided, Paid, Refunded},
@@ -36,7 +36,7 @@ impl Plan {
 }
 
 impl Campaign {
-    /// Hits an order at each point. The judge requires the second kills, which come later.
+    /// Hits an order at each point. The oracle requires the second kills, which come later.
     pub(super) async fn hit_each_point(&self) {
         let in_steps: [&[Point]; 3] = match self.setup {
             // No attempt may continue these.
@@ -94,7 +94,7 @@ impl Campaign {
     async fn sell_out(&self, number: usize) {
         let order = || self.fleet.gateway.orders()[number].clone();
         in_time(async || order().has_waited).await;
-        books::withdraw(&self.fleet.deployment, order().client.show).await;
+        ledger::withdraw(&self.fleet.deployment, order().client.show).await;
         self.fleet.gateway.orders()[number].hold = None;
         std::future::pending().await
     }

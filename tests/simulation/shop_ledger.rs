@@ -52,7 +52,7 @@ pub(crate) struct Facts {
 }
 
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Books {
+pub(crate) struct ShopLedger {
     pub(super) facts: Facts,
     /// The time that has passed while nothing ran.
     now: Duration,
@@ -108,7 +108,7 @@ impl Ledger {
         let luck = self.roll("world", 16);
         let mut entries = self.lock();
         let is_healed = entries.is_healed;
-        let facts = &mut entries.books.facts;
+        let facts = &mut entries.shop.facts;
         facts.is_token_expired &= !is_healed;
         let (what, fact) = match luck {
             ..4 => return,
@@ -131,14 +131,14 @@ impl Ledger {
 
     pub(crate) fn let_time_pass(&self, time: Duration) {
         self.note(format!("{} hours pass", time.as_secs() / 3600));
-        self.lock().books.now += time;
+        self.lock().shop.now += time;
     }
 
     /// With a `luck` of [`LOST`], the request does not arrive.
     pub(super) fn call_gateway(&self, key: String, request: Request, luck: u64) -> Reply {
         let mut entries = self.lock();
-        let (what, reply) = entries.books.call(key, request, luck);
-        entries.has_effect |= !entries.books.charges.is_empty();
+        let (what, reply) = entries.shop.call(key, request, luck);
+        entries.has_effect |= !entries.shop.charges.is_empty();
         drop(entries);
         self.note(format!("{request:?}: {what}, {reply:?}"));
         self.occurs(what);
@@ -148,14 +148,14 @@ impl Ledger {
     /// Returns the ledger for the next key of a customer who believes a refusal. Nothing goes wrong this time.
     pub(crate) fn for_another_order(&self) -> Self {
         self.occurs("the client orders again");
-        let (next, charges) = (Self::new(0), self.lock().books.charges.clone());
-        next.lock().books = Books { charges, ..Books::default() };
+        let (next, charges) = (Self::new(0), self.lock().shop.charges.clone());
+        next.lock().shop = ShopLedger { charges, ..ShopLedger::default() };
         next.lock().is_healed = true;
         next
     }
 }
 
-impl Books {
+impl ShopLedger {
     fn call(&mut self, key: String, request: Request, luck: u64) -> (&'static str, Reply) {
         let now = self.now;
         match self.keys.get(&key) {
@@ -210,21 +210,21 @@ impl Books {
 
 impl Entries {
     pub(super) fn bookings(&self) -> Vec<String> {
-        let rows = self.rows.iter().map(|row| &row.name).chain(&self.books.unique_row);
+        let rows = self.rows.iter().map(|row| &row.name).chain(&self.shop.unique_row);
         rows.filter(|row| row.starts_with("book:")).cloned().collect()
     }
 
     /// Judges a sale when nothing is on its way any more. `is_half_done` says whether the CLI lists its key.
-    pub(crate) fn close_books(&mut self, setup: &Setup, is_half_done: bool) {
-        let (sale, bookings, books) = (setup.program.sale().unwrap(), self.bookings(), self.books.clone());
+    pub(crate) fn check_sale(&mut self, setup: &Setup, is_half_done: bool) {
+        let (sale, bookings, shop) = (setup.program.sale().unwrap(), self.bookings(), self.shop.clone());
         self.note(format!(
             "bookings {bookings:?}, refunds of each charge {:?}, half done: {is_half_done}",
-            books.charges
+            shop.charges
         ));
-        self.books.is_half_done |= is_half_done;
+        self.shop.is_half_done |= is_half_done;
         let uses = |(charge, refunds)| refunds + bookings.iter().filter(|row| **row == booking(Some(charge))).count();
-        let uses: Vec<usize> = books.charges.iter().enumerate().map(uses).collect();
-        let payments = books.standing() + bookings.iter().filter(|row| **row == booking(None)).count();
+        let uses: Vec<usize> = shop.charges.iter().enumerate().map(uses).collect();
+        let payments = shop.standing() + bookings.iter().filter(|row| **row == booking(None)).count();
         let limits = self.limits_of_plain_mode(setup);
         // A retry may debit the wallet behind our back, before its response is stored and logged.
         let is_still_open = sale.is_ambiguous() && sale.has_wallet && is_half_done && !setup.program.is_resumable;
@@ -244,15 +244,15 @@ impl Entries {
         );
         let is_accounted_for = is_half_done || !uses.contains(&0);
         self.require_unless(is_accounted_for, "each charge is booked, refunded or listed as half done", &limits);
-        self.require(!books.was_sold || bookings.len() == 1, "a client who is told of a success has a booking");
-        let is_unpaid = !books.was_refused || payments == 0;
+        self.require(!shop.was_sold || bookings.len() == 1, "a client who is told of a success has a booking");
+        let is_unpaid = !shop.was_refused || payments == 0;
         self.require_unless(is_unpaid, "a client who is told of a refusal has not paid", &limits[1..]);
     }
 
     /// Refunds each charge that has no booking, as an operator does.
     pub(super) fn refund_by_hand(&mut self) {
         let bookings = self.bookings();
-        for (charge, refunds) in self.books.charges.iter_mut().enumerate() {
+        for (charge, refunds) in self.shop.charges.iter_mut().enumerate() {
             if *refunds == 0 && !bookings.contains(&booking(Some(charge))) {
                 *refunds = 1;
             }
@@ -260,10 +260,10 @@ impl Entries {
     }
 
     /// Judges a sale after the operator has left. No limit excuses a charge that is left over.
-    pub(super) fn close_books_for_good(&mut self, setup: &Setup) {
-        self.close_books(setup, false);
+    pub(super) fn check_sale_for_good(&mut self, setup: &Setup) {
+        self.check_sale(setup, false);
         let booked = self.bookings().iter().filter(|row| **row != booking(None)).count();
-        self.require(self.books.standing() <= booked, "in the end, each charge is booked or refunded");
+        self.require(self.shop.standing() <= booked, "in the end, each charge is booked or refunded");
     }
 
     /// Returns the limits under which a charge can be left over, and whether each applies. None does without its
@@ -271,26 +271,26 @@ impl Entries {
     fn limits_of_plain_mode(&self, setup: &Setup) -> [(Limit, bool); 5] {
         let sale = setup.program.sale().unwrap();
         let is_payment = |step: &String| ["charge", "pay", "refund", "book"].contains(&step.trim_start_matches("new "));
-        let is_logged = !self.is_resumable && self.books.warned_of.iter().any(is_payment);
+        let is_logged = !self.is_resumable && self.shop.warned_of.iter().any(is_payment);
         let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
             run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
         });
         // A warning is not repeated within a minute, so it may name another old step of this key.
-        let is_late_repeat = self.books.is_late() && setup.recovery.is_none() && self.books.has_old_step;
+        let is_late_repeat = self.shop.is_late() && setup.recovery.is_none() && self.shop.has_old_step;
         let chooses_anew = self.has_recovery && sale.has_wallet && sale.order != Order::Decided;
         [
             (Limit::SuccessOverStep, is_logged && sale.is_ambiguous()),
             (Limit::StatedOverStep, is_logged && is_stated),
             (Limit::LateRepeat, !self.is_resumable && is_late_repeat),
             (Limit::RecoveryChoosesAnew, is_logged && chooses_anew),
-            (Limit::ItemOvertakes, !self.is_resumable && self.books.has_overtaken && sale.charge == Charge::Item),
+            (Limit::ItemOvertakes, !self.is_resumable && self.shop.has_overtaken && sale.charge == Charge::Item),
         ]
     }
 
     /// Judges the order that a customer has placed after a refusal.
     pub(crate) fn close_second_order(&mut self, second: &Self, setup: &Setup) {
-        self.require(second.books.was_sold, "a client who orders again after a refusal gets a ticket");
-        let is_paid_once = second.books.standing() == 1 && self.bookings().is_empty();
+        self.require(second.shop.was_sold, "a client who orders again after a refusal gets a ticket");
+        let is_paid_once = second.shop.standing() == 1 && self.bookings().is_empty();
         let limits = self.limits_of_plain_mode(setup);
         self.require_unless(is_paid_once, "a client who orders again after a refusal pays once", &limits[1..]);
     }

@@ -33,7 +33,7 @@ const MISCOUNTED: &str = "select id from shows \
     left join (select show_id, count(*) as sold from payments group by show_id) sales on show_id = id \
     where seats < 0 or seats + coalesce(sold, 0) <> capacity";
 
-pub(super) struct Books {
+pub(super) struct Ledger {
     /// How often each charge is booked for each show.
     payments: BTreeMap<(String, i64), usize>,
     /// The shows whose free and sold seats are not their capacity.
@@ -88,7 +88,7 @@ async fn connect(deployment: &Deployment) -> Box<dyn SqlPool> {
     }
 }
 
-impl Books {
+impl Ledger {
     pub(super) async fn read(deployment: &Deployment) -> Self {
         let pool = connect(deployment).await;
         // The records first, so the tables have all the work of those that are completed.

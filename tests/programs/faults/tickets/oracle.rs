@@ -4,8 +4,8 @@ use futures_util::{StreamExt, stream};
 
 use super::{
     Campaign, Order,
-    books::Books,
-    buyers::{Told, in_time},
+    buyers::{Received, in_time},
+    ledger::Ledger,
     shop::{CHECK_FAILED, Setup},
 };
 use crate::faults::{campaign::INSTANCES, gateway::Point};
@@ -24,7 +24,7 @@ struct Verdict {
 
 impl Campaign {
     /// Prints what was counted, and panics on a breach. The buyers must have left.
-    pub(super) async fn judge(&self, faults: &str, mut breaches: Vec<String>) {
+    pub(super) async fn verify(&self, faults: &str, mut breaches: Vec<String>) {
         // Only reads at first, so no retry does the work of the recovery.
         let mut verdict = self.settled_verdict(false).await;
         if verdict.wrong.is_empty() && verdict.open.is_empty() {
@@ -43,12 +43,12 @@ impl Campaign {
         let mut verdict = Verdict::default();
         in_time(async || {
             if is_late {
-                self.retry(|order| !matches!(order.client.told.last(), Some(Told::Final(..)))).await;
+                self.retry(|order| !matches!(order.client.received.last(), Some(Received::Final(..)))).await;
             }
             // In this order, so the gateway knows the charge of each booking.
-            let books = Books::read(&self.fleet.deployment).await;
+            let ledger = Ledger::read(&self.fleet.deployment).await;
             let orders = self.fleet.gateway.orders().clone();
-            verdict = Verdict::of(&orders, &books, self.setup, is_late);
+            verdict = Verdict::of(&orders, &ledger, self.setup, is_late);
             verdict.open.is_empty() || !verdict.wrong.is_empty()
         })
         .await;
@@ -64,15 +64,15 @@ impl Campaign {
 }
 
 impl Verdict {
-    fn of(orders: &[Order], books: &Books, setup: Setup, is_late: bool) -> Self {
-        let mut verdict = Self { counts: counts(orders, books), ..Self::default() };
-        verdict.wrong.extend(books.miscounted.iter().map(|show| format!("the seats of show {show} do not add up")));
-        let accounted: usize = orders.iter().map(|order| books.bookings(order)).sum();
-        if accounted != books.payments() {
-            verdict.wrong.push(format!("{accounted} of {} bookings have a charge for their show", books.payments()));
+    fn of(orders: &[Order], ledger: &Ledger, setup: Setup, is_late: bool) -> Self {
+        let mut verdict = Self { counts: counts(orders, ledger), ..Self::default() };
+        verdict.wrong.extend(ledger.miscounted.iter().map(|show| format!("the seats of show {show} do not add up")));
+        let accounted: usize = orders.iter().map(|order| ledger.bookings(order)).sum();
+        if accounted != ledger.payments() {
+            verdict.wrong.push(format!("{accounted} of {} bookings have a charge for their show", ledger.payments()));
         }
         for (number, order) in orders.iter().enumerate() {
-            let case = Case { number, order, books, bookings: books.bookings(order), setup };
+            let case = Case { number, order, ledger, bookings: ledger.bookings(order), setup };
             verdict.wrong.extend(case.wrong().map(|breach| case.describe(breach)));
             verdict.open.extend(case.open(is_late).map(|breach| case.describe(breach)));
         }
@@ -80,11 +80,11 @@ impl Verdict {
     }
 }
 
-/// One order before the judge.
+/// One order as the oracle sees it.
 struct Case<'a> {
     number: usize,
     order: &'a Order,
-    books: &'a Books,
+    ledger: &'a Ledger,
     bookings: usize,
     setup: Setup,
 }
@@ -97,25 +97,28 @@ impl Case<'_> {
     fn wrong(&self) -> Option<&'static str> {
         let Order { charges, refunds, passed, client, .. } = self.order;
         let calls = |point| passed.iter().filter(|(other, _)| *other == point).count();
-        let mut since_final = client.told.iter().skip_while(|told| !matches!(told, Told::Final(..)));
+        let mut since_final = client.received.iter().skip_while(|received| !matches!(received, Received::Final(..)));
         let last_word = since_final.next();
-        let is_sold_out = self.books.sold_out.contains(&client.show);
+        let is_sold_out = self.ledger.sold_out.contains(&client.show);
         first_of([
             (self.refuses() && calls(Point::Charging).max(calls(Point::Refunded)) > 1, "has repeated a call"),
             (charges.len() > 1, "was charged twice"),
             (self.bookings + refunds.len() > charges.len(), "was booked or refunded more than once"),
             (refunds.values().any(|charge| !charges.contains(charge)), "has refunded another charge"),
-            (last_word.is_some_and(|told| !self.is_true(told)), "was told what has not happened"),
-            (client.told.contains(&Told::Released) && !is_sold_out, "was turned away beside a free seat"),
-            (since_final.any(|told| !matches!(told, Told::Later(_)) && Some(told) != last_word), "has two responses"),
-            (!self.refuses() && client.told.contains(&Told::OutcomeUnknown), "was refused a retry"),
+            (last_word.is_some_and(|received| !self.is_true(received)), "was told what has not happened"),
+            (client.received.contains(&Received::Released) && !is_sold_out, "was turned away beside a free seat"),
+            (
+                since_final.any(|received| !matches!(received, Received::Later(_)) && Some(received) != last_word),
+                "has two responses",
+            ),
+            (!self.refuses() && client.received.contains(&Received::OutcomeUnknown), "was refused a retry"),
         ])
     }
 
-    fn is_true(&self, told: &Told) -> bool {
-        let Told::Final(status, text) = told else { return true };
+    fn is_true(&self, received: &Received) -> bool {
+        let Received::Final(status, text) = received else { return true };
         let Order { charges, refunds, is_declined, passed, client, .. } = self.order;
-        let is_sold_out = self.books.sold_out.contains(&client.show);
+        let is_sold_out = self.ledger.sold_out.contains(&client.show);
         match (status, text.as_str()) {
             (201, charge) => self.bookings == 1 && charges.contains(charge),
             (402, "declined") => *is_declined,
@@ -129,23 +132,23 @@ impl Case<'_> {
 
     fn open(&self, is_late: bool) -> Option<&'static str> {
         let Order { charges, refunds, kills, passed, client, .. } = self.order;
-        let half_done = self.books.half_done(self.number);
+        let half_done = self.ledger.half_done(self.number);
         // The limit that `docs/handlers.md` names for a gateway without keys. A commit is no such call. A crash before the
         // first call blocks the key too, and the list must show that.
         let needs_a_person = self.refuses()
             && half_done.is_some_and(|begun| {
                 passed.is_empty() || begun.iter().any(|step| step == "charge" || step == "refund")
             });
-        let has_last_word = match client.told.last() {
-            Some(Told::Final(..)) => true,
-            Some(Told::OutcomeUnknown) => needs_a_person,
-            Some(Told::Later(_) | Told::Released) | None => false,
+        let has_last_word = match client.received.last() {
+            Some(Received::Final(..)) => true,
+            Some(Received::OutcomeUnknown) => needs_a_person,
+            Some(Received::Later(_) | Received::Released) | None => false,
         };
-        let is_unfinished = half_done.is_some() || !passed.is_empty() && self.books.is_open(self.number);
+        let is_unfinished = half_done.is_some() || !passed.is_empty() && self.ledger.is_open(self.number);
         first_of([
             (charges.len() > self.bookings + refunds.len() && !needs_a_person, "is neither booked nor refunded"),
             (is_unfinished && !needs_a_person, "is not finished"),
-            (!refunds.is_empty() && !self.books.sold_out.contains(&client.show), "was refunded beside a free seat"),
+            (!refunds.is_empty() && !self.ledger.sold_out.contains(&client.show), "was refunded beside a free seat"),
             (!kills.is_empty(), "was not killed in its recovery"),
             (is_late && !has_last_word, "is blocked"),
         ])
@@ -159,8 +162,8 @@ impl Case<'_> {
             charges.len(),
             self.bookings,
             refunds.len(),
-            self.books.half_done(self.number),
-            &client.told[client.told.len().saturating_sub(SHOWN)..],
+            self.ledger.half_done(self.number),
+            &client.received[client.received.len().saturating_sub(SHOWN)..],
             &passed[..passed.len().min(2 * SHOWN)],
         )
     }
@@ -170,7 +173,7 @@ fn first_of<const N: usize>(rules: [(bool, &'static str); N]) -> Option<&'static
     rules.into_iter().find_map(|(is_broken, breach)| is_broken.then_some(breach))
 }
 
-fn counts(orders: &[Order], books: &Books) -> String {
+fn counts(orders: &[Order], ledger: &Ledger) -> String {
     let sum = |count: fn(&Order) -> usize| orders.iter().map(count).sum::<usize>();
     format!(
         "{} orders, {} handlers and {} recoveries killed at their points, {} charged, {} booked, {} refunded, {} half done",
@@ -178,8 +181,8 @@ fn counts(orders: &[Order], books: &Books) -> String {
         sum(|order| order.killed_attempts.iter().filter(|attempt| **attempt == 1).count()),
         sum(|order| order.killed_attempts.iter().filter(|attempt| **attempt > 1 && !order.client.retries).count()),
         sum(|order| order.charges.len()),
-        books.payments(),
+        ledger.payments(),
         sum(|order| order.refunds.len()),
-        (0..orders.len()).filter_map(|number| books.half_done(number)).count(),
+        (0..orders.len()).filter_map(|number| ledger.half_done(number)).count(),
     )
 }
