@@ -6,6 +6,7 @@
 mod cause;
 pub(crate) mod code;
 mod context;
+mod event;
 mod half_done;
 mod log;
 mod messages;
@@ -44,13 +45,14 @@ mod metrics_0_25 {
 mod request;
 
 use std::{
-    error::Error,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 pub(crate) use context::{Route, left_unresolved, responded};
+pub(crate) use event::Event;
+use event::{EndedRun, FailedCall};
 pub(crate) use half_done::{HalfDone, HalfDoneGauges};
 #[cfg(any(feature = "metrics", feature = "tracing"))]
 pub(crate) use request::{identified, request, set_outcome};
@@ -99,37 +101,16 @@ impl Outcome {
     const NAMES: &str = "completed replayed cancelled interrupted pending streaming released abandoned superseded unprotected nested \
          keyless";
 
-    /// Returns whether this outcome is logged as a warning.
-    fn is_alarming(self) -> bool {
-        self.alarm().is_some()
-    }
-
-    /// Returns the rest of the warning that begins with "a guarded request ended", if this outcome is logged as one.
-    fn alarm(self) -> Option<&'static str> {
-        Some(match self {
-            Self::Abandoned => {
-                "without a final response, because its handler failed, panicked or returned a retryable error. The key \
-                 is kept for a retry or a recovery, so act only if this keeps happening or an error is logged for the \
-                 key"
-            }
-            Self::Interrupted => {
-                "together with the runtime, which shut down while the handler was running. A retry or a recovery can \
-                 take over the key once its lease expires; to avoid this, await `drain` at shutdown"
-            }
-            Self::Pending => {
-                "before the store had saved its outcome. This process keeps retrying the write, so do not restart it \
-                 until the store is back, or a retry may run the handler again"
-            }
-            Self::Superseded => {
-                "although it had lost its key to another run, so both may have had side effects. Check this key, and \
-                 whether the `lease` is too short"
-            }
-            Self::Unprotected => {
-                "without a record, because the store was down and the layer fails open (`OnOutage::Proceed`). Check \
-                 this key, because a retry would run the handler again"
-            }
-            _ => return None,
-        })
+    /// Returns the warning with which this outcome is logged, if it has one.
+    fn warning<'a>(self) -> Option<fn(EndedRun<'a>) -> Event<'a>> {
+        match self {
+            Self::Abandoned => Some(Event::RunAbandoned),
+            Self::Interrupted => Some(Event::RunStoppedByShutdown),
+            Self::Pending => Some(Event::WritePending),
+            Self::Superseded => Some(Event::RunSuperseded),
+            Self::Unprotected => Some(Event::RunUnprotected),
+            _ => None,
+        }
     }
 
     /// Returns the name. For a rejection, it is the name of the problem type.
@@ -150,150 +131,6 @@ impl Outcome {
             Self::Refused(reason) => reason,
         }
     }
-}
-
-/// An event to log or count, inside or outside of a request.
-///
-/// Each variant is named after its logged code, so that a search leads from a log line to its source. A variant with
-/// several codes lists them in camel case.
-#[derive(Debug)]
-#[allow(dead_code, reason = "each feature reads some of it")]
-pub(crate) enum Event<'a> {
-    /// A request has claimed a record after an interrupted run. The number is the attempt.
-    KeyTakenOver(&'a RecordId, u32),
-    /// A guarded request has ended with an outcome that is logged as a warning. `attempt` is 0 if it had no record.
-    ///
-    /// The outcome selects the code: `RunAbandoned`, `RunStoppedByShutdown`, `RunSuperseded`, `RunUnprotected` or
-    /// `WritePending`.
-    EndedBadly { outcome: Outcome, key_hash: Option<&'a String>, attempt: u32 },
-    /// A store cannot log in to its database. The text says why.
-    StoreUnreachable(&'a str),
-    /// A run of this process ended after another run had taken over its record.
-    LeaseLost(&'a RecordId),
-    /// A slow renewal was cancelled, so that another can be sent before the lease expires.
-    RenewalTooSlow(&'a RecordId),
-    /// The store failed for too long, so the outcome of a run was never stored.
-    WriteGivenUp(&'a RecordId),
-    /// The result of some work is too large, or cannot be serialized as JSON.
-    ResultNotStored(&'a RecordId),
-    /// A step was rejected, for example because it does not match an earlier attempt. The texts are its name and the
-    /// reason.
-    StepRejected(&'a RecordId, &'a str, &'a str),
-    /// The receipt with this name was committed, although its closure returned an error.
-    CommitDespiteError(&'a RecordId, &'a str),
-    /// The transaction with this name has a receipt for an `Err`, outside of resumable work.
-    BusinessErrorCommitted(&'a RecordId, &'a str),
-    /// A response was stored by an attempt that omitted this step, which an earlier attempt had finished.
-    StepLeftOut(&'a RecordId, &'a str),
-    /// A response was stored, although the step with this name is unresolved.
-    StoredOverUnresolvedStep(&'a RecordId, &'a str),
-    /// A new step starts before its attempt has replayed the step with this name, or although that step has failed.
-    StepOvertaken(&'a RecordId, &'a str),
-    /// A response was not stored, because its attempt has not replayed the step with this name.
-    StepNotReplayed(&'a RecordId, &'a str),
-    /// A response was not stored, because the step with this name has failed.
-    StepFailed(&'a RecordId, &'a str),
-    /// The step with this name starts without a decision that `recover_from` can read.
-    DecisionMissing(&'a RecordId, &'a str),
-    /// A recovery would repeat the unresolved step with this name, which `on_abandoned` forbids.
-    StepRepeatBlocked(&'a RecordId, &'a str),
-    /// A nested `Once` key has no record, but may have run for this work and then expired.
-    NestedKeysExpired(&'a RecordId),
-    /// `release` has released work that had nested runs, whose copies remain.
-    NestedWorkReleased(&'a RecordId),
-    /// An operator has settled a step with a result of the wrong type. The texts name the step and the expected type.
-    SettledWithWrongType(&'a RecordId, &'a str, &'static str),
-    /// An operator's result for this step has replaced a finding that their lookup may not have shown.
-    FindingReplaced(&'a RecordId, &'a str),
-    /// `release` has erased the finished steps with these names.
-    StepsErased(&'a RecordId, &'a str),
-    /// An inner layer's options are ignored, because an outer layer owns the request's record. The text lists them.
-    InnerOptionsIgnored(&'a str),
-    /// The unresolved step with this name is not repeated, because the gateway may have forgotten its key.
-    StepTooOld(&'a RecordId, &'a str),
-    /// The unresolved step with this name is repeated, although the gateway may have forgotten its key.
-    OldStepRepeated(&'a RecordId, &'a str),
-    /// A step, or a nested run if there is no name, is saved inside an open transaction, in which it may have written.
-    StepInTransaction(&'a RecordId, Option<&'a str>),
-    /// A later attempt skips a step that was saved inside a transaction that then rolled back.
-    StepRolledBack(&'a RecordId, &'a str),
-    /// An error with `Outcome::Done` is stored without its writes, because a statement has failed.
-    WritesRolledBack(&'a RecordId),
-    /// A call of `begin` has timed out waiting for the guard of an earlier call.
-    TransactionHeld(&'a RecordId),
-    /// A run has lasted unusually long.
-    RunSlow(&'a RecordId),
-    /// A transaction was used where its rollback would not undo what depends on it.
-    TransactionMisused(&'a RecordId),
-    /// A purge removed this many records.
-    RecordsPurged(usize),
-    /// A recovery scan has counted the partially completed records. These are the maxima over all scans in the process.
-    HalfDoneCounted(HalfDone),
-    /// No retry and no recovery has finished these records in time.
-    StepsOverdue(HalfDone),
-    /// Like `StepsOverdue`, for records that have commits but no steps.
-    CommitsOverdue(HalfDone),
-    /// A recovery has stored its response. The number is the attempt.
-    RecoverySucceeded(&'a RecordId, u32),
-    /// No recovery can finish this key.
-    KeyStuck { id: &'a RecordId, reason: &'static str, step: Option<&'a str> },
-    /// `Refuse` or `ask` has blocked a retry.
-    RetryBlocked(&'a RecordId),
-    /// A recovery has failed with this error.
-    RecoveryFailed(&'a RecordId, &'a (dyn Error + Send + Sync)),
-    /// Partially completed work cannot be found, because the store does not list its records.
-    StoreCannotList,
-    /// A request carries credentials, but the layer has no scope.
-    ScopeMissing,
-    /// A built-in fingerprint covers the password field of a request with this method.
-    PasswordInFingerprint(&'a str),
-    /// A preset has replaced the scope function of the layer.
-    ScopeReplaced,
-    /// The list for `never_replay` lacks `Set-Cookie`.
-    CookiesReplayed,
-    /// A recommended layer has stored a success without its `Set-Cookie`.
-    CookieNotReplayed,
-    /// A webhook got a non-retryable rejection. The texts are the rejection's name and detail.
-    WebhookRejected(&'static str, &'a str),
-    /// A request may be lost or run twice, because of how it was sent.
-    Sent(Sent<'a>),
-    /// A verified webhook has no ID.
-    WebhookWithoutId,
-    /// Webhooks arrive on several paths with one scope.
-    WebhookScopeShared,
-    /// An error response was stored for a key with finished steps.
-    ErrorStoredOverSteps(&'a RecordId),
-    /// A 401 or 403 was stored.
-    AuthErrorStored(&'a RecordId),
-    /// A recommended layer has a store that loses its keys at a restart.
-    StoreInMemory,
-    /// A request without a key has passed a recommended layer.
-    KeyMissing,
-    /// A recommended layer has rejected a duplicate that could not wait any longer.
-    DuplicateRejected(&'a RecordId),
-    /// A recommended layer has stored only the status of a response.
-    OnlyStatusStored(&'a RecordId),
-    /// A recommended layer has stored a 5xx or 408.
-    ServerErrorStored(&'a RecordId),
-    /// A fingerprint that compares bytes has rejected a request.
-    KeyReused,
-    /// A request has claimed its record. The number is the attempt.
-    Claimed(u32),
-    /// A guarded request has ended.
-    Ended(Outcome),
-    /// A store call ended. If it failed, `failure` is the kind of failure.
-    ///
-    /// Only a failure is logged, as `StoreCallStopped` if it is routine, and otherwise as `StoreCallFailed`.
-    Called {
-        operation: &'static str,
-        took: Option<Duration>,
-        failure: Option<&'static str>,
-        error: Option<&'a StoreError>,
-    },
-    /// Something that a gauge counts began.
-    Entered(Gauged),
-    /// Something that a gauge counts ended.
-    Left(Gauged),
 }
 
 /// Something that a gauge counts while it lasts.
@@ -363,14 +200,13 @@ impl<'a> ObservedCall<'a> {
     }
 
     fn emit(&mut self, failure: Option<&'static str>, error: Option<&StoreError>) {
-        if let Some(operation) = self.operation.take().filter(|_| IS_TIMED || failure.is_some()) {
-            self.warnings.emit(&Event::Called {
-                operation,
-                took: self.start.first().map(Instant::elapsed),
-                failure,
-                error,
-            });
-        }
+        let Some(operation) = self.operation.take().filter(|_| IS_TIMED || failure.is_some()) else { return };
+        let took = self.start.first().map(Instant::elapsed);
+        self.warnings.emit(&match failure.map(|failure| FailedCall { operation, took, failure, error }) {
+            None => Event::StoreCallSucceeded { operation, took },
+            Some(call) if cause::is_routine(call) => Event::StoreCallStopped(call),
+            Some(call) => Event::StoreCallFailed(call),
+        });
     }
 }
 
@@ -427,8 +263,10 @@ pub(crate) fn ran(warnings: &Throttle, id: &RecordId, attempt: u32, outcome: Out
     if outcome == Outcome::Unprotected {
         request::began(warnings, attempt);
     }
-    if !cfg!(feature = "tracing") && outcome.is_alarming() {
-        warnings.emit(&Event::EndedBadly { outcome, key_hash: Some(&id.key_hash()), attempt });
+    if !cfg!(feature = "tracing")
+        && let Some(warning) = outcome.warning()
+    {
+        warnings.emit(&warning(EndedRun { outcome, key_hash: Some(&id.key_hash()), attempt }));
     }
 }
 

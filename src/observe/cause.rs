@@ -4,6 +4,7 @@ use std::{error::Error, io, iter};
 
 use tokio::time::error::Elapsed;
 
+use super::FailedCall;
 use crate::store::StoreError;
 
 const TOO_SLOW: &str = "no response before the timeout";
@@ -20,7 +21,7 @@ pub(super) fn cause(failure: &str, error: Option<&StoreError>) -> Option<String>
 
 /// Returns whether a call ended only because its caller did: a client has disconnected, or the application is shutting
 /// down and has closed its pool under a background task.
-pub(super) fn is_routine(operation: &str, failure: &str, error: Option<&StoreError>) -> bool {
+pub(super) fn is_routine(FailedCall { operation, failure, error, .. }: FailedCall<'_>) -> bool {
     let is_of_background = matches!(operation, "purge" | "list" | "lookup");
     failure == "cancelled" || is_of_background && cause(failure, error).is_some_and(|cause| cause == POOL_CLOSED)
 }

@@ -1,6 +1,6 @@
 //! The code of each log event. Alerts match these, so a code never changes. docs/observability.md lists them all.
 
-use super::{Event, Outcome, Sent};
+use super::{Event, Sent};
 
 /// The codes of the events that are logged without an [`Event`].
 #[cfg(feature = "tracing")]
@@ -14,11 +14,11 @@ impl Event<'_> {
     pub(super) fn code(&self) -> Option<&'static str> {
         Some(match self {
             Self::KeyTakenOver(..) => "key_taken_over",
-            Self::EndedBadly { outcome: Outcome::Interrupted, .. } => "run_stopped_by_shutdown",
-            Self::EndedBadly { outcome: Outcome::Pending, .. } => "write_pending",
-            Self::EndedBadly { outcome: Outcome::Superseded, .. } => "run_superseded",
-            Self::EndedBadly { outcome: Outcome::Unprotected, .. } => "run_unprotected",
-            Self::EndedBadly { .. } => "run_abandoned",
+            Self::RunStoppedByShutdown(_) => "run_stopped_by_shutdown",
+            Self::WritePending(_) => "write_pending",
+            Self::RunSuperseded(_) => "run_superseded",
+            Self::RunUnprotected(_) => "run_unprotected",
+            Self::RunAbandoned(_) => "run_abandoned",
             Self::StoreUnreachable(_) => "store_unreachable",
             Self::LeaseLost(_) => "lease_lost",
             Self::RenewalTooSlow(_) => "renewal_too_slow",
@@ -79,14 +79,11 @@ impl Event<'_> {
             Self::OnlyStatusStored(_) => "only_status_stored",
             Self::ServerErrorStored(_) => "server_error_stored",
             Self::KeyReused => "key_reused",
-            Self::Called { failure: Some(failure), operation, error, .. } => {
-                if super::cause::is_routine(operation, failure, *error) {
-                    "store_call_stopped"
-                } else {
-                    "store_call_failed"
-                }
+            Self::StoreCallStopped(_) => "store_call_stopped",
+            Self::StoreCallFailed(_) => "store_call_failed",
+            Self::StoreCallSucceeded { .. } | Self::Claimed(_) | Self::Ended(_) | Self::Entered(_) | Self::Left(_) => {
+                return None;
             }
-            Self::Called { .. } | Self::Claimed(_) | Self::Ended(_) | Self::Entered(_) | Self::Left(_) => return None,
         })
     }
 }

@@ -2,11 +2,7 @@
 
 use tracing::{Level, debug, enabled, event, field, info};
 
-use super::{
-    Event, Throttle,
-    cause::{cause, is_routine},
-    context::Context,
-};
+use super::{EndedRun, Event, FailedCall, Throttle, cause::cause, context::Context};
 
 /// The target of all spans and events, whatever file they are in.
 pub(super) const TARGET: &str = "tower_idempotency";
@@ -42,7 +38,7 @@ pub(super) fn left_out(kind: &str, count: u64, key_hashes: &[String]) {
 /// Returns the group in which a warning is rate-limited: its code and, for a store failure, the operation and cause.
 fn kind(event: &Event<'_>, code: &str) -> String {
     match *event {
-        Event::Called { operation, failure: Some(failure), error, .. } => {
+        Event::StoreCallFailed(FailedCall { operation, failure, error, .. }) => {
             let cause = cause(failure, error).map(|cause| format!(", {cause}")).unwrap_or_default();
             format!("{code} ({operation}: {failure}{cause})")
         }
@@ -130,7 +126,12 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         | Event::OnlyStatusStored(id)
         | Event::ServerErrorStored(id) => warn!(idempotency.key_hash = id.key_hash()),
         Event::KeyTakenOver(id, attempt) => warn!(idempotency.key_hash = id.key_hash(), idempotency.attempt = attempt),
-        Event::EndedBadly { outcome, key_hash, attempt } => {
+        Event::RunAbandoned(run)
+        | Event::RunStoppedByShutdown(run)
+        | Event::WritePending(run)
+        | Event::RunSuperseded(run)
+        | Event::RunUnprotected(run) => {
+            let EndedRun { outcome, key_hash, attempt } = run;
             let name = outcome.name();
             let attempt = (attempt > 0).then_some(attempt);
             let step = context.step.as_deref();
@@ -184,10 +185,10 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
 
         // Store calls.
         Event::StoreUnreachable(cause) => warn!(cause),
-        Event::Called { operation, failure: Some(failure), error, .. } if is_routine(operation, failure, error) => {
+        Event::StoreCallStopped(FailedCall { operation, .. }) => {
             debug!(target: TARGET, event = code, idempotency.operation = operation, "{event}");
         }
-        Event::Called { operation, took, failure: Some(failure), error } => {
+        Event::StoreCallFailed(FailedCall { operation, took, failure, error }) => {
             let cause = cause(failure, error).map(field::display);
             let seconds = took.map(|took| took.as_secs_f64());
             warn!(idempotency.operation = operation, "error.type" = failure, cause, seconds);
@@ -202,7 +203,8 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         Event::RecordsPurged(records) => debug!(target: TARGET, event = code, records, "{event}"),
         Event::HalfDoneCounted(found) => debug!(target: TARGET, event = code, records = found.records, "{event}"),
         // These are fields of the span.
-        Event::Called { .. } | Event::Claimed(_) | Event::Ended(_) | Event::Entered(_) | Event::Left(_) => {}
+        Event::StoreCallSucceeded { .. } | Event::Claimed(_) | Event::Ended(_) | Event::Entered(_) | Event::Left(_) => {
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::{Event, cause::is_routine};
+use super::Event;
 use crate::store::TransactionMonitor;
 
 const RECONCILE: &str = "Get the step's key from `idempotency list --half-done`, look it up at the gateway, and record \
@@ -18,8 +18,27 @@ impl fmt::Display for Event<'_> {
                 "a key was taken over after an interrupted run. Resumable work needs no action, but in plain mode, check \
                  whether the interrupted run had side effects that are now repeated"
             }
-            Self::EndedBadly { outcome, .. } => {
-                return write!(f, "a guarded request ended {}", outcome.alarm().unwrap_or_default());
+            Self::RunAbandoned(_) => {
+                "a guarded request ended without a final response, because its handler failed, panicked or returned a \
+                 retryable error. The key is kept for a retry or a recovery, so act only if this keeps happening or \
+                 an error is logged for the key"
+            }
+            Self::RunStoppedByShutdown(_) => {
+                "a guarded request ended together with the runtime, which shut down while the handler was running. A \
+                 retry or a recovery can take over the key once its lease expires; to avoid this, await `drain` at \
+                 shutdown"
+            }
+            Self::WritePending(_) => {
+                "a guarded request ended before the store had saved its outcome. This process keeps retrying the \
+                 write, so do not restart it until the store is back, or a retry may run the handler again"
+            }
+            Self::RunSuperseded(_) => {
+                "a guarded request ended although it had lost its key to another run, so both may have had side \
+                 effects. Check this key, and whether the `lease` is too short"
+            }
+            Self::RunUnprotected(_) => {
+                "a guarded request ended without a record, because the store was down and the layer fails open \
+                 (`OnOutage::Proceed`). Check this key, because a retry would run the handler again"
             }
             Self::StoreUnreachable(..) => {
                 "the store cannot connect to its database, so its calls fail or time out. The field `cause` says why"
@@ -248,12 +267,10 @@ impl fmt::Display for Event<'_> {
                  the handler did nothing, or add `Outcome::Interrupted` to the response if the handler is safe to run \
                  again"
             }
-            Self::Called { operation, failure: Some(failure), error, .. } if is_routine(operation, failure, error) => {
-                "a store call was stopped"
-            }
-            Self::Called { failure: Some(_), .. } => "a store call failed",
+            Self::StoreCallStopped(_) => "a store call was stopped",
+            Self::StoreCallFailed(..) => "a store call failed",
             // These are not logged.
-            Self::Called { .. } | Self::Claimed(_) | Self::Ended(_) | Self::Entered(_) | Self::Left(_) => "",
+            Self::StoreCallSucceeded { .. } | Self::Claimed(_) | Self::Ended(_) | Self::Entered(_) | Self::Left(_) => "",
         })
     }
 }

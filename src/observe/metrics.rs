@@ -72,14 +72,16 @@ pub(crate) fn emit(event: &Event<'_>) {
         Event::Claimed(attempt) if attempt > 1 => counter(&TAKEOVERS).increment(1),
         Event::LeaseLost(_) => counter(&LOST_LEASES).increment(1),
         Event::RecordsPurged(records) => counter(&PURGED_RECORDS).increment(records as u64),
-        Event::Called { operation, took, failure, .. } => {
-            let histogram = match (failure, find(&OPERATIONS, operation)) {
-                (None, Some(key)) => with_recorder(|recorder| recorder.register_histogram(key, &METADATA)),
-                (failure, _) => {
-                    histogram!(STORE_DURATION, "operation" => operation, "error_type" => failure.unwrap_or_default())
-                }
+        Event::StoreCallSucceeded { operation, took } => {
+            let histogram = match find(&OPERATIONS, operation) {
+                Some(key) => with_recorder(|recorder| recorder.register_histogram(key, &METADATA)),
+                None => histogram!(STORE_DURATION, "operation" => operation, "error_type" => ""),
             };
             histogram.record(took.unwrap_or_default());
+        }
+        Event::StoreCallStopped(call) | Event::StoreCallFailed(call) => {
+            let histogram = histogram!(STORE_DURATION, "operation" => call.operation, "error_type" => call.failure);
+            histogram.record(call.took.unwrap_or_default());
         }
         Event::Entered(what) => gauge(what).increment(1.0),
         Event::Left(what) => gauge(what).decrement(1.0),

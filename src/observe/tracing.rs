@@ -15,7 +15,7 @@ use pin_project_lite::pin_project;
 use tracing::{Level, Span, enabled, field, info_span, span::Entered};
 
 use super::{
-    Event, Outcome, Throttle, catch_panic, emit_to,
+    EndedRun, Outcome, Throttle, catch_panic, emit_to,
     log::{self, TARGET},
 };
 use crate::store::RecordId;
@@ -79,8 +79,8 @@ impl Trace {
         let _inside = Inside::enter(self);
         let key_hash = fields.key_hash.get();
         let attempt = fields.attempt.load(Ordering::Relaxed);
-        if outcome.is_alarming() {
-            emit_to(fields.warnings.get(), &Event::EndedBadly { outcome, key_hash, attempt });
+        if let Some(warning) = outcome.warning() {
+            emit_to(fields.warnings.get(), &warning(EndedRun { outcome, key_hash, attempt }));
         } else {
             log::ended(outcome, key_hash, attempt);
         }

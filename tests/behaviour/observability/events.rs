@@ -37,15 +37,13 @@ async fn send(app: &Router, method: &str, order: &str) -> u16 {
 #[test]
 fn each_event_is_named_after_its_code() {
     let table = read("src/observe/code.rs");
-    let events = read("src/observe.rs");
     let (_, arms) = table.split_once("match self").unwrap();
     let codes = Vec::from_iter(arms.lines().filter_map(|arm| Some((arm, arm.split('"').nth(1)?))));
     assert!(!codes.is_empty());
     for (arm, code) in codes {
         let name = String::from_iter(code.split('_').map(|word| word[..1].to_uppercase() + &word[1..]));
         let is_variant = arm.split(|letter: char| !letter.is_alphanumeric()).any(|word| word == name);
-        // A variant with several codes lists them in its documentation.
-        assert!(is_variant || events.contains(&format!("`{name}`")), "no event is named {name}");
+        assert!(is_variant, "no event is named {name}");
     }
 }
 
