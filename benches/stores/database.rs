@@ -91,8 +91,8 @@ impl Database {
         let start = Instant::now();
         loop {
             match store::open(&database.fresh(), 1, None).await {
-                Ok(opened) => {
-                    database.servers = opened.servers.iter().map(|(name, _)| *name).collect();
+                Ok(servers) => {
+                    database.servers = servers.iter().map(|(name, _)| *name).collect();
                     return Ok(database);
                 }
                 Err(error) if start.elapsed() > PATIENCE => {

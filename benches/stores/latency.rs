@@ -22,7 +22,7 @@ pub async fn compare(database: &mut Database, options: &Options, delay: Duration
     for _ in 0..options.rounds {
         for (number, rounds) in round_trips.iter_mut().enumerate() {
             let server = Server::start(PRODUCTION, &database.fresh(), options.pool.unwrap_or(DEFAULT_POOL), number)?;
-            let mut clients = Clients::connect(&server, options, false).await?.pausing_for_up_to(4 * delay);
+            let mut clients = Clients::connect(&server, options).await?.pausing_for_up_to(4 * delay);
             rounds.push(clients.measure(&server, options.time()).await?.p50_us / 1e6 / delay.as_secs_f64());
         }
     }

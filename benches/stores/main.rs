@@ -7,14 +7,11 @@ mod charge;
 mod database;
 mod latency;
 mod measured;
-mod messages;
 mod network;
 mod payment;
 mod production;
 mod purge;
-mod records;
 mod requests;
-mod search;
 mod server;
 mod sql;
 mod store;
@@ -47,15 +44,15 @@ struct Options {
     /// How often each row is measured. The table shows the median of these rounds.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// The number of concurrent clients. Each has one request or record in flight.
+    /// The number of concurrent clients. Each has one request in flight.
     #[arg(long, default_value_t = 64)]
     connections: usize,
     /// The size of the application's connection pool. A baseline also gets the connections that the store would open.
-    /// By default, `payment`, `production` and `purge` use sqlx's default pool, `growth` and `search` use 16
-    /// connections, and the other benchmarks pick the size that gives the baseline its highest throughput.
+    /// By default, `first` picks the size that gives the baseline its highest throughput, and the other benchmarks use
+    /// sqlx's default pool.
     #[arg(long)]
     pool: Option<u32>,
-    /// Use sqlx's default pool: 10 connections, each pinged before use. Other pools ping only in `messages`.
+    /// Use sqlx's default pool: 10 connections, each pinged before use. Other pools do not ping.
     #[arg(long, conflicts_with = "pool")]
     default_pool: bool,
     /// The latency to add to each database round trip, in milliseconds. A list such as `0,1` prints a table for each.
@@ -64,7 +61,7 @@ struct Options {
     /// The payment gateway's latency in milliseconds, for `payment`.
     #[arg(long, default_value_t = 0)]
     gateway: u64,
-    /// Measure only the rows of `payment`, `production`, `first` or `replay` with these letters, as in `d,e`.
+    /// Measure only the rows of `payment`, `production` or `first` with these letters, as in `d,e`.
     #[arg(long, value_delimiter = ',')]
     only: Vec<char>,
     /// Respond with 48 bytes instead of 1 KiB.
@@ -73,10 +70,10 @@ struct Options {
     /// The response size in bytes. A payment's response ignores this, and contains only its ID.
     #[arg(long, default_value_t = 1024, conflicts_with = "small")]
     response: usize,
-    /// The request size in bytes for `first` and `replay`, at least 53. The body is a JSON order of up to this size.
+    /// The request size in bytes for `first`, at least 53. The body is a JSON order of up to this size.
     #[arg(long, default_value_t = 53)]
     request: usize,
-    /// The number of records for `growth` and `search`, or of expired records that each purge removes in `purge`.
+    /// The number of expired records that each purge removes in `purge`.
     #[arg(long, default_value_t = 100_000)]
     rows: usize,
     /// The number of unexpired records, for `purge`.
@@ -112,16 +109,8 @@ enum Question {
     Latency,
     /// First requests, each with a new key.
     First,
-    /// Retries that get a stored response.
-    Replay,
-    /// Writes to a store with many records, compared with an empty store.
-    Growth,
     /// The purge's throughput, and how much the purge slows new payments. Needs a SQL store.
     Purge,
-    /// First requests on a store with many records, with and without a running recovery scan.
-    Search,
-    /// Deduplicating messages with `Once`, compared with an inbox table as the baseline. Always uses PostgreSQL.
-    Messages,
 }
 
 fn main() -> Outcome<()> {
@@ -145,12 +134,6 @@ fn main() -> Outcome<()> {
     if options.default_pool {
         options.pool = Some(sql::DEFAULT_POOL);
     }
-    let mut runtime = Builder::new_current_thread();
-    if options.question == Question::Messages {
-        options.store = Kind::Postgres;
-        // The consumers are in this process.
-        runtime = Builder::new_multi_thread();
-    }
     if matches!(options.store, Kind::Memory | Kind::Sqlite) && options.delay.iter().any(|delay| !delay.is_zero()) {
         return Err("--delay needs a store on a server: postgres, mysql or redis".into());
     }
@@ -166,7 +149,7 @@ fn main() -> Outcome<()> {
     if options.question == Question::Purge && matches!(options.store, Kind::Memory | Kind::Redis) {
         return Err("`purge` needs --store postgres, mysql or sqlite".into());
     }
-    runtime.enable_all().build()?.block_on(async {
+    Builder::new_current_thread().enable_all().build()?.block_on(async {
         for &delay in &options.delay {
             println!("With {delay:?} of latency added to each round trip to the store:");
             let mut database = Database::start(options.store, &options.folder, delay).await?;
@@ -180,11 +163,8 @@ fn main() -> Outcome<()> {
                     requests::compare(&mut database, &options).await?;
                 }
                 Question::Latency => latency::compare(&mut database, &options, delay).await?,
-                Question::First | Question::Replay => requests::compare(&mut database, &options).await?,
-                Question::Growth => records::compare(&mut database, &options).await?,
+                Question::First => requests::compare(&mut database, &options).await?,
                 Question::Purge => purge::compare(&mut database, &options).await?,
-                Question::Search => search::compare(&mut database, &options).await?,
-                Question::Messages => messages::compare(&mut database, &options).await?,
             }
         }
         Ok(())

@@ -42,7 +42,7 @@ enum Tables {
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
     let url = database.fresh();
     let server = Server::start(PAYMENT, &url, options.pool.unwrap_or(DEFAULT_POOL), TICKET_SHOP)?;
-    drop(Clients::connect(&server, options, false).await?);
+    drop(Clients::connect(&server, options).await?);
     let tables = Tables::connect(options.store, &url).await?;
     tables.run(format!("{MODEL}; {NUMBERS}")).await?;
     tables.add(options.live, false).await?;
@@ -57,7 +57,7 @@ pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> 
         tables.add(options.rows, true).await?;
         alone.push(purged().await?);
         tables.add(options.rows, true).await?;
-        let mut clients = Clients::connect(&server, options, false).await?;
+        let mut clients = Clients::connect(&server, options).await?;
         cases[0].1.push(clients.measure(&server, options.time()).await?);
         let mut purging = Box::pin(purged());
         let mut spans = Vec::new();

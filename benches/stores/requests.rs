@@ -1,4 +1,4 @@
-//! Measures first requests and replays. Each client sends one request at a time.
+//! Measures first requests. Each client sends one request at a time.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,12 @@ use crate::{
     measured::{Measured, print, print_added_latency},
     payment::{SHOP_BY_HAND, SHOP_UNPROTECTED, TICKET_SHOP, gateway_latency},
     server::{PAYMENT, PRODUCTION, REQUESTS, Server},
-    sql::{DEFAULT_POOL, UNPROTECTED},
+    sql::DEFAULT_POOL,
+    store::BASELINE,
     written::Written,
 };
 
 const WARM_UP: Duration = Duration::from_millis(500);
-const REPEATED_KEYS: usize = 10;
 
 /// Measures each server on an empty database.
 pub async fn compare(database: &mut Database, options: &Options) -> Outcome<()> {
@@ -63,7 +63,7 @@ async fn compare_payments(
         let url = database.fresh();
         let server = Server::start(PAYMENT, &url, pool, number)?;
         let written = if options.store == Kind::Postgres { Some(Written::connect(&url).await?) } else { None };
-        shops.push((number, Clients::connect(&server, options, false).await?, server, written));
+        shops.push((number, Clients::connect(&server, options).await?, server, written));
     }
     for _ in 0..options.rounds {
         for (number, clients, server, written) in &mut shops {
@@ -87,10 +87,9 @@ async fn compare_payments(
 }
 
 async fn best_pool(database: &mut Database, options: &Options) -> Outcome<u32> {
-    const BY_HAND: usize = 1;
     let mut best = (0.0, 1);
     for pool in [1, 4, 16, 64] {
-        let rate = measure(database, options, pool, BY_HAND).await?.rate;
+        let rate = measure(database, options, pool, BASELINE).await?.rate;
         println!("baseline throughput with --pool {pool}: {rate:.0} per second");
         best = if rate > best.0 { (rate, pool) } else { best };
     }
@@ -100,17 +99,15 @@ async fn best_pool(database: &mut Database, options: &Options) -> Outcome<u32> {
 async fn measure(database: &mut Database, options: &Options, pool: u32, number: usize) -> Outcome<Measured> {
     let kind = if options.question == Question::Production { PRODUCTION } else { REQUESTS };
     let server = Server::start(kind, &database.fresh(), pool, number)?;
-    // Bare axum, the first, replays nothing.
-    let replays = options.question == Question::Replay && number > 0 && number != UNPROTECTED;
-    Clients::connect(&server, options, replays).await?.measure(&server, options.time()).await
+    Clients::connect(&server, options).await?.measure(&server, options.time()).await
 }
 
 /// Clients that have warmed their server up.
 pub struct Clients(Vec<Client>);
 
 impl Clients {
-    pub async fn connect(server: &Server, options: &Options, replays: bool) -> Outcome<Self> {
-        let connecting = (0..options.connections).map(|_| Client::connect(server, replays, options.request));
+    pub async fn connect(server: &Server, options: &Options) -> Outcome<Self> {
+        let connecting = (0..options.connections).map(|_| Client::connect(server, options.request));
         let mut clients = try_join_all(connecting).await?;
         try_join_all(clients.iter_mut().map(|client| client.run(WARM_UP))).await?;
         Ok(Self(clients))
@@ -138,29 +135,15 @@ impl Clients {
 struct Client {
     stream: TcpStream,
     body: String,
-    /// Keys to repeat; if there are none, each request has a new one.
-    sent: Vec<Uuid>,
     received: Vec<u8>,
     longest_pause: Duration,
 }
 
 impl Client {
-    async fn connect(server: &Server, replays: bool, bytes: usize) -> Outcome<Self> {
+    async fn connect(server: &Server, bytes: usize) -> Outcome<Self> {
         let stream = TcpStream::connect(server.addr).await?;
         stream.set_nodelay(true)?;
-        let mut client = Self {
-            stream,
-            body: order(bytes),
-            sent: Vec::new(),
-            received: Vec::with_capacity(4096),
-            longest_pause: Duration::ZERO,
-        };
-        let keys: Vec<_> = (0..if replays { REPEATED_KEYS } else { 0 }).map(|_| Uuid::new_v4()).collect();
-        for key in &keys {
-            client.request(*key).await?;
-        }
-        client.sent = keys;
-        Ok(client)
+        Ok(Self { stream, body: order(bytes), received: Vec::with_capacity(4096), longest_pause: Duration::ZERO })
     }
 
     /// Returns the latencies in microseconds.
@@ -171,9 +154,8 @@ impl Client {
                 let random = Uuid::new_v4().as_bytes()[0];
                 tokio::time::sleep(self.longest_pause * u32::from(random) / 255).await;
             }
-            let repeated = self.sent.get(latencies.len() % REPEATED_KEYS).copied();
             let sent = Instant::now();
-            self.request(repeated.unwrap_or_else(Uuid::new_v4)).await?;
+            self.request(Uuid::new_v4()).await?;
             latencies.push(sent.elapsed().as_secs_f64() * 1e6);
         }
         Ok(latencies)
@@ -194,7 +176,7 @@ impl Client {
             expected = self.received.starts_with(b"HTTP/1.1 201");
         }
         let text = String::from_utf8_lossy(&self.received[..self.received.len().min(512)]);
-        if !open || !expected || text.contains("idempotent-replayed: true") == self.sent.is_empty() {
+        if !open || !expected || text.contains("idempotent-replayed: true") {
             return Err(format!("a response that was not expected: {text}").into());
         }
         Ok(())

@@ -28,7 +28,7 @@ pub async fn run(kind: &str, url: &str, pool: u32, number: usize) -> Outcome<()>
     let route = match kind {
         PAYMENT => payment::open(url, pool, number).await?,
         PRODUCTION => production::open(url, pool, number).await?,
-        _ => store::open(url, pool, Some(number)).await?.servers.swap_remove(number).1,
+        _ => store::open(url, pool, Some(number)).await?.swap_remove(number).1,
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);

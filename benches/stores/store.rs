@@ -25,47 +25,31 @@ use crate::{
     sql,
 };
 
-pub struct Opened {
-    pub store: Arc<dyn Store>,
-    pub servers: Vec<(&'static str, MethodRouter)>,
-}
+/// The servers that are compared, each with its name.
+pub type Servers = Vec<(&'static str, MethodRouter)>;
 
-impl Opened {
-    pub fn new<S: Store>(store: impl Fn() -> S, by_hand: MethodRouter) -> Self {
-        let bare = post(async |body: String| created(charge(&body)));
-        let layer = IdempotencyLayer::new(store());
-        let servers = vec![("bare axum", bare.clone()), ("the baseline", by_hand), ("this layer", bare.layer(layer))];
-        Self { store: Arc::new(store()), servers }
-    }
+/// The number of the baseline among the [`servers`].
+pub const BASELINE: usize = 1;
+
+pub fn servers(store: impl Store, by_hand: MethodRouter) -> Servers {
+    let bare = post(async |body: String| created(charge(&body)));
+    let layer = IdempotencyLayer::new(store);
+    vec![("bare axum", bare.clone()), ("the baseline", by_hand), ("this layer", bare.layer(layer))]
 }
 
 /// Makes an empty database at this address, and opens it. `server` is the number of the one that will be measured.
-pub async fn open(url: &str, pool: u32, server: Option<usize>) -> Outcome<Opened> {
-    let mut opened = match url.split_once(':') {
-        Some(("memory", _)) => in_memory(),
+pub async fn open(url: &str, pool: u32, server: Option<usize>) -> Outcome<Servers> {
+    match url.split_once(':') {
+        Some(("memory", _)) => Ok(in_memory()),
         Some(("sqlite", file)) => sql::sqlite::open(file, pool, server).await,
         Some(("postgres", _)) => sql::postgres::open(url, pool, server).await,
         Some(("mysql", _)) => sql::mysql::open(url, pool, server).await,
         _ => in_redis(url).await,
-    }?;
-    // Only in its own process, because it starts to purge and to search at once.
-    let (bare, store) = (opened.servers[0].1.clone(), Arc::clone(&opened.store));
-    let mut layer = IdempotencyLayer::new(store).scope(|_| Some("c-17".into()));
-    if server == Some(opened.servers.len()) {
-        layer = layer.recommended();
     }
-    opened.servers.push(("this layer, recommended", bare.layer(layer)));
-    Ok(opened)
 }
 
-fn in_memory() -> Outcome<Opened> {
-    use idempotent::{memory::MemoryStore as OtherStore, middleware::IdempotencyLayer as OtherLayer};
-
-    let store = || MemoryStore::new().max_records(4_000_000);
-    let mut opened = Opened::new(store, post(by_hand_in_memory).with_state(Responses::default()));
-    let other = opened.servers[0].1.clone().layer(OtherLayer::new(OtherStore::builder().try_build()?));
-    opened.servers.push(("the crate idempotent", other));
-    Ok(opened)
+fn in_memory() -> Servers {
+    servers(MemoryStore::new().max_records(4_000_000), post(by_hand_in_memory).with_state(Responses::default()))
 }
 
 /// The responses by key; `None` while the first request runs.
@@ -87,10 +71,10 @@ async fn by_hand_in_memory(
     Ok(created(response))
 }
 
-async fn in_redis(url: &str) -> Outcome<Opened> {
+async fn in_redis(url: &str) -> Outcome<Servers> {
     let connection = empty_redis(url).await?;
     let store = RedisStore::connect(url).await?;
-    Ok(Opened::new(|| store.clone(), post(by_hand_in_redis).with_state(connection)))
+    Ok(servers(store, post(by_hand_in_redis).with_state(connection)))
 }
 
 /// Empties the server, and returns a connection for a baseline. It has `TCP_NODELAY`, as the store's connection has.
