@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal
-      - run: cargo test --workspace
+      - run: ulimit -Sn 256 && cargo test --workspace
 
   test:
     name: test (${{ matrix.dependencies }} dependencies)

@@ -34,6 +34,7 @@ pub mod sqlite;
 
 #[cfg(doctest)]
 mod guide;
+mod open_files;
 
 use std::{env, fs, path::Path};
 
