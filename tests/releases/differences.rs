@@ -143,7 +143,7 @@ fn a_build_of_0_1_6_or_later_and_this_version_behave_alike_in_generated_scenario
 fn each_accepted_difference_is_in_the_changelog_of_the_next_version() {
     let changelog = support::read("CHANGELOG.md").replace("\n  ", " ");
     for accepted in ACCEPTED {
-        let (later, _) = changelog.split_once(&format!("\n## {}\n", accepted.release)).unwrap();
+        let (later, _) = changelog.split_once(&format!("\n## {} - ", accepted.release)).unwrap();
         let (_, next) = later.rsplit_once("\n## ").expect("the next version has a section");
         assert!(next.contains(accepted.changelog), "the changelog lacks {:?}", accepted.changelog);
     }

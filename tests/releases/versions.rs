@@ -17,6 +17,7 @@ fn the_guide_names_the_commit_that_the_tests_build_for_each_version() {
 fn the_changelog_has_each_version_and_the_manifest_has_the_last() {
     let versions = Vec::from_iter(versions().iter().map(|release| release.version));
     let changelog = read("CHANGELOG.md");
-    assert_eq!(Vec::from_iter(changelog.lines().filter_map(|line| line.strip_prefix("## ")).rev()), versions);
+    let listed = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(" - ").next());
+    assert_eq!(Vec::from_iter(listed.rev()), versions);
     assert!(read("Cargo.toml").contains(&format!("\nversion = \"{}\"\n", versions.last().unwrap())));
 }
