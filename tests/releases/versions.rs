@@ -5,12 +5,15 @@ use support::read;
 use super::program::versions;
 
 #[test]
-fn the_guide_names_the_commit_that_the_tests_build_for_each_version() {
+fn the_guide_names_the_commit_that_the_tests_build_for_each_earlier_version() {
     let page = read("docs/upgrading.md");
-    let cells =
-        page.lines().filter(|row| row.starts_with("| 0.")).map(|row| Vec::from_iter(row.split(['|', ' ', '`'])));
-    let listed = Vec::from_iter(cells.rev().map(|cells| (cells[2], cells[6])));
-    assert_eq!(listed, Vec::from_iter(versions().iter().filter_map(|it| Some((it.version, it.commit?)))));
+    let rows = page.lines().rev().filter(|row| row.starts_with("| 0."));
+    let cells = rows.map(|row| Vec::from_iter(row.split('|').map(|cell| cell.trim_matches([' ', '`']))));
+    let listed = Vec::from_iter(cells.map(|cells| (cells[1], cells[2])));
+    let mut expected = Vec::from_iter(versions().iter().map(|it| (it.version, it.commit.unwrap_or_default())));
+    // The guide is a part of the newest version, and a commit cannot name itself.
+    expected.last_mut().unwrap().1 = "";
+    assert_eq!(listed, expected);
 }
 
 #[test]
