@@ -2,6 +2,8 @@
 
 mod advice;
 mod deployments;
+#[cfg(unix)]
+mod open_files;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod report;

@@ -43,13 +43,18 @@ impl Scheduler {
         main: impl Future<Output = T>,
         checkpoint: impl Fn() -> ControlFlow<()>,
     ) -> Option<T> {
-        let scheduler = Arc::clone(self);
+        // The scheduler's waker owns the runtime's handle, so a strong reference would leak both.
+        let scheduler = Arc::downgrade(self);
         let runtime = Builder::new_current_thread()
             .enable_all()
             .event_interval(1)
             // A task that another thread has woken goes before the marker.
             .global_queue_interval(1)
-            .on_thread_unpark(move || scheduler.interrupt())
+            .on_thread_unpark(move || {
+                if let Some(scheduler) = scheduler.upgrade() {
+                    scheduler.interrupt();
+                }
+            })
             .build()
             .expect("a runtime can be started");
         let mut output = None;
