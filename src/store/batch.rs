@@ -19,6 +19,9 @@ use lane::Lane;
 /// completed.
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
 
+/// The lane for claims that take over a record. Each needs its own statement, which other claims must not wait for.
+const TAKEOVER_LANE: usize = Kind::ALL.len();
+
 /// A write to one record.
 #[derive(Debug)]
 pub(crate) struct Call {
@@ -106,8 +109,8 @@ impl Written {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store batches in one way")]
 pub(crate) enum Batching {
-    /// In batches of one kind each, which are sent concurrently. A call that is larger than a batch is sent separately,
-    /// without waiting for the other calls.
+    /// In batches of one kind each, which are sent concurrently. Takeovers have their own batches. A call that is
+    /// larger than a batch is sent separately, without waiting for the other calls.
     ByKind,
     /// All kinds in one batch, because all writes share a connection.
     Mixed,
@@ -175,7 +178,7 @@ pub(crate) struct Batcher<B: Backend> {
 
 struct Lanes<B: Backend> {
     backend: Arc<B>,
-    /// One lane for each kind, one for all kinds, or none. See [`Batching`].
+    /// One lane for each kind and for takeovers, one for all kinds, or none. See [`Batching`].
     lanes: Vec<Arc<Lane<B>>>,
 }
 
@@ -222,7 +225,7 @@ impl<B: Backend> Batcher<B> {
 impl<B: Backend> Lanes<B> {
     fn new(backend: Arc<B>) -> Self {
         let lanes = match backend.batching() {
-            Batching::ByKind => Kind::ALL.len(),
+            Batching::ByKind => TAKEOVER_LANE + 1,
             Batching::Mixed => 1,
             Batching::Off => 0,
         };
@@ -230,7 +233,11 @@ impl<B: Backend> Lanes<B> {
     }
 
     async fn write(&self, mut call: Call) -> WriteResult {
-        if let Some(lane) = self.lanes.get(call.write.kind() as usize).or(self.lanes.first()) {
+        let lane = match &call.write {
+            Write::Claim(claim) if claim.replaces.is_some() => TAKEOVER_LANE,
+            write => write.kind() as usize,
+        };
+        if let Some(lane) = self.lanes.get(lane).or(self.lanes.first()) {
             return lane.call(call).await;
         }
         loop {

@@ -18,7 +18,7 @@ use crate::{
     key::{IdempotencyKey, Scope},
     store::{
         Claim, Claimed, Lease, Token,
-        batch::{Write, Written},
+        batch::{Lanes, Write, Written},
     },
 };
 
@@ -45,6 +45,8 @@ struct Echo {
     done: std::sync::Mutex<Vec<u32>>,
     /// The total weight of the statements in progress: 2 for a single call, and 3 for a batch of several.
     running: AtomicU32,
+    /// The same for the lane of takeovers.
+    running_takeovers: AtomicU32,
     fails_to_connect: AtomicBool,
     /// Whether the record `k-0` is locked.
     is_locked: AtomicBool,
@@ -76,11 +78,15 @@ impl Backend for Echo {
             yield_now().await;
             return Err(StoreError::unavailable("the row is locked").with(Retry::RowLocked));
         }
+        let is_takeover = |call: &&Call| matches!(&call.write, Write::Claim(claim) if claim.replaces.is_some());
+        let takeovers = calls.iter().filter(is_takeover).count();
+        assert!(takeovers == 0 || takeovers == calls.len(), "a new claim waits for a takeover");
+        let running = if takeovers == 0 { &self.running } else { &self.running_takeovers };
         let _under_way = (!is_fallback).then(|| {
             // An inline call may be in progress at the same time as a batch.
             let weight = if calls.len() > 1 { 3 } else { 2 };
-            assert!(self.running.fetch_add(weight, SeqCst) + weight <= 5, "two batches of a lane are under way");
-            UnderWay(&self.running, weight)
+            assert!(running.fetch_add(weight, SeqCst) + weight <= 5, "two batches of a lane are under way");
+            UnderWay(running, weight)
         });
         let is_ordered = calls.is_sorted_by(|one, next| one.id.key() < next.id.key());
         assert!(is_ordered, "a batch is ordered, and holds one call a record");
@@ -130,6 +136,26 @@ fn each_caller_gets_its_own_response_and_each_call_is_carried_out_once() {
                 caller.await.unwrap().unwrap();
             }
         });
+        assert_eq!(lane.backend.done.lock().unwrap().len(), 5);
+    });
+}
+
+#[test]
+fn takeovers_and_new_claims_of_the_same_records_share_no_batch_and_each_is_carried_out_once() {
+    check(|lane| {
+        let lanes = Arc::new(Lanes::new(Arc::clone(&lane.backend)));
+        let send = |number: u32| {
+            let lanes = Arc::clone(&lanes);
+            let mut call = claim(number, number % 3);
+            if let Write::Claim(claim) = &mut call.write {
+                claim.replaces = (number >= 3).then_some(claim.token);
+            }
+            (number, spawn(async move { lanes.write(call).await }))
+        };
+        for (number, caller) in [0, 1, 2, 3, 4].map(send) {
+            let outcome = block_on(caller).unwrap();
+            assert!(matches!(outcome, Ok(Written::Claimed(Claimed::Acquired { attempt })) if attempt == number));
+        }
         assert_eq!(lane.backend.done.lock().unwrap().len(), 5);
     });
 }

@@ -1,12 +1,12 @@
 //! The round trips to a database server, also for transactions and receipts.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use http::Extensions;
 use sqlx::{AssertSqlSafe, Encode, Executor, IntoArguments, Pool, Type, pool::PoolOptions};
 use support::{
-    calls::{DAY, answer, claimed, completed, id, until},
+    calls::{DAY, answer, claim, claimed, completed, id, until},
     databases::{Database, Hosted, Server},
     sql::SqlPool,
 };
@@ -54,6 +54,46 @@ where
     assert_eq!(count(&proxy, batch).await, 1);
     drop(locked);
     admin.close().await;
+}
+
+#[tokio::test]
+async fn a_new_key_does_not_wait_for_the_takeovers_of_other_keys() {
+    #[cfg(feature = "mysql")]
+    claim_behind_takeovers(Server::<sqlx::MySql>::shared().database().await).await;
+    #[cfg(feature = "postgres")]
+    claim_behind_takeovers(Server::<sqlx::Postgres>::shared().database().await).await;
+}
+
+async fn claim_behind_takeovers<DB: Hosted>(database: Database<DB>)
+where
+    Pool<DB>: SqlPool,
+{
+    const TAKEOVERS: i64 = 100;
+    let (proxy, pool) = behind_proxy(&database, DB::USER).await;
+    let admin = database.pool(1).await;
+    let store = pool.store();
+    store.migrate().await.unwrap();
+    let interrupt = async |key: i64| {
+        let id = id(&key.to_string());
+        let mut first = claim();
+        first.lease.term = Duration::ZERO;
+        let _ = store.claim(&id, &first).await.unwrap();
+        (id, claim().replacing(first.token))
+    };
+    let retries = join_all((0..TAKEOVERS).map(interrupt)).await;
+    let taken_over = async || admin.number("select count(*) from idempotency_keys where attempt = 2").await;
+
+    proxy.delay(Duration::from_millis(50));
+    let new_key = async {
+        until("a batch of takeovers has started", async || (taken_over().await > 1).then_some(())).await;
+        claimed(&store, "new").await;
+        let ahead = taken_over().await;
+        proxy.delay(Duration::ZERO);
+        ahead
+    };
+    let (_, ahead) = tokio::join!(join_all(retries.iter().map(|(id, retry)| store.claim(id, retry))), new_key);
+    assert!(ahead < TAKEOVERS, "the new key has waited for all takeovers");
+    assert_eq!(taken_over().await, TAKEOVERS);
 }
 
 /// Counts a request whose transaction has one statement of the handler.
