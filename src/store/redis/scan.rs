@@ -29,6 +29,9 @@ const MAX_NAMES: usize = 500;
 /// The cursor with which `SCAN` begins and ends.
 const START: &str = "0";
 
+/// A script that does nothing. It does not declare `no-writes`, so a replica redirects it to the primary.
+const PRIMARY_ONLY: &str = "#!lua flags=allow-oom\nreturn 0";
+
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const CHANGED: &str = "Redis has restarted, failed over or moved slots during the listing; start it again";
@@ -102,7 +105,7 @@ impl<C: RedisConnection> RedisStore<C> {
         // The slot is random, so that one whose migration hangs does not block all listings.
         if let Some(name) = shard.probe(begin, random_uuid().as_fields().0) {
             // A node that only imports the slot accepts one read, but not two. A script keeps them from a replica.
-            commands.pttl(&name).pttl(&name).cmd("EVAL").arg(("return 0", 1, &name));
+            commands.pttl(&name).pttl(&name).cmd("EVAL").arg((PRIMARY_ONLY, 1, &name));
         }
         commands.cmd("INFO").arg("server").add_command(scan);
         let mut connection = self.connection.clone();

@@ -1,0 +1,85 @@
+//! After a failover, `erase_scope` does not trust the old primary, which lacks the newest records.
+
+use support::{
+    calls::{all_records, claimed, completed, until},
+    prelude::*,
+    proxy::Proxy,
+};
+
+const RESPONSES: u64 = 40;
+
+async fn fill(store: impl Store) {
+    for key in (0..RESPONSES).map(|key| key.to_string()) {
+        completed(&store, &key, claimed(&store, &key).await, "Anna").await;
+    }
+}
+
+/// The erasure may fail, but its first success has to be complete.
+async fn assert_erases_all(store: impl Store) {
+    let layer = IdempotencyLayer::new(store).store_timeout(PATIENCE);
+    let erased = until("the scope is erased", async || layer.erase_scope(&"tenant".into()).await.ok()).await;
+    assert_eq!((erased.completed, erased.left()), (RESPONSES, 0));
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_client_that_reads_from_replicas_lists_and_erases_on_the_new_primary() {
+    use redis::{cluster::ClusterClient, cluster_read_routing::RandomReplicaStrategy};
+    use support::redis_server::Cluster;
+    use tower_idempotency::RedisStore;
+
+    let mut cluster = Cluster::start(true);
+    let client = ClusterClient::builder(cluster.urls()).read_routing_strategy(RandomReplicaStrategy).build().unwrap();
+    // Each store has a connection of its own, because any redirected call corrects the driver's routes.
+    let listing = RedisStore::connect_cluster(client.clone()).await.unwrap();
+    let erasing = RedisStore::connect_cluster(client).await.unwrap();
+    // The old primary cannot catch up, as during a long synchronization.
+    cluster.replicas[0].command::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync"]);
+    cluster.fail_over(0);
+    fill(cluster.store().await).await;
+    assert!(cluster.primaries[0].command::<usize>(&["DBSIZE"]) > cluster.replicas[0].command::<usize>(&["DBSIZE"]));
+
+    assert_eq!(all_records(&listing).await.len() as u64, RESPONSES);
+    assert_erases_all(erasing).await;
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn an_open_connection_to_a_demoted_redis_does_not_hide_records() {
+    use support::redis_server::Server;
+    use tower_idempotency::RedisStore;
+
+    let old = Server::start(&[]);
+    let new = Server::start(&[]);
+    let endpoint = Proxy::before(old.address()).await;
+    let store = RedisStore::connect(("127.0.0.1", endpoint.port())).await.unwrap();
+    new.command::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync"]);
+    old.command::<()>(&["REPLICAOF", "127.0.0.1", &new.port.to_string()]);
+    endpoint.lead_to(new.address());
+    fill(RedisStore::new(new.connect_patiently().await)).await;
+
+    assert!(all_records(&store).await.is_empty(), "an operator can still list a replica");
+    assert_erases_all(store).await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn an_open_connection_to_a_demoted_postgres_does_not_hide_records() {
+    use support::postgres::{Server, Standby};
+    use tower_idempotency::PostgresStore;
+
+    let connect =
+        async |port: u16| PostgresStore::connect(&format!("postgres://postgres@127.0.0.1:{port}")).await.unwrap();
+    let old = Server::own();
+    let endpoint = Proxy::before(([127, 0, 0, 1], old.port()).into()).await;
+    let store = connect(endpoint.port()).await;
+    store.migrate().await.unwrap();
+    let mut new = Standby::of(&old);
+    assert!(all_records(&store).await.is_empty());
+    old.demote().await;
+    new.promote();
+    endpoint.lead_to(([127, 0, 0, 1], new.port).into());
+    fill(connect(new.port).await).await;
+
+    assert_erases_all(store).await;
+}
