@@ -255,17 +255,13 @@ pub(crate) fn claimed(warnings: &Throttle, id: &RecordId, attempt: u32) {
     }
 }
 
-/// Sets the outcome of a request that has run. Without the feature `tracing`, no span logs it later, so it is logged
-/// now.
+/// Sets the outcome of a request that has run, and logs its warning. The end of the span is no place for that, because
+/// a rejection may replace the outcome, and a stream outlives its span.
 pub(crate) fn ran(warnings: &Throttle, id: &RecordId, attempt: u32, outcome: Outcome) {
     set_outcome(outcome);
-    #[cfg(feature = "tracing")]
-    if outcome == Outcome::Unprotected {
-        request::began(warnings, attempt);
-    }
-    if !cfg!(feature = "tracing")
-        && let Some(warning) = outcome.warning()
-    {
+    if let Some(warning) = outcome.warning() {
+        #[cfg(feature = "tracing")]
+        request::warned(outcome);
         warnings.emit(&warning(EndedRun { outcome, key_hash: Some(&id.key_hash()), attempt }));
     }
 }

@@ -19,6 +19,9 @@ struct Request {
     outcome: Cell<Outcome>,
     #[cfg(feature = "tracing")]
     trace: tracing::Trace,
+    /// The outcome whose warning the run has already logged.
+    #[cfg(feature = "tracing")]
+    warned: Cell<Option<Outcome>>,
 }
 
 impl Request {
@@ -27,6 +30,8 @@ impl Request {
             outcome: Cell::new(Outcome::Cancelled),
             #[cfg(feature = "tracing")]
             trace: tracing::Trace::new(),
+            #[cfg(feature = "tracing")]
+            warned: Cell::new(None),
         }
     }
 }
@@ -35,7 +40,7 @@ impl Drop for Request {
     fn drop(&mut self) {
         emit(&Event::Ended(self.outcome.get()));
         #[cfg(feature = "tracing")]
-        catch_panic(|| self.trace.ended(self.outcome.get()));
+        catch_panic(|| self.trace.ended(self.outcome.get(), self.warned.get()));
     }
 }
 
@@ -54,10 +59,16 @@ pub(crate) fn identified(id: &RecordId) {
     with_request(|request| request.trace.identified(id));
 }
 
-/// Records in the span that a run has started. `attempt` is 0 if it has no record.
+/// Records in the span that a run has started.
 #[cfg(feature = "tracing")]
 pub(super) fn began(warnings: &super::Throttle, attempt: u32) {
     with_request(|request| request.trace.began(warnings, attempt));
+}
+
+/// Keeps the span from repeating the warning about this outcome.
+#[cfg(feature = "tracing")]
+pub(super) fn warned(outcome: Outcome) {
+    with_request(|request| request.warned.set(Some(outcome)));
 }
 
 /// Sets the outcome of the request, which a later call can replace. Only `Superseded` is final, whatever response

@@ -67,22 +67,21 @@ impl Trace {
     pub(super) fn began(&self, warnings: &Throttle, attempt: u32) {
         let Some(fields) = &self.0 else { return };
         fields.warnings.get_or_init(|| warnings.clone());
-        if attempt > 0 {
-            fields.attempt.store(attempt, Ordering::Relaxed);
-            fields.span.record("idempotency.attempt", attempt);
-        }
+
+        fields.attempt.store(attempt, Ordering::Relaxed);
+        fields.span.record("idempotency.attempt", attempt);
     }
 
-    pub(super) fn ended(&self, outcome: Outcome) {
+    pub(super) fn ended(&self, outcome: Outcome, warned: Option<Outcome>) {
         let Some(fields) = &self.0 else { return };
         fields.span.record("idempotency.outcome", outcome.name());
         let _inside = Inside::enter(self);
         let key_hash = fields.key_hash.get();
         let attempt = fields.attempt.load(Ordering::Relaxed);
-        if let Some(warning) = outcome.warning() {
-            emit_to(fields.warnings.get(), &warning(EndedRun { outcome, key_hash, attempt }));
-        } else {
-            log::ended(outcome, key_hash, attempt);
+        match outcome.warning() {
+            Some(_) if warned == Some(outcome) => {}
+            Some(warning) => emit_to(fields.warnings.get(), &warning(EndedRun { outcome, key_hash, attempt })),
+            None => log::ended(outcome, key_hash, attempt),
         }
     }
 }

@@ -30,6 +30,7 @@ mod layer {
     mod outage_before_run;
     mod renewal;
     mod replay;
+    mod run_warnings;
     mod shutdown;
     mod stream_ends;
     mod streams;

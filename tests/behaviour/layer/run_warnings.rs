@@ -1,0 +1,78 @@
+//! A run that ends badly logs one warning. The README's test command runs these tests without the feature `tracing`,
+//! and `scripts/test` runs them with it.
+
+use std::future::pending;
+
+use axum::{response::IntoResponse, routing::MethodRouter};
+use support::{log::Log, prelude::*};
+use tower_idempotency::Once;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a stream whose last event is produced after the layer has returned the response.
+fn events(last: impl Future<Output = Result<&'static str, &'static str>> + Send + 'static) -> impl IntoResponse {
+    let events = stream::iter([Ok("data: 1\n\n")]).chain(stream::once(sleep(5 * SECOND).then(|()| last)));
+    ([("content-type", "text/event-stream")], axum::body::Body::from_stream(events))
+}
+
+/// Sends one request, and counts the warnings with this code.
+async fn count(code: &str, store: Arc<dyn Store>, handler: MethodRouter) -> usize {
+    let (log, _guard) = Log::start();
+    let layer = IdempotencyLayer::new(store).run_timeout(10 * SECOND).on_outage(OnOutage::Proceed);
+    let request = Request::post("/").header("idempotency-key", "k").body(String::new()).unwrap();
+    let response = Router::new().route("/", handler).route_layer(layer.clone()).oneshot(request).await.unwrap();
+    let _ = response.into_body().collect().await;
+    assert_eq!(layer.drain(10 * PATIENCE).await, 0);
+    log.events(code, &["WARN", &record("k").key_hash()]).len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_run_is_logged_once_whatever_its_client_gets() {
+    let cancels_a_step = async |attempt: Attempt| {
+        let _ = timeout(SECOND, attempt.step("charge", |_| pending::<Result<(), ()>>())).await;
+        StatusCode::CONFLICT
+    };
+    for (name, handler) in [
+        ("its own response", post(async || (Outcome::Interrupted, ()))),
+        ("a broken stream", post(async || events(async { Err("the upstream has closed") }))),
+        ("timed-out", post(pending::<()>)),
+        ("not-committed", post(cancels_a_step)),
+    ] {
+        assert_eq!(count("run_abandoned", Arc::new(MemoryStore::new()), handler).await, 1, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_the_store_lacks_is_logged_once_even_if_it_is_streamed() {
+    for (operation, code) in [(Operation::Complete, "write_pending"), (Operation::Claim, "run_unprotected")] {
+        for handler in [post(async || ()), post(async || events(async { Ok("data: 2\n\n") }))] {
+            let store = Faulty::new(MemoryStore::new());
+            store.fail_next(operation, Fault::BeforeEffect);
+            assert_eq!(count(code, Arc::new(store), handler).await, 1, "{code}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_superseded_run_is_logged_once_even_if_it_is_streamed() {
+    for is_streamed in [false, true] {
+        let store = Arc::new(MemoryStore::new());
+        let shared = store.clone();
+        let handler = post(async move || {
+            let last = async move {
+                answer_as_owner(&*shared, "k", take_over(&*shared, "k").await, "another run").await;
+                Ok("data: 2\n\n")
+            };
+            if is_streamed { events(last).into_response() } else { last.await.into_response() }
+        });
+        assert_eq!(count("run_superseded", store, handler).await, 1, "streamed: {is_streamed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_times_out_is_logged_once() {
+    let (log, _guard) = Log::start();
+    let once = Once::new(MemoryStore::new()).run_timeout(SECOND);
+    once.key("jobs", "k").run(|_| pending::<Result<(), ()>>()).await.unwrap_err();
+    assert_eq!(log.events("run_abandoned", &["WARN"]).len(), 1);
+}
