@@ -80,6 +80,7 @@ pub mod url;
 
 pub use error::StoreError;
 pub(crate) use error::Unfit;
+pub(crate) use error::{Diagnosed, diagnosed};
 #[allow(unused_imports, reason = "only the stores use it")]
 pub(crate) use inspect::Keeping;
 pub use inspect::{Cursor, Filter, Inspect, Page, Phase, Stats, Summary};

@@ -161,6 +161,22 @@ impl fmt::Display for Unfit {
 
 impl StdError for Unfit {}
 
+/// A cause that this crate has found itself. Its text is logged, so it must not quote a key, a scope or a body.
+#[derive(Debug)]
+pub(crate) struct Diagnosed(String);
+
+pub(crate) fn diagnosed(text: impl Into<String>) -> Diagnosed {
+    Diagnosed(text.into())
+}
+
+impl fmt::Display for Diagnosed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl StdError for Diagnosed {}
+
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(unfit) = self.source().and_then(|cause| cause.downcast_ref::<Unfit>()) {

@@ -143,6 +143,12 @@ pub(crate) fn is_forbidden(error: &Error) -> bool {
     code(error).is_some_and(|code| code == "42501")
 }
 
+/// Returns advice if a connection has failed because sqlx has no TLS library.
+pub(crate) fn missing_tls(error: &Error) -> Option<&'static str> {
+    matches!(error, Error::Tls(cause) if cause.to_string().contains("built without TLS"))
+        .then_some("TLS needs the feature `tls-rustls` of tower-idempotency")
+}
+
 /// Returns the SQLSTATE of an error.
 pub(crate) fn code(error: &Error) -> Option<String> {
     let code = error.as_database_error()?.code()?;
@@ -192,9 +198,9 @@ pub(crate) fn missing(store: &str, table: &str, source: Option<Error>) -> Explai
         return Explained { advice: receipts::GONE.to_owned(), source };
     }
     let advice = format!(
-        "the table {table} is missing. If it had records, check the database address or restore the table, because \
-         retries would run again with an empty table. For a new installation, run `{store}::migrate`, \
-         `idempotency migrate`, or the SQL that `{store}::ddl` returns"
+        "the table {table} is missing. If it had records, check the database address, the schema and the user's \
+         privileges, or restore the table, because retries would run again with an empty table. For a new \
+         installation, run `{store}::migrate`, `idempotency migrate`, or the SQL that `{store}::ddl` returns"
     );
     Explained { advice, source }
 }

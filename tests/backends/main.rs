@@ -17,6 +17,8 @@ mod stores {
     #[cfg(feature = "sql")]
     mod full_disk;
     mod late_steps;
+    #[cfg(any(feature = "sql", feature = "redis"))]
+    mod mistakes;
     mod model;
     #[cfg(feature = "mysql")]
     mod mysql;

@@ -20,6 +20,7 @@ use crate::{
     store::{
         Claim, Fenced, Record, RecordId, StoreError, Token,
         batch::{Call, Write, WriteResult, Written},
+        diagnosed,
         error::Retry,
         search::purge_after,
         sql::{
@@ -167,10 +168,10 @@ impl Table {
             Ok(replies) if replies.get(2).is_some_and(|reply| reply.affected > 0) => Ok(Fenced::Applied),
             Ok(_) => Ok(Fenced::Lost),
             Err(error) if matches!(number_of(&error), Some(ROW_REFERENCED | ROW_REFERENCED_SOMEWHERE)) => {
-                Err(StoreError::unavailable(format!(
+                Err(StoreError::unavailable(diagnosed(format!(
                     "the key was not released, because it has a receipt in {}, which the store may not read",
                     self.receipts_name()
-                )))
+                ))))
             }
             // A second release could not show whether the first was applied.
             Err(error) if error.retry() == Retry::Resend => Err(error.with(Retry::Never)),

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     fingerprint::hex,
     store::{
-        StoreError,
+        StoreError, diagnosed,
         sql::{
             FORMAT, missing,
             receipts::Receipts,
@@ -127,17 +127,17 @@ impl Table {
         let text =
             |at: usize| row.bytes(at).map(|bytes| bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()));
         let version = text(0)?.unwrap_or_default();
-        check_version(&version).map_err(StoreError::unavailable)?;
+        check_version(&version).map_err(diagnosed).map_err(StoreError::unavailable)?;
         let max_packet = row.number(1)?.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
         let (Some(schema), Some(engine)) = (text(2)?, text(3)?) else {
             return Err(StoreError::unavailable(missing("MySqlStore", &self.name(), None)));
         };
         check_format(&self.name(), text(4)?.as_deref(), text(5)?.as_deref())?;
         if engine != "InnoDB" {
-            return Err(StoreError::unavailable(format!(
+            return Err(StoreError::unavailable(diagnosed(format!(
                 "the table {} uses the engine {engine}, which has no transactions; change it to InnoDB",
                 self.name()
-            )));
+            ))));
         }
         let has_snapshots = replies.get(2).is_some_and(|reply| !reply.rows.is_empty());
         let limits = version.contains(MARIADB).then_some(if has_snapshots { LIMITS_WITHOUT_SNAPSHOT } else { LIMITS });

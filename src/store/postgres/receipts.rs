@@ -21,7 +21,7 @@ use crate::{
     fingerprint::hex,
     response::StoredResponse,
     store::{
-        ReceiptStatement, RecordId, StoreError, Token,
+        ReceiptStatement, RecordId, StoreError, Token, diagnosed,
         sql::{
             connections::Purpose,
             receipts::{ReceiptTable, Wanted, unreadable},
@@ -117,7 +117,7 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
     /// record.
     pub(super) async fn check_foreign_keys(&self) -> Result<(), StoreError> {
         match self.describe_receipts().await? {
-            Some(row) if row.number(2)? == Some(1) => Err(StoreError::unavailable(NO_FOREIGN_KEYS)),
+            Some(row) if row.number(2)? == Some(1) => Err(StoreError::unavailable(diagnosed(NO_FOREIGN_KEYS))),
             _ => Ok(()),
         }
     }

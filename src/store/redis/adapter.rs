@@ -22,6 +22,7 @@ use crate::{
     store::{
         Claim, Claimed, Fenced, Inspect, Lease, Record, RecordId, Store, StoreError, Token,
         batch::{Backend, Batching, Call, Write, WriteResult, Written},
+        diagnosed,
         error::Retry,
         home::Home,
     },
@@ -295,8 +296,8 @@ impl<C: RedisConnection> Writes<C> {
     /// Fails if fewer replicas have a write than the store waits for.
     pub(super) fn expect_replicas(&self, replicas: u32) -> Result<(), StoreError> {
         match self.wait {
-            Some(Wait { replicas: wanted, timeout }) if replicas < wanted => Err(StoreError::unavailable(format!(
-                "{replicas} of {wanted} replicas confirmed the write within {timeout:?}"
+            Some(Wait { replicas: wanted, timeout }) if replicas < wanted => Err(StoreError::unavailable(diagnosed(
+                format!("{replicas} of {wanted} replicas confirmed the write within {timeout:?}"),
             ))),
             _ => Ok(()),
         }
@@ -339,8 +340,9 @@ impl<C: RedisConnection> Writes<C> {
                 None => sent.await,
             }
         };
-        let replies: RedisResult<Vec<RedisResult<Value>>> =
-            timeout(time_limit, sent).await.map_err(|_| StoreError::unavailable("Redis did not reply in time"))?;
+        let replies: RedisResult<Vec<RedisResult<Value>>> = timeout(time_limit, sent)
+            .await
+            .map_err(|_| StoreError::unavailable(diagnosed("Redis did not reply in time")))?;
         let mut replies = replies.map_err(disconnected)?;
         let replicas = match self.wait.and_then(|_| replies.pop()) {
             Some(Ok(Value::Int(replicas))) => u32::try_from(replicas).unwrap_or(0),

@@ -22,7 +22,7 @@ use super::rows::{self, Columns};
 use crate::{
     key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{RecordId, Store, StoreError, Token, error::Retry, home::Home},
+    store::{RecordId, Store, StoreError, Token, diagnosed, error::Retry, home::Home},
 };
 
 /// The maximum number of calls in one read.
@@ -87,7 +87,7 @@ impl Receipts {
         }
         let had_table = self.had_table.load(Ordering::Relaxed);
         if !look.await? {
-            return if had_table { Err(StoreError::unavailable(GONE)) } else { Ok(false) };
+            return if had_table { Err(StoreError::unavailable(diagnosed(GONE))) } else { Ok(false) };
         }
         self.had_table.store(true, Ordering::Relaxed);
         self.has_table.store(true, Ordering::Relaxed);
@@ -202,5 +202,5 @@ pub(crate) async fn try_reading(store: &impl Store) -> Result<(), StoreError> {
 /// Returns the error for a store that lacks the privilege to read its receipts table.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn unreadable(name: &str) -> StoreError {
-    StoreError::unavailable(format!("the store lacks the SELECT privilege on {name}; grant it for all rows"))
+    StoreError::unavailable(diagnosed(format!("the store lacks the SELECT privilege on {name}; grant it for all rows")))
 }

@@ -17,6 +17,7 @@ use crate::{
     store::{
         Claim, Lease, RecordId, StoreError, Token,
         batch::{Call, Write},
+        diagnosed,
         error::Retry,
         home::Home,
     },
@@ -182,5 +183,5 @@ pub(crate) fn check_format(table: &str, comment: Option<&str>, columns: Option<&
         return Ok(());
     }
     let why = format!("its columns differ, and its comment is not `{MARK}{FORMAT}`");
-    Err(StoreError::unavailable(refused(table, format, &why)))
+    Err(StoreError::unavailable(diagnosed(refused(table, format, &why))))
 }

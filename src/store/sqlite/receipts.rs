@@ -15,7 +15,7 @@ use crate::{
     fingerprint::hex,
     response::StoredResponse,
     store::{
-        ReceiptStatement, RecordId, SqlSettings, StoreError, Token,
+        ReceiptStatement, RecordId, SqlSettings, StoreError, Token, diagnosed,
         sql::{
             receipts::{Found, ReceiptTable, Wanted},
             repair::Flaw,
@@ -95,7 +95,7 @@ impl ReceiptTable for Arc<Table> {
         if row.number(0)? == Some(1) {
             Ok(true)
         } else {
-            Err(StoreError::unavailable(Flaw::Untied.advice(&self.name())))
+            Err(StoreError::unavailable(diagnosed(Flaw::Untied.advice(&self.name()))))
         }
     }
 

@@ -1,12 +1,12 @@
 //! Creates the table, and checks an existing one.
 
-use std::error::Error as StdError;
+use std::fmt::Display;
 
 use sqlx::{AssertSqlSafe, Connection, Error, Row, SqliteConnection};
 
 use super::file::{BEGIN, Table, is_busy};
 use crate::store::{
-    StoreError,
+    StoreError, diagnosed,
     sql::{COLUMNS, FORMAT, missing, refused},
 };
 
@@ -145,8 +145,8 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
 }
 
 /// Wraps a problem found by the store in a database error.
-pub(super) fn misconfigured(why: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
-    Error::Configuration(why.into())
+pub(super) fn misconfigured(why: impl Display) -> Error {
+    Error::Configuration(diagnosed(why.to_string()).into())
 }
 
 /// Rejects an in-memory database, because each connection would get its own, which is lost when the connection closes.

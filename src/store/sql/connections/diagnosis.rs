@@ -11,7 +11,10 @@ use tokio::time::{Instant, timeout};
 use super::Connections;
 use crate::{
     observe::{Event, Throttle},
-    store::url::{UrlOptions, certificate_advice, plain_text_warning},
+    store::{
+        sql::missing_tls,
+        url::{UrlOptions, certificate_advice, plain_text_warning},
+    },
 };
 
 /// The timeout for a login that diagnoses an outage, and also the minimum interval between two such logins.
@@ -69,8 +72,9 @@ impl<DB: Database> Connections<DB> {
 
 /// Adds advice to a login error, if the error has a known fix.
 pub(crate) fn with_advice(error: Error) -> Error {
-    match (certificate_advice(&error), error) {
+    match (certificate_advice(&error).or(missing_tls(&error)), error) {
         (Some(advice), Error::Io(cause)) => Error::Tls(format!("{cause}. {advice}").into()),
+        (Some(advice), Error::Tls(cause)) => Error::Tls(format!("{cause}. {advice}").into()),
         (_, error) => error,
     }
 }
