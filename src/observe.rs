@@ -61,7 +61,7 @@ pub(crate) use throttle::Throttle;
 #[cfg(not(any(feature = "metrics", feature = "tracing")))]
 pub(crate) use unobserved::{identified, request, set_outcome};
 
-use crate::store::{RecordId, StoreError};
+use crate::store::{RecordId, StoreError, diagnosed};
 
 /// The outcome of a guarded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -264,6 +264,19 @@ pub(crate) fn ran(warnings: &Throttle, id: &RecordId, attempt: u32, outcome: Out
         request::warned(outcome);
         warnings.emit(&warning(EndedRun { outcome, key_hash: Some(&id.key_hash()), attempt }));
     }
+}
+
+/// Logs why a claim was rejected with `record-damaged`. `attempt` is 0 unless the claim has taken the record over.
+pub(crate) fn unreadable(warnings: &Throttle, attempt: u32, cause: Option<&StoreError>) {
+    let error = match cause {
+        // The claim itself has failed, which is logged already.
+        Some(_) if attempt == 0 => return,
+        Some(unreadable_steps) => unreadable_steps,
+        None => {
+            &StoreError::damaged(diagnosed("the stored response is encrypted, but the store has no encryption keys"))
+        }
+    };
+    ObservedCall::start(warnings, "claim").end(Some(error));
 }
 
 /// Describes the metrics to the installed exporter.

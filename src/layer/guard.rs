@@ -38,7 +38,7 @@ use crate::{
     observe::{self, ObservedCall, Route},
     reject::Rejection,
     run::{FinalState, PendingClaim, Reply, Start},
-    store::StoreError,
+    store::{StoreError, diagnosed},
     task::MustFinish,
 };
 
@@ -146,10 +146,15 @@ async fn claim(
 ) -> Result<Start, Response<OwnBody>> {
     let encode = |response: &mut Response<Bytes>| encode_verdict(&shared.rules, response);
     let start = pending_claim.start(request.outer_claim(), &request.recognize(shared), &encode).await;
+    if let Start::Reply(Reply::Refused(Rejection::RecordDamaged, cause)) = &start {
+        observe::unreadable(&shared.engine.warnings, pending_claim.attempt, cause.as_ref());
+    }
     let is_mismatch = matches!(start, Start::Reply(Reply::Refused(Rejection::Mismatch, _)));
     // This may be a retry, and a mismatch would tell its client to start again with a new key.
     if is_mismatch && let Some(number) = request.missing_encryption_key.get() {
-        let error = StoreError::damaged(format!("the fingerprint needs the encryption key {number}, which is missing"));
+        let error = StoreError::damaged(diagnosed(format!(
+            "the fingerprint needs the encryption key {number}, which is missing"
+        )));
         ObservedCall::start(&shared.engine.warnings, "claim").end(Some(&error));
         return Ok(Start::Reply(Reply::Refused(Rejection::RecordDamaged, Some(error))));
     }

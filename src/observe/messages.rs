@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::Event;
-use crate::store::TransactionMonitor;
+use crate::store::{StoreError, TransactionMonitor};
 
 const RECONCILE: &str = "Get the step's key from `idempotency list --half-done`, look it up at the gateway, and record \
     the outcome with `idempotency settle-step` or `retract-step`";
@@ -268,6 +268,11 @@ impl fmt::Display for Event<'_> {
                  again"
             }
             Self::StoreCallStopped(_) => "a store call was stopped",
+            Self::StoreCallFailed(call) if call.error.is_some_and(StoreError::is_damaged) => {
+                "a store call failed, because a record cannot be read. If your service encrypts, check that this \
+                 instance has an `EncryptedStore` with every encryption key under its number, and `accept_plain` \
+                 while plain records remain"
+            }
             Self::StoreCallFailed(..) => "a store call failed",
             // These are not logged.
             Self::StoreCallSucceeded { .. } | Self::Claimed(_) | Self::Ended(_) | Self::Entered(_) | Self::Left(_) => "",

@@ -134,6 +134,9 @@ async fn perform(
         }
         Start::Asked(response) => return Ok(read(response.into_body(), job.decode)),
         Start::Reply(reply) => {
+            if let Reply::Refused(Rejection::RecordDamaged, cause) = &reply {
+                observe::unreadable(&engine.warnings, pending_claim.attempt, cause.as_ref());
+            }
             if let Some((keeper, result)) = keeper.zip(result_in(&reply)) {
                 Box::pin(keeper.keep(&result)).await;
             }

@@ -30,7 +30,7 @@ use std::{fmt, sync::Arc};
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use super::{StoreError, Token};
+use super::{StoreError, Token, diagnosed};
 use crate::{
     fingerprint::Digest,
     response::{Encoder, StoredResponse, version},
@@ -331,7 +331,9 @@ pub(crate) fn encode<'a>(steps: impl Iterator<Item = &'a StoredStep>, owner: Opt
 
 pub(crate) fn decode(stored: &StoredResponse) -> Result<Vec<StoredStep>, StoreError> {
     if stored.is_sealed() {
-        return Err(StoreError::damaged("the record's steps are encrypted with a key that this process does not have"));
+        return Err(StoreError::damaged(diagnosed(
+            "the record's steps are encrypted with a key that this process does not have",
+        )));
     }
     let (response, _) = stored.decode();
     let entries = |name| response.headers().get(name).and_then(|all| all.to_str().ok()).unwrap_or_default().split(',');

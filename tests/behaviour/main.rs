@@ -71,6 +71,7 @@ mod secrets {
     mod app;
 
     mod key_lists;
+    mod mistakes;
     mod options;
     mod step_keys;
     mod stored;

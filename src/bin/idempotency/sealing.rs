@@ -10,6 +10,9 @@ use crate::{failure::Failure, outcome::sample, output::print_error, store::Backe
 const WRONG_FIRST: &str = "the first key of --encryption-key or IDEMPOTENCY_ENCRYPTION_KEYS cannot decrypt the \
     service's data, so the service may be unable to read what this command writes; put the service's current key first, \
     or its previous key if the service has stored nothing since a rotation";
+#[cfg(not(feature = "encryption"))]
+const NO_KEY: &str = "the service encrypts its responses; install the CLI again with the feature `encryption`";
+#[cfg(feature = "encryption")]
 const NO_KEY: &str = "the service encrypts its responses and cannot read a plain one; set IDEMPOTENCY_ENCRYPTION_KEYS \
     or add --encryption-key";
 const NEEDLESS_KEY: &str = "the service does not encrypt its responses and cannot read an encrypted one; unset \

@@ -14,7 +14,7 @@ use sha2::Sha256;
 use crate::{
     fingerprint::Fingerprint,
     response::StoredResponse,
-    store::{RecordId, StoreError, Token},
+    store::{RecordId, StoreError, Token, diagnosed},
 };
 
 /// The keys of an [`EncryptedStore`](crate::EncryptedStore): one key for encrypting, and any number for decrypting.
@@ -162,23 +162,26 @@ impl RecordCipher {
 
     pub(super) fn decrypt(&self, sealed: &StoredResponse) -> Result<StoredResponse, StoreError> {
         let Some(content) = sealed.sealed_content() else {
-            return Err(StoreError::damaged("the stored response is not encrypted"));
+            return Err(StoreError::damaged(diagnosed("the stored response is not encrypted")));
         };
         if content.first() != Some(&VERSION) || content.len() < CIPHERTEXT {
-            return Err(StoreError::damaged("the stored response is encrypted in an unknown format"));
+            return Err(StoreError::damaged(diagnosed("the stored response is encrypted in an unknown format")));
         }
         let field = content[NUMBER..NONCE].try_into().expect("the range is four bytes long");
         let number = u32::from_be_bytes(field);
         let Some(Key { cipher, .. }) = self.keys.keys.get(&number) else {
-            return Err(StoreError::damaged(format!(
+            return Err(StoreError::damaged(diagnosed(format!(
                 "the stored response is encrypted with the key {number}, which is missing"
-            )));
+            ))));
         };
         let nonce = XNonce::try_from(&content[NONCE..CIPHERTEXT]).expect("the range is as long as a nonce");
         let aad = self.associated_data(number, sealed.status());
-        let encoded = cipher
-            .decrypt(&nonce, Payload { msg: &content[CIPHERTEXT..], aad: &aad })
-            .map_err(|_| StoreError::damaged("the stored response was changed, or it belongs to another record"))?;
+        let encoded = cipher.decrypt(&nonce, Payload { msg: &content[CIPHERTEXT..], aad: &aad }).map_err(|_| {
+            StoreError::damaged(diagnosed(format!(
+                "the encryption key {number} is wrong, or the stored response was changed, or it belongs to \
+                 another record"
+            )))
+        })?;
         StoredResponse::from_encoded(encoded).map_err(StoreError::damaged)
     }
 
