@@ -110,6 +110,8 @@ pub(crate) fn lines(entry: &Entry) -> Vec<(&'static str, String)> {
         Stage::Settled => ("step", "settled; if an attempt has run since then, this result has the wrong type"),
         Stage::Retracted => ("step", "retracted, so the next attempt calls it again"),
     };
+    let state =
+        if entry.is_void { &format!("{state}, but its result is void, so every call of it fails") } else { state };
     let mut lines = vec![(label, format!("{}: {state}", word(&entry.name)))];
     if entry.stage == Stage::InDoubt {
         lines.extend(began(entry).map(|time| ("  began", time)));

@@ -43,6 +43,7 @@ pub(crate) struct Checked<'a> {
     pub(crate) warnings: Vec<String>,
     /// The steps that are still unresolved after the change.
     unfinished: Vec<String>,
+    has_void_result: bool,
     outlook: Outlook,
 }
 
@@ -162,6 +163,15 @@ impl<'a> Checked<'a> {
         if !outlook.recovery && entries.iter().all(|entry| entry.began.is_none()) {
             warnings.push(UNRECORDED_STEP.to_owned());
         }
+        // Settling or retracting a step replaces its result.
+        let void = Vec::from_iter(entries.iter().filter(|entry| entry.is_void && Some(&*entry.name) != step));
+        let has_void_result = !void.is_empty();
+        for name in void.iter().map(|entry| word(&entry.name)) {
+            warnings.push(format!(
+                "the result of {name} is void, so every attempt that calls it fails. Unless the handler now skips it, \
+                 finish the work manually and `settle` the key"
+            ));
+        }
         let is_left = |entry: &Entry| entry.stage == Stage::InDoubt && Some(&*entry.name) != step;
         let unfinished = Vec::from_iter(entries.into_iter().filter(is_left).map(|entry| entry.name));
         if !unfinished.is_empty() {
@@ -170,7 +180,7 @@ impl<'a> Checked<'a> {
                 "still unfinished: {names}. If the service may not repeat these steps, settle or retract them too"
             ));
         }
-        Ok(Self { id, record, change, attempt: looked_up.attempt, warnings, unfinished, outlook })
+        Ok(Self { id, record, change, attempt: looked_up.attempt, warnings, unfinished, has_void_result, outlook })
     }
 
     /// Rules out a recovery if the key is marked `no-recovery`. Its record may name a recovery function that no service
@@ -197,6 +207,9 @@ impl<'a> Checked<'a> {
         expect_done(id, settled)?;
         let key = quote::key(id.key());
         Ok(match (self.outlook.retry, self.outlook.recovery) {
+            (true, _) | (_, true) if self.has_void_result => {
+                format!("{done}, but {key} has a void result, so no attempt can finish it unless it skips that step")
+            }
             (true, true) => format!("{done}: the next retry or recovery continues {key}"),
             (false, true) => format!("{done}: the next recovery continues {key}"),
             (true, false) if self.outlook.is_nested => format!(

@@ -23,6 +23,8 @@ use crate::{
 pub struct Entry {
     pub name: String,
     pub stage: Stage,
+    /// Whether it has finished with a result that no attempt may use.
+    pub is_void: bool,
     /// When an unfinished step was first started, if the record has that time.
     pub began: Option<SystemTime>,
     /// The key that this step passes to its work. The next field is what `stable_key` returns for its name.
@@ -80,6 +82,7 @@ pub fn entries(id: &RecordId, record: &Record, receipts: &[StoredResponse]) -> R
     let entry = |step: &StoredStep| Entry {
         name: step.name.clone(),
         stage: Stage::of(step),
+        is_void: step.is_void && step.is_finished(),
         began: step.begun_at.and_then(|millis| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(millis))),
         key: step_key(id, record.fingerprint, &step.name),
         stable_key: stable_key(id, &step.name),
