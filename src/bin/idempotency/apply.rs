@@ -24,7 +24,7 @@ use crate::{
     output::{Output, print_error},
     quote::{self, visible, word},
     resume::{Change, Checked},
-    sealing::check_encryption,
+    sealing::{PLAIN_RECORD, check_encryption, would_seal_plain},
     settle::expect_abandoned,
     store::{self, Backend},
 };
@@ -157,6 +157,9 @@ impl Applier {
             return Ok(report);
         }
         let record = expect_abandoned(id, record)?;
+        if would_seal_plain(&self.backend, id).await? {
+            return Err(Failure::Unchanged(PLAIN_RECORD.to_owned()));
+        }
         if !self.is_encryption_checked {
             check_encryption(&self.backend, id.scope(), Some(id)).await?;
             self.is_encryption_checked = true;

@@ -17,6 +17,22 @@ const NO_KEY: &str = "the service encrypts its responses and cannot read a plain
     or add --encryption-key";
 const NEEDLESS_KEY: &str = "the service does not encrypt its responses and cannot read an encrypted one; unset \
     IDEMPOTENCY_ENCRYPTION_KEYS and omit --encryption-key";
+pub(crate) const PLAIN_RECORD: &str = "this record is not encrypted, so its service may be unable to read an encrypted \
+    one; unset IDEMPOTENCY_ENCRYPTION_KEYS, or add --encryption-key if that service encrypts by now";
+
+/// Returns whether the variable would encrypt a plain record in a scope that shows no encryption. Other scopes prove
+/// nothing, because a job or a webhook without an `EncryptedStore` may share the table.
+pub(crate) async fn would_seal_plain(backend: &Backend, id: &RecordId) -> Result<bool, Failure> {
+    if !backend.uses_variable {
+        return Ok(false);
+    }
+    let mut stored = contents(backend.as_stored(), id).await?;
+    if sealed(&stored) == 0 {
+        let in_scope = sample(backend.as_stored(), Filter::new().scope(id.scope().clone()), 1).await?;
+        stored.extend(in_scope.into_iter().map(|(_, response)| response));
+    }
+    Ok(!stored.is_empty() && sealed(&stored) == 0)
+}
 
 /// Fails if only one of the CLI and the service encrypts, or if their keys differ. While the service turns encryption
 /// on or rotates its keys, the store has several kinds of responses.
@@ -25,6 +41,7 @@ const NEEDLESS_KEY: &str = "the service does not encrypt its responses and canno
 /// and then those in other scopes. For a single key, each sample is one page, so the cost does not grow with the store.
 pub(crate) async fn check_encryption(backend: &Backend, scope: &Scope, key: Option<&RecordId>) -> Result<(), Failure> {
     let own = match key {
+        Some(id) if would_seal_plain(backend, id).await? => return usage(PLAIN_RECORD),
         Some(id) => contents(backend.as_stored(), id).await?,
         None => Vec::new(),
     };

@@ -41,6 +41,8 @@ pub(crate) struct Backend {
     /// The same store with only the key that encrypts, if there is one.
     pub(crate) with_first_key: Option<Arc<dyn Inspect>>,
     pub(crate) without_keys: Arc<dyn Inspect>,
+    /// Whether the keys come from the environment, so that the operator has not chosen them for this command.
+    pub(crate) uses_variable: bool,
     /// SQL stores record when a record was created, and have to be purged. Redis does neither.
     pub(crate) is_sql: bool,
 }
@@ -54,16 +56,19 @@ impl Backend {
 
 /// Connects to the store.
 pub(crate) async fn open(options: &Options) -> Result<Backend, Failure> {
-    let without_keys = connect(options).await?;
-    let (store, with_first_key) = (Arc::clone(&without_keys), None);
+    let store = connect(options).await?;
+    let is_sql = target(options)?.is_sql();
     #[cfg(feature = "encryption")]
-    let (store, with_first_key) = match encryption::keys(options)? {
-        Some(encryption::Keys { first, all }) => {
-            (encryption::wrap(Arc::clone(&store), all), Some(encryption::wrap(store, first)))
-        }
-        None => (store, with_first_key),
-    };
-    Ok(Backend { store, with_first_key, without_keys, is_sql: target(options)?.is_sql() })
+    if let Some(encryption::Keys { first, all }) = encryption::keys(options)? {
+        return Ok(Backend {
+            store: encryption::wrap(Arc::clone(&store), all),
+            with_first_key: Some(encryption::wrap(Arc::clone(&store), first)),
+            without_keys: store,
+            uses_variable: options.encryption_key.is_empty(),
+            is_sql,
+        });
+    }
+    Ok(Backend { store: Arc::clone(&store), with_first_key: None, without_keys: store, uses_variable: false, is_sql })
 }
 
 async fn connect(options: &Options) -> Result<Arc<dyn Inspect>, Failure> {

@@ -4,11 +4,11 @@ use std::{fs, sync::Arc};
 
 use axum::{Router, http::StatusCode, routing::post};
 use support::sockets::{Answer, Http, PATIENCE, Version, serve};
-use tower_idempotency::{Attempt, EncryptedStore, IdempotencyLayer, StepError, Store};
+use tower_idempotency::{Attempt, EncryptedStore, IdempotencyLayer, Once, StepError, Store};
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, Ran, SCOPE, Service, has_all},
+    program::{Program, Ran, SCOPE, Service, has_all, outcomes},
 };
 
 const VARIABLE: &str = "IDEMPOTENCY_ENCRYPTION_KEYS";
@@ -107,4 +107,37 @@ async fn the_variable_of_another_service_writes_nothing_that_this_one_cannot_rea
         assert!(ran.code == Some(2) && ran.error.contains(VARIABLE), "{ran:?}");
         assert_eq!(program.json(&["stats"])[0]["abandoned"], 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_table() {
+    let (program, store, folder) = on_sqlite().await;
+    charge(&store, OLD, "open").await;
+    charge(&store, OLD, "done").await;
+    succeeds(&program, OLD, &["settle", "done", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"]);
+    let once = Once::new(store).recommended().store_timeout(PATIENCE);
+    let pay = async |attempt: Attempt| attempt.step("pay", async |_| Err::<u32, _>("timeout")).await;
+    once.key("payroll", "may").run(pay).await.unwrap_err();
+    // This key has no steps, so only its scope shows that its job does not encrypt.
+    once.key("reports", "april").run(async |_| Ok::<_, ()>(4)).await.unwrap();
+    once.key("reports", "may").run(async |_| Err::<u32, _>("timeout")).await.unwrap_err();
+
+    let settle_step = ["settle-step", "may", "pay", "--result", "1"];
+    let options = ["--scope", "payroll", "--yes"];
+    for command in
+        [&settle_step[..], &["retract-step", "may", "pay"], &["resume", "may"], &["settle", "may", "--result", "1"]]
+    {
+        let ran = run(&program, OLD, &[command, &options].concat());
+        assert!(ran.code == Some(2) && ran.error.contains(VARIABLE), "{command:?}: {ran:?}");
+    }
+    let file = folder.path().join("findings");
+    let resume = |(scope, key)| format!(r#"{{"scope":"{scope}","key":"{key}","attempt":1,"action":"resume"}}"#);
+    fs::write(&file, [(SCOPE, "open"), ("payroll", "may"), ("reports", "may")].map(resume).join("\n")).unwrap();
+    let ran = run(&program, OLD, &["apply", file.to_str().unwrap(), "--yes"]);
+    assert_eq!(outcomes(&ran.error), [1, 0, 2, 0, 0], "{ran:?}");
+
+    // The message advises to unset the variable.
+    assert_eq!(program.run(&[&settle_step[..], &options].concat()).code, Some(0));
+    once.key("payroll", "may").run(pay).await.unwrap();
+    once.key("reports", "may").run(async |_| Ok::<_, ()>(5)).await.unwrap();
 }
