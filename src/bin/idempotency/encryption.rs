@@ -34,7 +34,10 @@ pub(crate) fn keys(options: &Options) -> Result<Option<Keys>, Failure> {
     if let Some(list) = env::var_os(VARIABLE).filter(|_| needs_keys && options.encryption_key.is_empty()) {
         let parse = |list: &str| list.parse().map_err(|error| Failure::Usage(format!("{VARIABLE}: {error}")));
         let list = list.to_string_lossy();
-        return Ok(Some(Keys { all: parse(&list)?, first: parse(list.split(',').next().unwrap_or_default())? }));
+        let all = parse(&list)?;
+        let (number, rest) = list.split_once(':').expect("a valid list has a key");
+        let first = parse(&format!("{number}:{:.64}", rest.trim_start()))?;
+        return Ok(Some(Keys { first, all }));
     }
     let mut keys = None;
     let mut numbers = BTreeSet::new();
@@ -61,6 +64,17 @@ fn read(text: &str) -> Result<(u32, [u8; 32]), String> {
     }
     // The error omits the name, which may be the key in another encoding.
     let content = fs::read(file).map_err(|error| format!("cannot read encryption key {number}: {error}"))?;
-    let key = <[u8; 32]>::try_from(&content[..]).ok().or_else(|| FromHex::from_hex(content.trim_ascii()).ok());
+    let key = <[u8; 32]>::try_from(&content[..]).ok().or_else(|| from_text(&content));
     Ok((number, key.ok_or_else(|| format!("{} must contain 32 bytes or 64 hexadecimal digits", word(file)))?))
+}
+
+/// Decodes hexadecimal digits, which an editor or PowerShell may have saved with a byte order mark.
+fn from_text(content: &[u8]) -> Option<[u8; 32]> {
+    let ascii = match content {
+        [0xff, 0xfe, utf16 @ ..] | [0xfe, 0xff, utf16 @ ..] => {
+            utf16.iter().copied().filter(|byte| *byte != 0).collect()
+        }
+        [0xef, 0xbb, 0xbf, utf8 @ ..] | utf8 => utf8.to_vec(),
+    };
+    FromHex::from_hex(ascii.trim_ascii()).ok()
 }

@@ -84,6 +84,8 @@ pub(crate) enum Command {
     /// Count the records, and show the oldest ones that are in flight or abandoned.
     Stats(Selection),
     /// Show one record.
+    ///
+    /// With --json, `is_encrypted` is true only if the response is encrypted and this command has no keys to decrypt it.
     Show(Show),
     /// Record the result of an unresolved step, after you have looked it up at the gateway.
     ///

@@ -87,8 +87,8 @@ impl Key {
     }
 }
 
-/// Parses a list such as `2:HEX,1:HEX`, ignoring case and any whitespace around its parts. Fails if the list is empty
-/// or malformed, or repeats a number. The error never contains a key.
+/// Parses a list such as `2:HEX,1:HEX`, or one with a key on each line. Ignores case, quotes, and any whitespace around
+/// its parts. Fails if the list is empty or malformed, or repeats a number. The error never contains a key.
 impl FromStr for EncryptionKeys {
     type Err = io::Error;
 
@@ -99,20 +99,29 @@ impl FromStr for EncryptionKeys {
         };
         let mut writes = None;
         let mut keys = BTreeMap::new();
-        // Some editors start a file with a byte order mark.
-        for (entry, place) in text.trim_start_matches('\u{feff}').split(',').zip(1..) {
+        for (entry, place) in text.split(',').flat_map(entries).zip(1..) {
             let (number, key) = parse_entry(entry).map_err(|fault| invalid(format!("entry {place} {fault}")))?;
             if keys.insert(number, Key::new(key)).is_some() {
                 return Err(invalid(format!("entry {place} repeats a number")));
             }
             writes.get_or_insert(number);
         }
-        Ok(Self { writes: writes.expect("`split` returns at least one entry"), keys })
+        Ok(Self { writes: writes.expect("even an empty list has an entry"), keys })
     }
 }
 
+/// Returns the entries between two commas. A single entry may span several lines.
+fn entries(text: &str) -> Vec<&str> {
+    // Some editors start a file with a byte order mark, and Docker keeps the quotes of an environment file.
+    let is_padding = |character: char| character.is_whitespace() || matches!(character, '\u{feff}' | '"' | '\'');
+    if text.matches(':').count() <= 1 {
+        return vec![text.trim_matches(is_padding)];
+    }
+    text.split(['\n', '\r']).map(|line| line.trim_matches(is_padding)).filter(|line| !line.is_empty()).collect()
+}
+
 fn parse_entry(entry: &str) -> Result<(u32, [u8; 32]), &'static str> {
-    let fault = if entry.trim().is_empty() { "is empty" } else { "does not start with a number and a colon" };
+    let fault = if entry.is_empty() { "is empty" } else { "does not start with a number and a colon" };
     let (number, key) = entry.split_once(':').ok_or(fault)?;
     let number = number.trim().parse().map_err(|_| fault)?;
     Ok((number, FromHex::from_hex(key.trim()).map_err(|_| "does not have exactly 64 hexadecimal digits")?))

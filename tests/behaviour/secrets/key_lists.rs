@@ -19,6 +19,11 @@ async fn a_pasted_list_encrypts_with_its_first_key_and_decrypts_with_all() {
         format!("2:{NEW},\r\n1:{OLD}\r\n"),
         format!("  2 : {NEW} ,\t1:\u{a0}{OLD}  \n\n"),
         format!("\u{feff}02:{NEW},01:{OLD}"),
+        format!("\"2:{NEW},1:{OLD}\""),
+        format!("\u{feff}'2:{NEW}', '1:{OLD}'\r\n"),
+        format!("2:{NEW}\n1:{OLD}"),
+        format!("\"\r\n2:{NEW}\r\n\r\n1:{OLD}\r\n\"\r\n"),
+        format!("2:\n{NEW},1:\n{OLD}"),
     ] {
         let store = Arc::new(MemoryStore::new());
         let with = |keys| layer(EncryptedStore::new(store.clone(), keys)).keyed_fingerprint();
@@ -44,12 +49,12 @@ fn a_malformed_list_gets_an_error_that_names_the_entry_and_no_part_of_a_key() {
         (format!("2={NEW}"), 1, "colon"),
         (format!("-2:{NEW}"), 1, "colon"),
         (format!("4294967296:{NEW}"), 1, "colon"),
-        (format!("\"2:{NEW}\""), 1, "colon"),
+        ("\"\"".to_owned(), 1, "empty"),
         ("2:".to_owned(), 1, "64"),
         ("2:/run/secrets/key".to_owned(), 1, "64"),
         (format!("2:0x{NEW}"), 1, "64"),
         (format!("2:{NEW};1:{OLD}"), 1, "64"),
-        (format!("2:{NEW}\n1:{OLD}"), 1, "64"),
+        (format!("2:{NEW}\n1:{}", &OLD[1..]), 2, "64"),
         (format!("2:{NEW},1:{}", &OLD[1..]), 2, "64"),
         (format!("2:{NEW},1:{}é", &OLD[2..]), 2, "64"),
         (format!("2:{NEW},2:{OLD}"), 2, "repeats"),

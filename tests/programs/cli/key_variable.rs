@@ -141,3 +141,27 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
     once.key("payroll", "may").run(pay).await.unwrap();
     once.key("reports", "may").run(async |_| Ok::<_, ()>(5)).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_are_read_with_quotes_line_breaks_and_byte_order_marks() {
+    let (program, store, folder) = on_sqlite().await;
+    charge(&store, NEW, "k").await;
+    for list in [format!("\"{NEW},{OLD}\""), format!("\u{feff}\r\n{NEW}\r\n{OLD}\r\n"), format!("'{NEW}\n{OLD}'")] {
+        succeeds(&program, &list, &["resume", "k", "--scope", SCOPE, "--yes"]);
+    }
+    let wrong_first = run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, "--yes"]);
+    assert!(wrong_first.code == Some(2) && wrong_first.error.contains("first key"), "{wrong_first:?}");
+    succeeds(&program, NEW, &["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"]);
+
+    let file = folder.path().join("key");
+    let flag = format!("--encryption-key=2:{}", file.display());
+    let text = format!("\u{feff}{}\r\n", &NEW[2..]);
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for content in [text.as_bytes(), &utf16] {
+        fs::write(&file, content).unwrap();
+        assert_eq!(program.says(&["show", "k", "--scope", SCOPE, "--body", &flag]), "charged");
+    }
+    // This field says whether the body is unreadable.
+    assert_eq!(program.json(&["show", "k", "--scope", SCOPE, &flag])[0]["response"]["is_encrypted"], false);
+    assert_eq!(program.json(&["show", "k", "--scope", SCOPE])[0]["response"]["is_encrypted"], true);
+}
