@@ -102,8 +102,8 @@ fn milliseconds(text: &str) -> Outcome<Duration> {
 enum Question {
     /// A whole payment, compared with a hand-written baseline. Needs PostgreSQL or MariaDB.
     Payment,
-    /// `recommended` with `scope_from`, compared with the crate `idempotent` and a hand-written baseline. Needs memory,
-    /// Redis or PostgreSQL, where the handler inserts a row.
+    /// `recommended` with `scope_from`, without and with encryption, compared with the crate `idempotent` and a
+    /// hand-written baseline. Needs memory, Redis or PostgreSQL, where the handler inserts a row.
     Production,
     /// The round trips that a request of `production` takes if clients send at random times. Needs a `--delay`.
     Latency,

@@ -15,7 +15,7 @@ use idempotent::{memory::MemoryStore as PeerMemory, middleware::IdempotencyLayer
 use redis::aio::ConnectionManager;
 use sha2::{Digest, Sha256};
 use sqlx::{PgPool, query};
-use tower_idempotency::{IdempotencyLayer, MemoryStore, PostgresStore, RedisStore, Store};
+use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore, PostgresStore, RedisStore, Store};
 
 use crate::{
     Outcome,
@@ -29,6 +29,7 @@ const UNPROTECTED: &str = "without protection";
 const BY_HAND: &str = "the baseline";
 const PEER: &str = "the crate idempotent";
 const LAYER: &str = "this layer, with recommended and scope_from";
+const ENCRYPTED: &str = "the same with encryption and keyed_fingerprint";
 
 const LIMIT: usize = 2 << 20;
 const DAY: u32 = 86_400;
@@ -55,9 +56,9 @@ struct Identity {
 /// Names the servers that are compared on a store. `idempotent` has no SQL store.
 pub fn names(store: Kind) -> Vec<&'static str> {
     match store {
-        Kind::Memory => vec![UNPROTECTED, PEER, LAYER],
-        Kind::Redis => vec![UNPROTECTED, BY_HAND, PEER, LAYER],
-        Kind::Postgres | Kind::Mysql | Kind::Sqlite => vec![UNPROTECTED, BY_HAND, LAYER],
+        Kind::Memory => vec![UNPROTECTED, PEER, LAYER, ENCRYPTED],
+        Kind::Redis => vec![UNPROTECTED, BY_HAND, PEER, LAYER, ENCRYPTED],
+        Kind::Postgres | Kind::Mysql | Kind::Sqlite => vec![UNPROTECTED, BY_HAND, LAYER, ENCRYPTED],
     }
 }
 
@@ -72,8 +73,17 @@ pub async fn open(url: &str, pool: u32, number: usize) -> Outcome<MethodRouter> 
     Ok(route.layer(Extension(UserId(7))))
 }
 
-fn recommended(route: MethodRouter, store: impl Store) -> MethodRouter {
-    route.layer(IdempotencyLayer::new(store).recommended().scope_from((), |Extension(UserId(id))| id))
+fn guard(route: MethodRouter, store: impl Store, name: &str) -> MethodRouter {
+    if name == ENCRYPTED {
+        let store = EncryptedStore::new(store, EncryptionKeys::new(1, [7; 32]));
+        route.layer(recommended(store).keyed_fingerprint())
+    } else {
+        route.layer(recommended(store))
+    }
+}
+
+fn recommended<S: Store>(store: S) -> IdempotencyLayer<S> {
+    IdempotencyLayer::new(store).recommended().scope_from((), |Extension(UserId(id))| id)
 }
 
 fn user_of(head: &Parts) -> Option<String> {
@@ -84,7 +94,7 @@ fn in_memory(route: MethodRouter, name: &str) -> Outcome<MethodRouter> {
     Ok(match name {
         UNPROTECTED => route,
         PEER => route.layer(PeerLayer::new(PeerMemory::builder().try_build()?).scope(user_of)),
-        _ => recommended(route, MemoryStore::new().max_records(4_000_000)),
+        _ => guard(route, MemoryStore::new().max_records(4_000_000), name),
     })
 }
 
@@ -96,12 +106,12 @@ async fn on_redis(route: MethodRouter, url: &str, name: &str) -> Outcome<MethodR
         PEER => {
             route.layer(PeerLayer::new(ValkeyStore::with_url(url).prefix("peer").try_build().await?).scope(user_of))
         }
-        _ => recommended(route, RedisStore::connect(url).await?),
+        _ => guard(route, RedisStore::connect(url).await?, name),
     })
 }
 
 async fn on_postgres(url: &str, size: u32, name: &str) -> Outcome<MethodRouter> {
-    let pool = sql::postgres::pool(url, size, name != LAYER).await?;
+    let pool = sql::postgres::pool(url, size, matches!(name, UNPROTECTED | BY_HAND)).await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
     let route = post(add_comment).with_state(pool.clone());
     Ok(match name {
@@ -110,7 +120,7 @@ async fn on_postgres(url: &str, size: u32, name: &str) -> Outcome<MethodRouter> 
         _ => {
             let store = PostgresStore::new(pool);
             store.migrate().await?;
-            recommended(route, store)
+            guard(route, store, name)
         }
     })
 }
