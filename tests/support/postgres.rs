@@ -51,6 +51,11 @@ impl Hosted for Postgres {
     fn send(url: &str, statement: String) -> BoxFuture<'_, sqlx::Result<()>> {
         Box::pin(async move {
             let mut connection = PgConnection::connect(url).await?;
+            // Older servers lack this option of `CREATE`, and always copy the files.
+            let statement = match connection.server_version_num() {
+                Some(..150_000) => statement.replace(" strategy file_copy", ""),
+                _ => statement,
+            };
             connection.execute(AssertSqlSafe(statement)).await?;
             connection.close().await
         })
