@@ -31,6 +31,8 @@ mod examples {
     mod orders;
     mod payments;
     mod postgres;
+    #[cfg(unix)]
+    mod production;
     mod readme;
     mod self_checking;
     mod servers;

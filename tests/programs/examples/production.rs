@@ -1,0 +1,216 @@
+//! Runs the example `production` on PostgreSQL, as a user does.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, process::Command};
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use sqlx::PgPool;
+use support::{
+    calls::{assert_mentions, until},
+    example::Running,
+    postgres::{self, Database},
+    prelude::*,
+    proxy::Proxy,
+    sql::SqlPool,
+};
+use tokio::{net::TcpStream, task::block_in_place};
+
+const KEYS: &str = "1:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+const CHARGE: &str = r#"{"amount":500}"#;
+
+fn command(database_url: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_production"));
+    command.arg("127.0.0.1:0").env("DATABASE_URL", database_url).env("IDEMPOTENCY_ENCRYPTION_KEYS", KEYS);
+    command
+}
+
+struct Instance {
+    running: Running,
+    url: String,
+}
+
+impl Instance {
+    /// Starts all instances at the same time.
+    fn start<const N: usize>(database_url: &str) -> [Self; N] {
+        let processes = [(); N].map(|()| Running::start_quietly(&mut command(database_url)));
+        processes.map(|running| Self { url: block_in_place(|| running.url()), running })
+    }
+
+    /// Omits the token and the key if they are empty.
+    async fn send_once(&self, token: &str, key: &str, body: &str) -> Answer {
+        let mut request = Request::post(format!("{}/v1/charges", self.url)).header("content-type", "application/json");
+        if !token.is_empty() {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        if !key.is_empty() {
+            request = request.header("idempotency-key", key);
+        }
+        Http::new(Version::Http1).send(request.body(Full::from(body.to_owned())).unwrap()).await.unwrap()
+    }
+
+    /// Repeats the request after the errors that a busy machine can cause.
+    async fn send(&self, token: &str, key: &str, body: &str) -> Answer {
+        let is_final = |answer: &Answer| ![409, 503, 504].contains(&answer.status.as_u16());
+        until("a response", async || Some(self.send_once(token, key, body).await).filter(is_final)).await
+    }
+}
+
+/// Returns the rest of each line in the example's header that starts with `command`.
+fn header_lines(command: &str) -> Vec<String> {
+    let start = format!("//! {command} ");
+    support::read("examples/production.rs").lines().filter_map(|line| Some(line.strip_prefix(&start)?.into())).collect()
+}
+
+/// Adds users with the tokens `anna` and `bert`, as the header does.
+async fn add_users(database: &Database) -> PgPool {
+    let pool = database.pool(2).await;
+    for token in ["anna", "bert"] {
+        pool.run(&header_lines("psql billing -c")[0].trim_matches('"').replace("$TOKEN", token)).await;
+    }
+    pool
+}
+
+async fn keys_of_rows(pool: &PgPool) -> Vec<String> {
+    pool.column("select idempotency_key from charges order by id", 0).await
+}
+
+async fn wait_for_blocked_insert(pool: &PgPool) {
+    let blocked = "select count(*) from pg_locks where relation = 'charges'::regclass and not granted";
+    until("the insert is blocked", async || (pool.number(blocked).await > 0).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_requests_in_the_header_get_a_charge_its_replay_and_400() {
+    let database = postgres::schema().await;
+    let [instance] = Instance::start(database.url());
+    let pool = add_users(&database).await;
+    let mut answers = Vec::new();
+    for line in header_lines(r#"curl -i 127.0.0.1:3000/v1/charges -H "Authorization: Bearer $TOKEN" -H"#) {
+        let (key, body) = line.strip_prefix("'Idempotency-Key: ").unwrap().split_once("' --json ").unwrap();
+        answers.push(instance.send("anna", key, body.trim_matches('\'')).await);
+    }
+    let [first, retry, changed] = answers.try_into().unwrap();
+    assert_eq!((first.status.as_u16(), first.is_replay()), (201, false));
+    assert_eq!((retry.status, retry.is_replay(), retry.body), (first.status, true, first.body));
+    assert_eq!((changed.status.as_u16(), &*changed.problem()), (400, "key-reused"));
+    assert_eq!(keys_of_rows(&pool).await, ["k1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn instances_that_start_together_insert_one_row_for_each_user_and_key() {
+    let database = postgres::schema().await;
+    let instances = Instance::start::<4>(database.url());
+    let pool = add_users(&database).await;
+    for token in ["anna", "bert"] {
+        let answers = join_all(instances.iter().map(|instance| instance.send(token, "k", CHARGE))).await;
+        assert!(answers.iter().all(|answer| answer.status == 201 && answer.body == answers[0].body), "{answers:?}");
+    }
+    assert_eq!(pool.column("select user_id::text from charges order by id", 0).await, ["1", "2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_requests_insert_nothing_and_can_be_corrected_with_the_same_key() {
+    let database = postgres::schema().await;
+    let [instance] = Instance::start(database.url());
+    let pool = add_users(&database).await;
+    for (token, key, body, status, term) in [
+        ("", "k", CHARGE, 401, "token"),
+        ("unknown", "k", CHARGE, 401, "token"),
+        ("anna", "", CHARGE, 400, "key"),
+        ("anna", "k", "{", 400, "JSON"),
+        ("anna", "k", "{}", 422, "amount"),
+        ("anna", "k", r#"{"amount":0}"#, 422, "amount"),
+        ("anna", "k", r#"{"amount":-5}"#, 422, "amount"),
+        ("anna", "k", r#"{"amount":5,"currency":"JPY"}"#, 422, "currency"),
+    ] {
+        let answer = instance.send(token, key, body).await;
+        assert_eq!(answer.status, status, "{answer:?}");
+        assert_mentions(answer.text(), &[term]);
+    }
+    assert_eq!(instance.send("anna", "k", CHARGE).await.status, 201);
+    assert_eq!(keys_of_rows(&pool).await, ["k"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_or_malformed_variable_is_named_without_its_value() {
+    let database = postgres::schema().await;
+    let unknown_user = database.url().replace("postgres@", "nobody:hunter2@");
+    let values: [&[u8]; 5] =
+        [b"", b"1:hunter2", b"hunter2\xff", b"postgres://shop:hunter2@127.0.0.1:port/shop", unknown_user.as_bytes()];
+    for name in ["DATABASE_URL", "IDEMPOTENCY_ENCRYPTION_KEYS"] {
+        for value in values.map(Some).into_iter().chain([None]) {
+            let mut command = command(database.url());
+            match value {
+                Some(value) => command.env(name, OsStr::from_bytes(value)),
+                None => command.env_remove(name),
+            };
+            let output = block_in_place(|| command.output()).unwrap();
+            let message = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert_eq!(output.status.code(), Some(1), "{message}");
+            assert!(message.contains(name) && !message.contains("hunter2"), "{message}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_whose_reply_is_lost_is_not_repeated() {
+    let database = postgres::schema().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let proxied = database.url().replace(&format!(":{}/", database.port), &format!(":{}/", proxy.port()));
+    let [instance] = Instance::start(&proxied);
+    let pool = add_users(&database).await;
+    proxy.lose_answers_to(Some(b"COMMIT"));
+    assert_eq!(instance.send("anna", "k", CHARGE).await.status, 500);
+    proxy.heal();
+    let retry = instance.send("anna", "k", CHARGE).await;
+    assert_eq!((retry.status.as_u16(), retry.is_replay()), (500, true));
+    assert_eq!(keys_of_rows(&pool).await, ["k"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_insert_that_an_outage_interrupts_gets_503_and_succeeds_at_another_instance() {
+    let server = postgres::Server::own();
+    let database = server.database().await;
+    let [first, second] = Instance::start(database.url());
+    let pool = add_users(&database).await;
+    let lock = pool.hold("lock table charges").await;
+    // On a busy machine, a request can time out before it reaches the insert.
+    let request = until("a request is blocked", async || {
+        let mut request = Box::pin(first.send_once("anna", "k", CHARGE));
+        tokio::select! {
+            _ = &mut request => None,
+            () = wait_for_blocked_insert(&pool) => Some(request),
+        }
+    })
+    .await;
+    let (interrupted, ()) = tokio::join!(request, server.stop());
+    assert_eq!(interrupted.status, 503);
+    drop(lock);
+
+    server.start().await;
+    assert_eq!(second.send("anna", "k", CHARGE).await.status, 201);
+    assert_eq!(keys_of_rows(&pool).await, ["k"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_sigterm_and_sigint_the_server_finishes_a_handler_whose_client_has_left() {
+    let database = postgres::schema().await;
+    let [first, second, survivor] = Instance::start(database.url());
+    let pool = add_users(&database).await;
+    for (mut instance, signal) in [(first, Signal::SIGTERM), (second, Signal::SIGINT)] {
+        let lock = pool.hold("lock table charges").await;
+        tokio::select! {
+            answer = instance.send("anna", signal.as_str(), CHARGE) => panic!("{answer:?}"),
+            () = wait_for_blocked_insert(&pool) => {}
+        }
+        kill(Pid::from_raw(instance.running.process.id().cast_signed()), signal).unwrap();
+        let address = instance.url.strip_prefix("http://").unwrap();
+        until("it stops listening", async || TcpStream::connect(address).await.err()).await;
+        drop(lock);
+        assert_eq!(block_in_place(|| instance.running.exit_code()), Some(0), "{signal}");
+        assert!(survivor.send("anna", signal.as_str(), CHARGE).await.is_replay(), "{signal}");
+    }
+    assert_eq!(keys_of_rows(&pool).await, ["SIGTERM", "SIGINT"]);
+}
