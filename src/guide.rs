@@ -6,7 +6,7 @@
 //! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) · [Payment example](payments) ·
 //!   [Transactional mode](transactions)
 //! * Integrations: [actix-web](actix) · [Webhooks](webhooks) · [gRPC](grpc) · [HTML forms](forms) ·
-//!   [Queues and jobs](work) · [Other frameworks](recipes)
+//!   [Sessions and cookies](sessions) · [Queues and jobs](work) · [Other frameworks](recipes)
 //! * Operations: [Stores](stores) · [Monitoring](observability) · [Runbook](operating) ·
 //!   [Upgrading and migrating](upgrading)
 //! * Reference: [HTTP reference](behaviour) · [Guarantees](guarantees) · [Performance](costs)
@@ -68,6 +68,9 @@ pub mod recipes {}
 
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/recovery.md"))]
 pub mod recovery {}
+
+#[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/sessions.md"))]
+pub mod sessions {}
 
 #[cfg_attr(feature = "encryption", doc = "[`EncryptedStore`]: crate::EncryptedStore")]
 #[cfg_attr(not(feature = "encryption"), doc = "[`EncryptedStore`]: crate#features")]

@@ -47,7 +47,7 @@ use crate::task::{MustFinish, RunToEndFuture};
 ///
 /// Unguarded requests are still cancelled when their client disconnects. [`drain`](crate::IdempotencyLayer::drain) does
 /// not wait for outer layers, so a shutdown or a crash can still [lose a session's
-/// write](crate::guide::production#sessions-and-cookies).
+/// write](crate::guide::sessions#save-the-session-in-the-handler).
 ///
 /// [`IdempotencyLayer`]: crate::IdempotencyLayer
 #[doc(alias = "cancellation", alias = "disconnect")]

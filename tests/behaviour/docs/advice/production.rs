@@ -1,21 +1,28 @@
-//! The service of `docs/production.md`, under the failures that the page describes.
+//! The service of `docs/production.md` and `docs/sessions.md`, under the failures that those pages describe.
 
 // Its router has a real session layer.
 #![cfg(feature = "integrations")]
 
 mod cookies;
+mod error_layer;
+mod failover;
 mod old_recipe;
 #[rustfmt::skip]
 mod printed;
+mod restart;
 mod secrets;
 mod server;
 mod service;
 mod sessions;
+mod sqlite;
+mod unguarded;
+mod waiting_sessions;
 
 use std::fs;
 
 use axum::body::Body;
 use support::{prelude::*, sqlite::Folder};
+use tower_idempotency::EncryptedStore;
 
 use self::{
     printed::{layer, router},
@@ -60,10 +67,21 @@ fn holds(database: &Folder, text: &str) -> bool {
     String::from_utf8_lossy(&Vec::from_iter(files)).contains(text)
 }
 
-fn in_memory() -> (Router, IdempotencyLayer<impl Store>, AppState) {
+fn in_memory() -> (Router, IdempotencyLayer<EncryptedStore<MemoryStore>>, AppState) {
     let state = AppState::default();
     let layer = layer(MemoryStore::new());
     (router(layer.clone(), &state), layer, state)
+}
+
+#[test]
+fn these_tests_run_the_layer_of_the_page_and_the_example() {
+    let function = |file| {
+        let text = support::read(file);
+        text.split("\n\n").find(|item| item.starts_with("fn idempotency")).unwrap().to_owned()
+    };
+    for file in ["docs/production.md", "examples/production.rs"] {
+        assert_eq!(function(file), function("tests/behaviour/docs/advice/production/printed.rs"), "{file}");
+    }
 }
 
 #[tokio::test]
@@ -98,7 +116,7 @@ async fn a_client_can_correct_exactly_the_errors_that_the_page_lists() {
 
 #[tokio::test]
 async fn the_outcome_function_makes_404_and_409_correctable_and_keeps_the_other_rules() {
-    let app = router(layer(MemoryStore::new()).outcome(printed::CORRECTABLE), &AppState::default());
+    let app = router(layer(MemoryStore::new()).outcome(printed::outcome::CORRECTABLE), &AppState::default());
     for (status, corrected) in [("404", 201), ("409", 201), ("422", 201), ("500", 400)] {
         send(&app, "POST /articles", "anna", status, status).await;
         assert_eq!(send(&app, "POST /articles", "anna", status, "{}").await.status, corrected, "{status}");

@@ -1,21 +1,27 @@
-//! The code of `docs/production.md`. `tests/behaviour/docs/readme.rs` compares the two texts.
+//! The layer of `docs/production.md`, and the router of `docs/sessions.md`. Tests compare the texts.
+
+use std::time::Duration;
+
+use axum::http::Method;
+use tower_idempotency::{EncryptedStore, EncryptionKeys};
 
 use super::service::*;
 
-use axum::{Router, http::Method, routing::post, routing::put};
-use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer};
-use tower_idempotency::{RunToEndLayer, Store};
+type Idempotency<S> = IdempotencyLayer<EncryptedStore<S>>;
 
-fn idempotency(
-    store: impl Store,
-    keys: EncryptionKeys,
-) -> IdempotencyLayer<impl Store> {
+fn idempotency<S: Store>(store: S, keys: EncryptionKeys) -> Idempotency<S> {
     IdempotencyLayer::new(EncryptedStore::new(store, keys))
         .recommended()
         .keyed_fingerprint()
-        .require_key() // Only if all your clients send keys.
+        .require_key()
         .methods([Method::POST, Method::PATCH, Method::PUT, Method::DELETE])
+        .lease(Duration::from_secs(180)) // Outlasts a database failover.
+        .wait(Duration::from_secs(25))
 }
+
+use axum::middleware::{map_request, map_response};
+use axum::{Router, extract::Request, response::Response, routing::post, routing::put};
+use tower_idempotency::{IdempotencyLayer, RunToEndLayer, Store};
 
 fn app(layer: IdempotencyLayer<impl Store>, state: AppState) -> Router {
     let anonymous = layer.clone().scope(|_| Some("anonymous".into()));
@@ -27,54 +33,46 @@ fn app(layer: IdempotencyLayer<impl Store>, state: AppState) -> Router {
         .route("/articles/{id}", put(update_article).delete(delete_article))
         .route("/user/password", put(change_password))
         .route("/api-keys", post(create_api_key))
-        .route_layer(users);
+        .route_layer(map_request(reload::<Request>))
+        .route_layer(users)
+        .route_layer(map_response(reload::<Response>));
 
     Router::new()
-        .route("/login", post(log_in)) // No idempotency layer guards this route.
+        .route("/login", post(log_in))
+        .route("/logout", post(log_out))
         .merge(public)
         .merge(private)
-        // Add compression, decompression, authentication and rate limits here.
         .layer(session_layer(&state))
-        .layer(RunToEndLayer) // Lets the layers above finish if the client disconnects.
+        .layer(RunToEndLayer)
         .layer(timeout_layer())
-        // Add CORS, catch-panic and tracing here.
         .with_state(state)
 }
 
-use axum::http::{StatusCode, response::Parts};
-use tower_idempotency::Outcome;
+use axum::http::StatusCode;
+use tower_sessions::Session;
 
-fn correctable(response: &Parts) -> Outcome {
-    match response.status {
-        StatusCode::NOT_FOUND | StatusCode::CONFLICT => Outcome::NothingDone,
-        _ => Outcome::of(response),
+async fn reload<T>(session: Session, message: T) -> Result<T, StatusCode> {
+    if session.id().is_some() && !session.is_modified() {
+        session.load().await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
     }
+    Ok(message)
 }
 
-use std::{env, error::Error, time::Duration};
-use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
-use tower_idempotency::PostgresStore;
+pub(super) mod outcome {
+    use axum::http::{StatusCode, response::Parts};
+    use tower_idempotency::Outcome;
 
-async fn serve(listener: TcpListener, state: AppState) -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt().init();
-    let store = PostgresStore::connect(&env::var("DATABASE_URL")?).await?;
-    store.migrate().await?; // Creates the table `idempotency_keys`.
-    let layer = idempotency(store, env::var("IDEMPOTENCY_ENCRYPTION_KEYS")?.parse()?);
-
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let stop = async move {
-        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-    };
-    let app = app(layer.clone(), state);
-    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
-    match layer.drain(Duration::from_secs(20)).await {
-        0 => Ok(()),
-        left => Err(format!("{left} requests were interrupted").into()),
+    fn correctable(response: &Parts) -> Outcome {
+        match response.status {
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT => Outcome::NothingDone,
+            _ => Outcome::of(response),
+        }
     }
+
+    pub(crate) const CORRECTABLE: fn(&Parts) -> Outcome = correctable;
 }
 
+/// Follows "Test a guarded route".
 #[tokio::test]
 async fn a_retry_is_replayed() {
     use axum::{body::Body, http::Request};
@@ -97,7 +95,7 @@ async fn a_retry_is_replayed() {
 // The page's functions are private, so the tests reach them through these.
 
 /// Returns the page's layer, which has no scope yet.
-pub(super) fn layer(store: impl Store) -> IdempotencyLayer<impl Store> {
+pub(super) fn layer<S: Store>(store: S) -> IdempotencyLayer<EncryptedStore<S>> {
     idempotency(store, super::KEYS.parse().unwrap())
 }
 
@@ -107,10 +105,4 @@ pub(super) fn layer_with_keys(store: impl Store, keys: EncryptionKeys) -> Idempo
 
 pub(super) fn router(layer: IdempotencyLayer<impl Store>, state: &AppState) -> Router {
     app(layer, state.clone())
-}
-
-pub(super) const CORRECTABLE: fn(&Parts) -> Outcome = correctable;
-
-pub(super) async fn run_server(listener: TcpListener, state: AppState) {
-    serve(listener, state).await.unwrap();
 }

@@ -1,22 +1,9 @@
-//! Several instances of the service on PostgreSQL, and their shutdown.
+//! Several instances of the service on PostgreSQL.
 
-use std::{
-    env, io, iter,
-    process::{Command, Stdio},
-};
-
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use support::{calls::until, example::Running, postgres, prelude::*, sql::SqlPool};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    task::{block_in_place, spawn_blocking},
-};
+use support::{calls::until, postgres, prelude::*, sql::SqlPool};
 use tower_idempotency::PostgresStore;
 
-use super::{KEYS, SIGN_UP, layer, printed, router, send, service::AppState};
+use super::{SIGN_UP, layer, router, send, service::AppState};
 
 async fn instance(url: &str, state: &AppState) -> Router {
     let store = PostgresStore::connect(url).await.unwrap();
@@ -71,56 +58,4 @@ async fn the_production_lines_purge_expired_records() {
     let _restarted = instance(database.url(), &AppState::default()).await;
     let keys = async || pool.column("select idempotency_key from idempotency_keys", 0).await;
     until("only the expired record is purged", async || (keys().await == ["new"]).then_some(())).await;
-}
-
-/// Runs the page's `serve`. Its handlers do not respond until the standard input ends.
-async fn serve_in_this_process() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    println!("\nlistening on http://{}", listener.local_addr().unwrap());
-    let state = AppState::default();
-    let pause = Arc::clone(&state.pause).write_owned().await;
-    let runs = state.runs.clone();
-    tokio::spawn(async move {
-        runs.reach(1).await;
-        println!("running");
-        spawn_blocking(|| io::read_to_string(io::stdin())).await.unwrap().unwrap();
-        drop(pause);
-    });
-    printed::run_server(listener, state).await;
-}
-
-/// The page's `serve` reads the environment and handles signals, so it needs a process of its own.
-#[tokio::test(flavor = "multi_thread")]
-async fn at_sigterm_and_sigint_the_server_finishes_a_handler_whose_client_has_left() {
-    const IS_SERVER: &str = "TOWER_IDEMPOTENCY_PRODUCTION_SERVER";
-    if env::var_os(IS_SERVER).is_some() {
-        return serve_in_this_process().await;
-    }
-    let database = postgres::schema().await;
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--nocapture", "at_sigterm_and_sigint_the_server_finishes"]).env(IS_SERVER, "1");
-    command.env("DATABASE_URL", database.url()).env("IDEMPOTENCY_ENCRYPTION_KEYS", KEYS).stdin(Stdio::piped());
-
-    for signal in [Signal::SIGTERM, Signal::SIGINT] {
-        let mut server = Running::start(&mut command);
-        let url = block_in_place(|| server.url());
-        let request = Request::post(format!("{url}/users")).header("idempotency-key", signal.as_str());
-        let request = request.header("content-type", "application/json").body(Full::from(SIGN_UP)).unwrap();
-        let client = tokio::spawn(async move {
-            let http = Http::new(Version::Http1);
-            while http.send(request.clone()).await.unwrap().status == 503 {}
-        });
-        block_in_place(|| iter::from_fn(|| server.next_line()).find(|line| line == "running")).unwrap();
-        client.abort();
-        client.await.unwrap_err();
-
-        kill(Pid::from_raw(server.process.id().cast_signed()), signal).unwrap();
-        let address = url.strip_prefix("http://").unwrap();
-        until("it stops listening", async || TcpStream::connect(address).await.err()).await;
-        drop(server.process.stdin.take());
-        assert_eq!(block_in_place(|| server.exit_code()), Some(0), "{signal}");
-
-        let next = instance(database.url(), &AppState::default()).await;
-        assert!(post_to(&next, "/users", "", signal.as_str()).await.is_replay(), "{signal}");
-    }
 }

@@ -1,4 +1,4 @@
-//! The parts of a service that `docs/production.md` leaves to its reader.
+//! The parts of a service that `docs/sessions.md` leaves to its reader.
 
 use std::{
     fmt,
@@ -32,6 +32,9 @@ pub(super) struct AppState {
     /// While a test holds the write lock, no handler responds.
     pub(super) pause: Arc<RwLock<()>>,
     pub(super) sessions: Sessions,
+    pub(super) always_saves_sessions: bool,
+    /// Whether the first run that creates an article ends with 503.
+    pub(super) fails_once: bool,
     pub(super) revoked: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -79,7 +82,7 @@ impl SessionStore for Sessions {
 }
 
 pub(super) fn session_layer(state: &AppState) -> SessionManagerLayer<Sessions> {
-    SessionManagerLayer::new(state.sessions.clone())
+    SessionManagerLayer::new(state.sessions.clone()).with_always_save(state.always_saves_sessions)
 }
 
 pub(super) fn timeout_layer() -> TimeoutLayer {
@@ -112,6 +115,10 @@ pub(super) async fn log_in(session: Session) -> StatusCode {
     StatusCode::CREATED
 }
 
+pub(super) async fn log_out(_: User, session: Session) {
+    session.flush().await.unwrap();
+}
+
 /// Also logs the new user in.
 pub(super) async fn register(session: Session, State(state): State<AppState>, body: String) -> Response {
     if body.contains("taken") {
@@ -142,6 +149,9 @@ pub(super) async fn create_article(_: User, session: Session, State(state): Stat
         return status.into_response();
     }
     let (status, article) = state.create("article").await;
+    if state.fails_once && state.runs.total() == 1 {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
     session.insert("latest", &article).await.unwrap();
     if body == "save" {
         session.save().await.unwrap();

@@ -8,12 +8,13 @@ use super::{
     service::{self, AppState, Sessions, User, session_layer, timeout_layer},
 };
 
-/// The routes and the session layer of the page, without the layers around them.
-fn bare(layer: IdempotencyLayer<impl Store>, state: &AppState) -> Router {
+/// The routes and the session layer of the page, without `reload` and the layers around them.
+pub(super) fn bare(layer: IdempotencyLayer<impl Store>, state: &AppState) -> Router {
     Router::new()
         .route("/articles", post(service::create_article).get(service::list_articles))
         .route_layer(layer.scope_from(state.clone(), |user: User| user.id))
         .route("/login", post(service::log_in))
+        .route("/logout", post(service::log_out))
         .layer(session_layer(state))
         .with_state(state.clone())
 }
@@ -43,7 +44,7 @@ async fn assert_retry_is_told_of_success(app: &Router, session: &str, body: &str
     assert_eq!((retry.status.as_u16(), retry.is_replay(), retry.text()), (201, true, "article 1"));
 }
 
-async fn is_in_session(app: &Router, session: &str) -> bool {
+pub(super) async fn is_in_session(app: &Router, session: &str) -> bool {
     send(app, "GET /articles", session, "", "").await.text() == "article 1"
 }
 

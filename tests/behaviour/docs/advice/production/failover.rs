@@ -1,0 +1,119 @@
+//! The page's lease on simulated time: the outages that it covers, and its price after a crash.
+
+use support::prelude::*;
+use tower::retry::Retry;
+use tower_idempotency::client::RetryPolicy;
+
+use super::{layer, send};
+
+const SECOND: Duration = Duration::from_secs(1);
+pub(super) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
+
+/// When the outage starts, and when the handler ends, in seconds. The lease is renewed after 60 s, so 59 is the worst.
+const TIMINGS: [(u32, u32); 5] = [(1, 2), (29, 30), (59, 60), (59, 200), (61, 200)];
+
+struct Instance {
+    app: Router,
+    store: Arc<Faulty<Arc<MemoryStore>>>,
+}
+
+impl Instance {
+    /// Returns two instances with the page's lease, or with another one. The first run takes `work` seconds.
+    fn pair(lease: Option<Duration>, work: u32, runs: &Runs) -> [Self; 2] {
+        let records = Arc::new(MemoryStore::new());
+        [runs.clone(), runs.clone()].map(|runs| {
+            let store = Arc::new(Faulty::new(Arc::clone(&records)));
+            let mut layer = layer(Arc::clone(&store)).scope(|_| Some("user/7".into()));
+            if let Some(lease) = lease {
+                layer = layer.lease(lease);
+            }
+            let handler = async move || {
+                if runs.count() == 1 {
+                    sleep(work * SECOND).await;
+                }
+            };
+            Self { app: Router::new().route("/", post(handler)).route_layer(layer), store }
+        })
+    }
+
+    /// Starts the first request. After `seconds`, its client gives up, and the instance loses the store.
+    async fn lose_store_after(&self, seconds: u32) {
+        timeout(seconds * SECOND, send(&self.app, "POST /", "", "k", "{}")).await.unwrap_err();
+        for call in [Operation::Claim, Operation::Renew, Operation::Complete, Operation::Release, Operation::Lookup] {
+            self.store.fail_all(call, Fault::BeforeEffect);
+        }
+    }
+
+    async fn retry(&self, policy: RetryPolicy) -> StatusCode {
+        let request = Request::post("/").header("idempotency-key", "k").header("content-type", "application/json");
+        Retry::new(policy, self.app.clone()).oneshot(request.body("{}".to_owned()).unwrap()).await.unwrap().status()
+    }
+}
+
+fn for_five_minutes() -> RetryPolicy {
+    RetryPolicy::new().deadline(300 * SECOND)
+}
+
+/// The instance that gets the retry reconnects a second before the one that runs the handler.
+async fn runs_in_failover(lease: Option<Duration>, (start, work): (u32, u32), outage: u32) -> usize {
+    let runs = Runs::default();
+    let [owner, other] = Instance::pair(lease, work, &runs);
+    owner.lose_store_after(start).await;
+    sleep((outage - 1) * SECOND).await;
+    let (status, ()) = tokio::join!(other.retry(for_five_minutes()), sleep(SECOND).map(|()| owner.store.heal()));
+    assert_eq!(status, 200);
+    runs.total()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failover_of_up_to_two_minutes_runs_a_handler_once_with_the_printed_lease_and_twice_with_the_default() {
+    for timing in TIMINGS {
+        for outage in [60, 90, 120] {
+            assert_eq!(runs_in_failover(None, timing, outage).await, 1, "{timing:?} {outage}");
+            assert_eq!(runs_in_failover(Some(DEFAULT_LEASE), timing, outage).await, 2, "{timing:?} {outage}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_below_one_and_a_half_failovers_can_run_a_slow_handler_twice() {
+    assert_eq!(runs_in_failover(None, (59, 200), 125).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_instance_survives_a_failover_with_the_default_lease() {
+    for (start, work) in TIMINGS {
+        let runs = Runs::default();
+        let [only, _] = Instance::pair(Some(DEFAULT_LEASE), work, &runs);
+        only.lose_store_after(start).await;
+        sleep(120 * SECOND).await;
+        only.store.heal();
+        assert_eq!(only.retry(for_five_minutes()).await, 200);
+        assert_eq!(runs.total(), 1, "{start} {work}");
+    }
+}
+
+/// Returns the instance that is left after a crash. The other one never reaches the store again.
+async fn survivor() -> Instance {
+    let [crashed, other] = Instance::pair(None, 9999, &Runs::default());
+    crashed.lose_store_after(1).await;
+    other
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_blocks_a_key_for_three_minutes_so_the_client_needs_its_longer_deadline() {
+    assert_eq!(survivor().await.retry(RetryPolicy::new()).await, 409);
+
+    let start = Instant::now();
+    assert_eq!(survivor().await.retry(for_five_minutes()).await, 200);
+    // The client pauses for up to 10 s between its attempts.
+    assert!((180..=191).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_of_a_blocked_key_gets_409_after_25_seconds() {
+    let instance = survivor().await;
+    let start = Instant::now();
+    assert_eq!(send(&instance.app, "POST /", "", "k", "{}").await.problem(), "in-flight");
+    assert_eq!(start.elapsed().as_secs(), 25);
+}
