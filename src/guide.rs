@@ -104,49 +104,64 @@ pub mod webhooks {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/work.md"))]
 pub mod work {}
 
-// These topics are sections of the pages above.
+// These topics are sections of the pages above. Their modules remain, because released paths have to keep compiling.
 
 /// See [Retry rules for clients](behaviour#retry-rules-for-clients).
+#[doc(hidden)]
 pub mod clients {}
 
 /// See [Alternatives](concepts#alternatives).
+#[doc(hidden)]
 pub mod comparison {}
 
 /// See [Other frameworks](recipes).
+#[doc(hidden)]
 pub mod frameworks {}
 
 /// See [Call other services in a step](handlers#call-other-services-in-a-step).
+#[doc(hidden)]
 pub mod gateways {}
 
 /// See [Keys](behaviour#keys) and [Fingerprints](behaviour#fingerprints).
+#[doc(hidden)]
 pub mod keys {}
 
 /// See [Layer order](production#layer-order).
+#[doc(hidden)]
 pub mod layers {}
 
 /// See [Upgrading and migrating](upgrading).
+#[doc(hidden)]
 pub mod migrating {}
 
 /// See [Production setup](production) and [Which responses are stored](behaviour#which-responses-are-stored).
+#[doc(hidden)]
 pub mod plain {}
 
 /// See [Design questions](concepts#design-questions).
+#[doc(hidden)]
 pub mod questions {}
 
 /// See [Write to your database in a commit](handlers#write-to-your-database-in-a-commit).
+#[doc(hidden)]
 pub mod receipts {}
 
 /// See [Set up Redis](stores#set-up-redis).
+#[doc(hidden)]
 pub mod redis {}
 
 /// See [Webhooks](webhooks), [gRPC](grpc) and [Keys in the body](behaviour#keys-in-the-body).
+#[doc(hidden)]
 pub mod senders {}
 
 /// See [Set up a SQL store](stores#set-up-a-sql-store).
+#[doc(hidden)]
 pub mod sql {}
 
 /// See [Set a scope](production#set-a-scope).
+#[doc(hidden)]
 pub mod tenants {}
 
 /// See [What is tested](guarantees#what-is-tested).
+#[doc(hidden)]
 pub mod tested {}
