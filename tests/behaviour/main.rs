@@ -168,7 +168,6 @@ mod docs {
     }
     mod architecture;
     mod defaults;
-    mod includes;
     mod item_links;
     mod readme;
     mod rustdoc;

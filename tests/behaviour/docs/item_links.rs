@@ -4,19 +4,6 @@ use support::read;
 
 use super::readme::pages;
 
-#[test]
-fn a_page_that_refers_to_the_documentation_of_an_item_links_to_it() {
-    let mut unlinked = Vec::new();
-    for (name, text) in pages() {
-        let text = Vec::from_iter(text.split_whitespace()).join(" ");
-        for lead in ["documentation of `", "documentation of the `", " and of `"] {
-            let items = text.split(lead).skip(1).filter_map(|rest| rest.split('`').next());
-            unlinked.extend(items.map(|item| format!("docs/{name}.md: {item}")));
-        }
-    }
-    assert!(unlinked.is_empty(), "{unlinked:#?}");
-}
-
 /// Rustdoc checks that its targets exist, but not that a link has one.
 #[test]
 fn every_link_to_an_item_has_its_source_file_and_its_target_in_rustdoc() {

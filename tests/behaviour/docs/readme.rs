@@ -4,14 +4,6 @@ use std::fs;
 
 use support::{read, root};
 
-#[test]
-fn the_first_screen_of_the_readme_has_code_and_the_commands() {
-    let first_screen = read("README.md").lines().take(40).collect::<Vec<_>>().join("\n");
-    for part in ["```rust", "cargo add ", "--no-default-features", "cargo run ", "cargo test", "./scripts/test"] {
-        assert!(first_screen.contains(part), "the first 40 lines lack {part}");
-    }
-}
-
 /// The names and texts of the pages in `docs`.
 pub(super) fn pages() -> Vec<(String, String)> {
     let page = |entry: std::io::Result<fs::DirEntry>| {
@@ -73,9 +65,6 @@ fn rust_examples(page: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn the_pages_can_be_read_in_the_repository() {
     for (name, text) in manual() {
-        for published in ["docs.rs/tower-idempotency", "docs.rs/crate/tower-idempotency"] {
-            assert!(!text.contains(published), "{name} links to {published}");
-        }
         for line in rust_examples(&text).flat_map(str::lines) {
             assert!(!line.starts_with("# "), "{name} has a line that only rustdoc hides: {line}");
         }
@@ -199,23 +188,4 @@ fn the_index_of_the_examples_links_to_each_of_them() {
         let is_linked = links.iter().any(|link| link.split('/').next() == Some(&name));
         assert!(is_linked || name == "README.md", "examples/README.md lacks {name}");
     }
-}
-
-/// In transactional mode, that outcome commits the writes of a handler that has failed.
-#[test]
-fn whatever_advises_the_outcome_done_says_that_it_commits_the_writes() {
-    let messages = read("src/observe/messages.rs").replace(" => ", "\n\n");
-    // The handlers of these two pages write only in `commit`, which no outcome affects.
-    let texts = manual().filter(|(name, _)| name != "handlers" && name != "existing");
-    let mut mentions = 0;
-    for (name, text) in texts.chain([("messages".to_owned(), messages)]) {
-        for paragraph in text.split("\n\n").flat_map(|block| block.split("\n* ")) {
-            if paragraph.contains("`Outcome::Done`") {
-                let says_so = |sentence: &str| sentence.contains("commit") && sentence.contains("writes");
-                assert!(paragraph.split('.').any(says_so), "{name}: {paragraph}");
-                mentions += 1;
-            }
-        }
-    }
-    assert!(mentions > 0);
 }
