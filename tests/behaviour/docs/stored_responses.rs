@@ -1,6 +1,9 @@
-//! Each cell of the table "Which responses are stored" in `docs/behaviour.md` is what the layer does.
+//! Each cell of the tables of stored responses in `docs/behaviour.md` and `docs/production.md` is what the layer does.
 
-use std::{collections::BTreeSet, panic::AssertUnwindSafe};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::AssertUnwindSafe,
+};
 
 use http::Extensions;
 use support::{prelude::*, read};
@@ -15,31 +18,53 @@ const ENDINGS: [&str; 22] = [
     "429", "500", "503", "504", "panic", "error",
 ];
 
-/// The rows of the table, of which the first has the names of the columns.
-struct Table(Vec<Vec<String>>);
+/// These endings have no response, and always interrupt the run.
+const WITHOUT_RESPONSE: [&str; 2] = ["panic", "error"];
+
+const BEFORE: &str = "before the response";
+
+/// The cells of a row, by the names of their columns.
+type Row = BTreeMap<String, String>;
+
+struct Table {
+    /// The rows of both tables in the HTTP reference.
+    rows: Vec<Row>,
+    /// The row of the production page with the statuses that a `recommended` layer releases before any step.
+    released: String,
+}
 
 impl Table {
     fn read() -> Self {
         let page = read("docs/behaviour.md").replace("409 with `Retry-After`", "409+");
         let section = page.split("\n## Which responses are stored\n").nth(1).unwrap().split("\n## ").next().unwrap();
-        let lines = section.lines().filter(|line| line.starts_with('|') && !line.starts_with("| ---"));
         let cells = |line: &str| Vec::from_iter(line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()));
-        Self(lines.map(cells).collect())
+        let mut rows = Vec::new();
+        for table in section.split("\n\n").filter(|block| block.starts_with('|')) {
+            let columns = cells(table.lines().next().unwrap());
+            rows.extend(table.lines().skip(2).map(|line| Row::from_iter(columns.iter().cloned().zip(cells(line)))));
+        }
+        let released = read("docs/production.md").lines().find(|line| line.contains("| is released |")).unwrap().into();
+        Self { rows, released }
     }
 
     /// Returns the index of the first row that matches.
-    fn row(&self, before: &str, ending: &str) -> usize {
+    fn row(&self, before: &str, ending: &str) -> Option<usize> {
         let class = format!("{}xx", &ending[..1]);
-        let matches = |row: &Vec<String>| {
-            (row[0] == before || row[0] == "anything")
-                && row[1].split([' ', ',']).any(|word| word == ending || word == class)
-        };
-        self.0.iter().position(matches).unwrap_or_else(|| panic!("no row has {ending} after \"{before}\""))
+        self.rows.iter().position(|row| {
+            row.get(BEFORE).map_or(NOTHING, String::as_str) == before
+                && row["response"].split([' ', ',']).any(|word| word == ending || word == class)
+        })
     }
 
     fn cell(&self, column: &str, before: &str, ending: &str) -> &str {
-        let column = self.0[0].iter().position(|name| name == column).expect("the table has this column");
-        &self.0[self.row(before, ending)][column]
+        if WITHOUT_RESPONSE.contains(&ending) {
+            return "interrupted";
+        }
+        if column == "`recommended`" && before == NOTHING {
+            return if self.released.contains(ending) { "released" } else { "stored" };
+        }
+        let row = self.row(before, ending).unwrap_or_else(|| panic!("no row has {ending} after \"{before}\""));
+        &self.rows[row][column]
     }
 }
 
@@ -106,7 +131,7 @@ where
     };
 
     let Ok(Ok(first)) = first else {
-        assert!(matches!(ending, "panic" | "error"), "{ending}: the client got no response");
+        assert!(WITHOUT_RESPONSE.contains(&ending), "{ending}: the client got no response");
         return fate.to_owned();
     };
     assert!(!retried.is_replay() || retried.status == first.status, "{first:?} {retried:?}");
@@ -122,8 +147,9 @@ where
 fn the_cases_cover_every_row_and_column() {
     let table = Table::read();
     let cases = [NOTHING, SUCCEEDED, FAILED].map(|before| ENDINGS.map(|ending| table.row(before, ending)));
-    assert_eq!(BTreeSet::from_iter(cases.into_iter().flatten()), BTreeSet::from_iter(1..table.0.len()));
-    assert_eq!(table.0[0][2..], ["`new`", "`recommended`", "`resumable`", "transactional mode"]);
+    assert_eq!(BTreeSet::from_iter(cases.into_iter().flatten().flatten()), BTreeSet::from_iter(0..table.rows.len()));
+    let columns = BTreeSet::from_iter(table.rows.iter().flat_map(Row::keys).map(String::as_str));
+    assert_eq!(columns, [BEFORE, "response", "`new`", "`recommended`", "`resumable`", "transactional mode"].into());
 }
 
 #[tokio::test]
