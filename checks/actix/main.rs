@@ -5,6 +5,7 @@ mod crashes;
 mod disconnects;
 mod example;
 mod existing;
+mod failover;
 mod forms;
 mod handlers;
 #[rustfmt::skip]
@@ -24,6 +25,8 @@ mod resumable;
 mod scopes;
 mod support;
 mod timeouts;
+#[path = "../../tests/support/two_instances.rs"]
+mod two_instances;
 mod workers;
 
 #[allow(dead_code, reason = "the tests of the crate use the rest")]

@@ -1,6 +1,6 @@
 //! Sends API Gateway events locally through the adapter that `lambda_http::run` uses.
 
-use std::{future::pending, sync::Arc, thread::sleep, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use axum::{Router, routing::post};
 use lambda_http::{Adapter, Context, LambdaEvent, request::LambdaRequest};
@@ -75,6 +75,31 @@ fn a_failed_write_is_repeated_before_the_instance_freezes() {
 }
 
 #[test]
+fn after_an_outage_only_the_next_invocation_stores_the_response_of_a_frozen_instance() {
+    for is_invoked_again in [false, true] {
+        let store = Arc::new(Faulty::new(MemoryStore::new()));
+        let recipe = || for_lambda(routes(), IdempotencyLayer::new(Arc::clone(&store)), TIMEOUT);
+        let app = recipe();
+        let frozen = instance();
+        store.fail_all(Operation::Complete, Fault::BeforeEffect);
+        frozen.block_on(async {
+            tokio::time::pause();
+            assert_eq!(invoke(&app).await["body"], "attempt 1");
+        });
+        store.heal();
+        if is_invoked_again {
+            frozen.block_on(app.clone().oneshot(http::Request::new(String::new()))).unwrap();
+        }
+        let retry = instance().block_on(async {
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(300)).await;
+            invoke(&recipe()).await
+        });
+        assert_eq!(retry["body"], if is_invoked_again { "attempt 1" } else { "attempt 2" });
+    }
+}
+
+#[test]
 fn the_key_of_a_stopped_invocation_is_taken_over_after_its_lease() {
     let (store, started) = (Arc::new(MemoryStore::new()), Arc::new(Notify::new()));
     let app = |routes| for_lambda(routes, IdempotencyLayer::new(Arc::clone(&store)), Duration::from_secs(1));
@@ -90,11 +115,12 @@ fn the_key_of_a_stopped_invocation_is_taken_over_after_its_lease() {
             () = started.notified() => {}
         }
     });
-    let mut retries = (0..100).map(|_| {
-        sleep(Duration::from_millis(50));
-        instance().block_on(invoke(&app(routes())))
+    instance().block_on(async {
+        tokio::time::pause();
+        assert_eq!(invoke(&app(routes())).await["statusCode"], 409);
+        tokio::time::advance(Duration::from_secs(180)).await;
+        assert_eq!(invoke(&app(routes())).await["body"], "attempt 2");
     });
-    assert_eq!(retries.find(|response| response["statusCode"] != 409).unwrap()["body"], "attempt 2");
 }
 
 #[tokio::test(start_paused = true)]

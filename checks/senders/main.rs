@@ -4,6 +4,10 @@ mod gzip;
 mod lambda;
 mod webhooks;
 
+#[allow(dead_code, reason = "the tests of the crate use the rest")]
+#[path = "../../tests/support/two_instances.rs"]
+mod two_instances;
+
 // Their lines are short enough for the page that prints them.
 #[rustfmt::skip]
 mod recipes {

@@ -15,9 +15,28 @@ use standardwebhooks::Webhook;
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore};
 
-use crate::recipes::webhooks::{standard, stripe};
+use crate::{
+    recipes::webhooks::{standard, stripe},
+    two_instances::{Link, Work, survives_failover_and_crash},
+};
 
 const SECRET: &str = "whsec_dGVzdHRlc3R0ZXN0";
+
+fn sign_standard(secret: &str, time: u64, body: &str) -> Builder {
+    let signature = Webhook::new(secret).unwrap().sign("msg_1", time as i64, body.as_bytes()).unwrap();
+    Request::post("/")
+        .header("webhook-id", "msg_1")
+        .header("webhook-timestamp", time)
+        .header("webhook-signature", signature)
+}
+
+fn sign_stripe(secret: &str, time: u64, body: &str) -> Builder {
+    let sign = "require('stripe').webhooks.generateTestHeaderString(JSON.parse(process.argv[1]))";
+    let options = serde_json::json!({ "secret": secret, "timestamp": time, "payload": body }).to_string();
+    let signed = Command::new("node").args(["--print", sign, &options]).output().unwrap();
+    assert!(signed.status.success(), "scripts/check libraries installs the library: {signed:?}");
+    Request::post("/").header("stripe-signature", signed.stdout.trim_ascii())
+}
 
 /// Delivers forgeries, an event whose first run fails, and duplicates. `sign` gets a secret, a time and a body.
 async fn check(layer: IdempotencyLayer<MemoryStore>, sign: fn(&str, u64, &str) -> Builder) {
@@ -47,24 +66,33 @@ async fn check(layer: IdempotencyLayer<MemoryStore>, sign: fn(&str, u64, &str) -
 
 #[tokio::test(start_paused = true)]
 async fn a_standard_webhook_is_booked_once() {
-    check(standard(MemoryStore::new(), Webhook::new(SECRET).unwrap()), |secret, time, body| {
-        let signature = Webhook::new(secret).unwrap().sign("msg_1", time as i64, body.as_bytes()).unwrap();
-        Request::post("/")
-            .header("webhook-id", "msg_1")
-            .header("webhook-timestamp", time)
-            .header("webhook-signature", signature)
-    })
-    .await;
+    check(standard(MemoryStore::new(), Webhook::new(SECRET).unwrap()), sign_standard).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_event_of_stripe_is_booked_once() {
-    check(stripe(MemoryStore::new(), SECRET.to_owned()), |secret, time, body| {
-        let sign = "require('stripe').webhooks.generateTestHeaderString(JSON.parse(process.argv[1]))";
-        let options = serde_json::json!({ "secret": secret, "timestamp": time, "payload": body }).to_string();
-        let signed = Command::new("node").args(["--print", sign, &options]).output().unwrap();
-        assert!(signed.status.success(), "scripts/check libraries installs the library: {signed:?}");
-        Request::post("/").header("stripe-signature", signed.stdout.trim_ascii())
-    })
-    .await;
+    check(stripe(MemoryStore::new(), SECRET.to_owned()), sign_stripe).await;
+}
+
+async fn check_failover(recipe: fn(Link) -> IdempotencyLayer<Link>, sign: fn(&str, u64, &str) -> Builder) {
+    let event = r#"{"id":"evt_1"}"#;
+    let delivery = sign(SECRET, UNIX_EPOCH.elapsed().unwrap().as_secs(), event).body(event.to_owned()).unwrap();
+    let start = async |link, work: Work| {
+        let app = Router::new().route("/", post(move || work.run())).route_layer(recipe(link));
+        let delivery = delivery.clone();
+        async move || app.clone().oneshot(delivery.clone()).await.unwrap().status().as_u16()
+    };
+    let retries = survives_failover_and_crash(start).await;
+    assert!(retries.rejections.iter().all(|status| *status == 503), "{retries:?}");
+    assert!(retries.slowest <= Duration::from_secs(12), "the preset's wait plus the work: {retries:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standard_webhook_survives_a_failover() {
+    check_failover(|link| standard(link, Webhook::new(SECRET).unwrap()), sign_standard).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_of_stripe_survives_a_failover() {
+    check_failover(|link| stripe(link, SECRET.to_owned()), sign_stripe).await;
 }

@@ -3,6 +3,7 @@
 mod agentic_commerce;
 mod browsers;
 mod deliveries;
+mod failover;
 mod grpc_protocols;
 mod iceberg;
 mod key_source;

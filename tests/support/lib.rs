@@ -11,6 +11,7 @@ pub mod map_store;
 pub mod prelude;
 pub mod proxy;
 pub mod sockets;
+pub mod two_instances;
 pub mod wire;
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]

@@ -8,7 +8,7 @@ pub fn for_lambda(
     layer: IdempotencyLayer<impl Store>,
     timeout: Duration,
 ) -> Router {
-    let layer = layer.lease(timeout).wait(timeout / 10);
+    let layer = layer.lease(timeout.max(Duration::from_secs(180))).wait(timeout / 10);
     let layer = layer.fingerprint(Fingerprinter::new().semantic());
     let layer = layer.without_purge().without_search();
     routes.route_layer(layer.clone()).layer(map_response(move |response: Response| {

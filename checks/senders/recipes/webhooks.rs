@@ -1,25 +1,31 @@
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, HeaderName};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use tower_idempotency::{IdempotencyLayer, KeySource, Store};
 
+const LEASE: Duration = Duration::from_secs(180);
+
 pub fn standard<S: Store>(
     store: S,
     secret: standardwebhooks::Webhook,
 ) -> IdempotencyLayer<S> {
     let id = KeySource::header(HeaderName::from_static("webhook-id"));
-    IdempotencyLayer::new(store).webhook("webhook/bank", id, move |head, body| {
-        secret.verify(body, &head.headers).is_ok()
-    })
+    IdempotencyLayer::new(store)
+        .webhook("webhook/bank", id, move |head, body| {
+            secret.verify(body, &head.headers).is_ok()
+        })
+        .lease(LEASE)
 }
 
 pub fn stripe<S: Store>(store: S, secret: String) -> IdempotencyLayer<S> {
     let id = KeySource::json("/id");
-    IdempotencyLayer::new(store).webhook("webhook/stripe", id, move |head, body| {
-        verify(&secret, &head.headers, body) == Some(true)
-    })
+    IdempotencyLayer::new(store)
+        .webhook("webhook/stripe", id, move |head, body| {
+            verify(&secret, &head.headers, body) == Some(true)
+        })
+        .lease(LEASE)
 }
 
 fn verify(secret: &str, headers: &HeaderMap, body: &[u8]) -> Option<bool> {

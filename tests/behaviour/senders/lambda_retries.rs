@@ -1,7 +1,7 @@
 //! The recipe for AWS Lambda, after an invocation has timed out.
 
 use axum::routing::post;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tower_idempotency::{
     MemoryStore,
     testing::{Fault, Faulty, Operation},
@@ -10,6 +10,7 @@ use tower_idempotency::{
 use super::{lambda::for_lambda, *};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
+const LEASE: Duration = Duration::from_secs(180);
 
 /// Returns the status, or `None` if the invocation was stopped. Attempt 1 hangs, and later attempts take `work`.
 async fn invoke(memory: &Arc<MemoryStore>, runs: &Runs, work: Duration) -> Option<StatusCode> {
@@ -37,7 +38,8 @@ async fn the_retry_that_takes_over_has_time_to_finish() {
             let memory = Arc::default();
             let runs = Runs::default();
             let mut statuses = Vec::new();
-            while statuses.len() < 20 && statuses.last() != Some(&Some(StatusCode::OK)) {
+            let deadline = Instant::now() + LEASE + 2 * TIMEOUT;
+            while Instant::now() < deadline && statuses.last() != Some(&Some(StatusCode::OK)) {
                 statuses.push(invoke(&memory, &runs, work).await);
                 sleep(pause).await;
             }

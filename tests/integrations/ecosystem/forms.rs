@@ -20,7 +20,9 @@ use support::{
     charges::Charges,
     read, root,
     sockets::{Answer, Http, Runs, Server, serve},
+    two_instances::{Work, survives_failover_and_crash},
 };
+use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, KeySource, MemoryStore, Rejection};
 use tower_sessions::{Session, SessionManagerLayer};
 
@@ -178,6 +180,21 @@ async fn refusals_are_pages() {
 async fn a_form_needs_a_scope_because_it_replays_cookies() {
     let layer = IdempotencyLayer::new(MemoryStore::new()).form("key");
     let _: Router = Router::new().route("/", post(async || ())).route_layer(layer);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_form_survives_a_failover_and_gets_a_page_before_the_proxy_times_out() {
+    let start = async |link, work: Work| {
+        let sessions = SessionManagerLayer::new(tower_sessions::MemoryStore::default());
+        let app = recipe::guard(Router::new().route("/", post(move || work.run())), link, sessions);
+        async move || {
+            let request = http::Request::post("/").header("cookie", ANNA).header("content-type", FORM);
+            app.clone().oneshot(request.body("key=k".to_owned()).unwrap()).await.unwrap().status().as_u16()
+        }
+    };
+    let retries = survives_failover_and_crash(start).await;
+    assert!(retries.rejections.iter().all(|status| *status == 409), "{retries:?}");
+    assert!(retries.slowest < Duration::from_secs(30), "{retries:?}");
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use axum::{
     Router,
     extract::Request,
@@ -16,7 +18,11 @@ pub fn guard(
     store: impl Store,
     sessions: SessionManagerLayer<impl SessionStore + Clone>,
 ) -> Router {
-    let idempotency = IdempotencyLayer::new(store).form("key").scope_cookie(VISITOR);
+    let idempotency = IdempotencyLayer::new(store)
+        .form("key")
+        .scope_cookie(VISITOR)
+        .lease(Duration::from_secs(180))
+        .wait(Duration::from_secs(25));
     forms
         .route_layer(sessions)
         .route_layer(idempotency)
