@@ -1,4 +1,5 @@
-//! The layer in poem 3.1.
+//! The layer in poem 3.1. Use this adapter, because poem's own adapter for Tower layers passes poem's request type,
+//! which the layer does not accept.
 //!
 //! It needs poem's feature `tower-compat`, the crates `bytes`, `http` and `http-body-util`, and `tower` with `util`.
 

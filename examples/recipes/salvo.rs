@@ -1,4 +1,5 @@
-//! The layer in salvo 1.1. Prefer `goal`, which keeps its handler running when the client disconnects.
+//! The layer in salvo 1.1. Wrap each handler with `goal`. If you add the layer as a hoop (salvo's middleware), salvo
+//! drops the handler when its client disconnects, which interrupts the run.
 //!
 //! It needs salvo's feature `tower-compat`, the crates `bytes`, `http` and `http-body-util`, and `tower` with `util`.
 //! `hoop` also needs tower-http with `map-request-body`.

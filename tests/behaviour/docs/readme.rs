@@ -106,7 +106,7 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
     let pages: [(&str, &[&str]); 7] = [
         ("docs/actix.md", &["checks/actix/existing/guide.rs"]),
         ("docs/existing.md", &["checks/drivers/existing/guide.rs", "checks/drivers/existing/shared.rs"]),
-        ("docs/payments.md", &["examples/postgres/main.rs", "examples/tickets/main.rs"]),
+        ("docs/payments.md", &["examples/postgres/main.rs"]),
         ("docs/production.md", &["examples/production.rs", "tests/behaviour/docs/advice/production/printed.rs"]),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/sessions.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
