@@ -54,8 +54,9 @@
 //! first attempt may have charged the card, and the second got 401 because the access token had expired in between. If
 //! you then resend the request without its key, it gets a new key, and the customer may pay twice.
 //!
-//! After a server crash, the key stays blocked until its lease ends. With this crate's layer, that takes at most 30 s
-//! by default, and the policy retries for [2 minutes](RetryPolicy::deadline). If the policy does give up, get the key
+//! After a server crash, the key stays blocked until its lease ends. The policy's default
+//! [deadline](RetryPolicy::deadline) of 2 minutes covers this crate's default lease, but you have to raise it for the
+//! [production setup](crate::guide::production#survive-a-database-failover). If the policy does give up, get the key
 //! from [`SentKey`], and resend the request with that key later.
 //!
 //! If a duplicate payment would be serious, generate the key before the first attempt, save it with the order, and add

@@ -2,6 +2,9 @@
 //!
 //! A message that is not acknowledged within a minute is delivered again. In plain mode, `book` can run twice after a
 //! crash. If that would do harm, make the `Once` resumable, and call `book` in a step or a commit.
+//!
+//! The lease of the `Once` may be longer than that minute, because Redis does not limit deliveries. After a crash, the
+//! consumer that gets the message then waits for the lease, and its other messages wait too.
 
 use redis::{
     AsyncTypedCommands, RedisResult, aio::MultiplexedConnection,

@@ -114,6 +114,7 @@ impl RetryPolicy {
     ///
     /// The policy does not interrupt an attempt, so a call takes at most this time plus your timeout for one attempt.
     /// To survive a server crash, choose a deadline longer than the server's [lease](crate::IdempotencyLayer::lease).
+    /// The [production setup](crate::guide::production#survive-a-database-failover) needs five minutes.
     ///
     /// ```
     /// use std::time::Duration;

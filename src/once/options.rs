@@ -221,7 +221,10 @@ impl Once {
 
     /// Sets the lease, which is the longest time that a key stays locked after its process has crashed. Default: 30 s.
     ///
-    /// The lease is renewed while the work runs, so it does not limit how long the work may take.
+    /// The lease is renewed while the work runs, so it does not limit how long the work may take. But it cannot be
+    /// renewed while the store is down. So with several processes in plain mode, the default is too short to [survive a
+    /// database failover](crate::guide::production#survive-a-database-failover). A longer lease also affects [your
+    /// queue's settings](crate::guide::work#consume-a-queue).
     ///
     /// # Panics
     ///

@@ -208,8 +208,14 @@ impl<S> IdempotencyLayer<S> {
     ///
     /// While the handler runs, the layer renews the lease each time a third of it has passed, so a slow handler keeps
     /// its key. But if the process is paused or starved of CPU for longer than the lease, a retry can take over the key
-    /// and run a second time. A shorter lease increases that risk. A running request keeps its key through a store
-    /// outage of half a lease. Only the store's clock decides when leases expire, so adjust that clock gradually.
+    /// and run a second time. A shorter lease increases that risk. Only the store's clock decides when leases expire,
+    /// so adjust that clock gradually.
+    ///
+    /// No lease can be renewed while the store is down. So with several instances in plain mode, the default is too
+    /// short to [survive a database failover](crate::guide::production#survive-a-database-failover). If you raise it,
+    /// also set [`wait`](Self::wait), whose recommended default grows with the lease. A handler that is still running
+    /// when the store returns is safe only through an outage of half a lease, because failed renewals are repeated
+    /// after a delay.
     ///
     /// A lease below 30 s also shortens the default [`response_time`](Self::response_time).
     ///
@@ -263,9 +269,10 @@ impl<S> IdempotencyLayer<S> {
     /// retry gets 409. Default: no wait, so the retry gets 409 immediately. In a [`recommended`](Self::recommended)
     /// layer, the default is the lease plus 5 s.
     ///
-    /// Waiting helps because most clients and proxies do not retry a 409. If the wait is longer than the lease, the
-    /// retry gets a response even if the first request's process crashes. A waiting request holds no database
-    /// connection, and polls the store about twice a second.
+    /// Waiting helps because most clients and proxies do not retry a 409. Keep the wait below the timeouts of your
+    /// proxy and your clients, even if the lease is longer. After a crash, retries then get 409 until one of them is
+    /// waiting when the lease ends. A waiting request holds no database connection, and polls the store about twice a
+    /// second.
     ///
     /// # Panics
     ///
