@@ -36,7 +36,7 @@ use cipher::RecordCipher;
 ///
 /// If a response cannot be decrypted, it is not replayed and its request does not run again. The client gets a 500 with
 /// the problem type `record-damaged` until the right encryption key is available. You can still settle or release an
-/// interrupted record without that key.
+/// interrupted record without that key. But if its fingerprint is keyed, retries get that 500 even after you settle it.
 ///
 /// Encryption adds 65 bytes to each stored response, and runs in the request's task.
 ///
@@ -45,7 +45,9 @@ use cipher::RecordCipher;
 /// These values are not encrypted: the scope, the idempotency key, the status, the attempt number, the timestamps, the
 /// response's length, the number of steps and the fingerprint. Unless the fingerprint is keyed, an attacker who guesses
 /// the whole request can confirm the guess. A request's body is never stored, with or without this wrapper. With write
-/// access to the database, an attacker can still delete records and forge claims.
+/// access to the database, an attacker can still delete records and forge claims. The ciphertext is not bound to the
+/// fingerprint, so that attacker can also replace a fingerprint with that of their own request. On a route without
+/// authentication, they then get the decrypted response as a replay.
 ///
 /// # Keys and rotation
 ///
@@ -57,8 +59,9 @@ use cipher::RecordCipher;
 /// An instance without the wrapper cannot read encrypted responses, so this takes three deployments:
 ///
 /// 1. Add the wrapper to all instances, with [`write_plain`](Self::write_plain).
-/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain).
-/// 3. Remove `accept_plain` once the retention has passed.
+/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain). 3. Remove `accept_plain` once every plain record
+///    has expired. So finish the older partially completed work, and then wait for your longest retention, which is at
+///    least seven days after a recovery.
 ///
 /// # Example
 ///
@@ -125,7 +128,7 @@ impl<S> EncryptedStore<S> {
     /// This is the first stage of enabling encryption, because instances without the wrapper can still read everything.
     ///
     /// To disable encryption, first deploy [`accept_plain`](Self::accept_plain). Then deploy this option, and remove
-    /// the wrapper once the retention has passed.
+    /// the wrapper once every encrypted record has expired.
     #[must_use]
     pub fn write_plain(mut self) -> Self {
         self.write_plain = true;

@@ -154,6 +154,11 @@ pub type SqliteTransaction = SqlTransaction<Sqlite>;
 ///
 /// # Share the application's database
 ///
+/// The store is a second writer to the file. If your transaction reads before it writes, a write of the store in
+/// between makes it fail with "database is locked", whatever its busy timeout. So **begin your transactions with
+/// `pool.begin_with("begin immediate")`**. In plain mode without commits or the layer's transaction, you can instead
+/// give the store its own file with [`open`](Self::open).
+///
 /// ```
 /// use std::time::Duration;
 ///

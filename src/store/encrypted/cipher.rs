@@ -43,7 +43,7 @@ pub struct EncryptionKeys {
 #[derive(Clone)]
 struct Key {
     cipher: XChaCha20Poly1305,
-    /// It uses a subkey, so that no key serves two algorithms.
+    /// Its key is a subkey, which an HMAC derives from the cipher's key.
     fingerprints: Hmac<Sha256>,
 }
 
