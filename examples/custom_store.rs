@@ -15,6 +15,8 @@ use tower_idempotency::{
 type StoreResult<T> = Result<T, StoreError>;
 type Rows = HashMap<RecordId, Row>;
 
+const YEAR: Duration = Duration::from_secs(365 * 86_400);
+
 /// Keeps records in one map behind one lock. The lock makes each method atomic.
 #[derive(Debug, Default)]
 struct MapStore {
@@ -150,14 +152,24 @@ impl Store for MapStore {
     }
 }
 
-/// Adds at most a century, because `Duration::MAX` is too long for the clock.
+/// Adds at most 250 years, because `Duration::MAX` is too long for the clock. Do not
+/// lower that limit: lifetimes of up to 214 years encode the state of a record.
 fn after(moment: Instant, duration: Duration) -> Instant {
-    const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
-    moment + duration.min(CENTURY)
+    moment + duration.min(250 * YEAR)
+}
+
+/// Checks the contract's rule on lifetimes, which the conformance kit does not cover.
+fn check_lifetimes() {
+    let now = Instant::now();
+    for years in [100, 150, 211, 214] {
+        assert_eq!(after(now, years * YEAR) - now, years * YEAR);
+    }
+    assert!(after(now, Duration::MAX) - now >= 250 * YEAR);
 }
 
 #[tokio::main]
 async fn main() {
+    check_lifetimes();
     let store = MapStore::default();
     for case in testing::CASES {
         case.run(&store).await;

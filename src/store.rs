@@ -112,6 +112,11 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 /// * **One clock.** Only the store's clock decides when leases end and records expire. Methods take and return
 ///   durations, with millisecond precision. A duration that is too long for the store's clock means forever, and must
 ///   not overflow or wrap around.
+/// * **Exact lifetimes.** The lifetime of an abandoned record, [`Lease::unsettled`], also encodes its state: 100 years
+///   mean "until the work is finished", 150 years stand for a very long retention, and 211 to 214 years say why a key
+///   is stuck. So keep lifetimes of up to 250 years as they are, and represent "forever" as at least 250 years. This
+///   matters if your store implements [`Inspect`]. If it reports "forever" as 100 years, a recovery scan can release a
+///   key that has to stay blocked, and its request can run again.
 /// * **Durable.** Once a write has reported success, the record survives every failure that the store promises to
 ///   survive.
 /// * **No policy.** A store does not compare fingerprints and knows nothing about HTTP. It retries a call only after a
@@ -120,7 +125,8 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 ///   completely or not at all. It must not leave a broken connection behind, or block a record for longer than the
 ///   record's lease.
 ///
-/// The conformance kit in the `testing` module (feature `testing`) checks this contract.
+/// The conformance kit in the `testing` module (feature `testing`) checks this contract, except for the exact
+/// lifetimes.
 ///
 /// # Errors
 ///
