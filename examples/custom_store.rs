@@ -40,7 +40,9 @@ impl Row {
         let Claim { token, fingerprint, lease, .. } = *claim;
         let lease_until = after(now, lease.term);
         let expires_at = after(lease_until, lease.unsettled);
-        Self { token, fingerprint, attempt, lease_until, expires_at, steps: None, response: None }
+        let steps = None;
+        let response = None;
+        Self { token, fingerprint, attempt, lease_until, expires_at, steps, response }
     }
 
     fn read(&self, now: Instant) -> Record {
