@@ -59,9 +59,9 @@ use cipher::RecordCipher;
 /// An instance without the wrapper cannot read encrypted responses, so this takes three deployments:
 ///
 /// 1. Add the wrapper to all instances, with [`write_plain`](Self::write_plain).
-/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain). 3. Remove `accept_plain` once every plain record
-///    has expired. So finish the older partially completed work, and then wait for your longest retention, which is at
-///    least seven days after a recovery.
+/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain).
+/// 3. Remove `accept_plain` once every plain record has expired. So finish the older partially completed work, and then
+///    wait for your longest retention, which is at least seven days after a recovery.
 ///
 /// # Example
 ///

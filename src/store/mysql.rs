@@ -105,8 +105,9 @@ pub type MySqlTransaction = SqlTransaction<MySql>;
 /// The store uses group commit: while one batch of writes is in progress, further writes of the same kind (claims,
 /// renewals, completions or releases) are queued, and are then sent together in one round trip and one transaction.
 ///
-/// If another transaction has locked a record, the writes to that record wait outside the batches, so they do not delay
-/// other keys. They use at most one more connection for each kind of write.
+/// If another transaction has locked a record, a write to that record can delay its batch once, because the batch's
+/// writes are then resent one by one. After that, the writes to that record wait outside the batches. They use at most
+/// one more connection for each kind of write.
 ///
 /// Each queue holds at most 4,096 writes, and further writes wait for space in it. A request that waits longer than the
 /// layer's [`store_timeout`](crate::IdempotencyLayer::store_timeout) is rejected with 503.

@@ -9,7 +9,7 @@ use crate::{failure::Failure, outcome::sample, output::print_error, store::Backe
 
 const WRONG_FIRST: &str = "the first key of --encryption-key or IDEMPOTENCY_ENCRYPTION_KEYS cannot decrypt the \
     service's data, so the service may be unable to read what this command writes; put the service's current key first, \
-    or its previous key if the service has stored nothing since a rotation";
+    or its previous key during a rotation";
 #[cfg(not(feature = "encryption"))]
 const NO_KEY: &str = "the service encrypts its responses; install the CLI again with the feature `encryption`";
 #[cfg(feature = "encryption")]
