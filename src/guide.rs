@@ -3,7 +3,7 @@
 //!
 //! * Getting started: [Production setup](production) · [Concepts](concepts) · [Tutorial](tutorial) ·
 //!   [Add it to an existing service](existing)
-//! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) · [Payment example](payments) ·
+//! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) · [Checkout with a payment gateway](payments) ·
 //!   [Transactional mode](transactions)
 //! * Integrations: [actix-web](actix) · [Webhooks](webhooks) · [gRPC](grpc) · [HTML forms](forms) ·
 //!   [Sessions and cookies](sessions) · [Queues and jobs](work) · [Other frameworks](recipes)
