@@ -47,6 +47,8 @@ const ACCEPTED: &[Accepted] = &[
     },
     Accepted { release: "0.1.7", change: Change::Code("cookie_not_replayed"), changelog: "`cookie_not_replayed`" },
     Accepted { release: "0.1.7", change: Change::Code("nested_work_released"), changelog: "`nested_work_released`" },
+    Accepted { release: "0.1.8", change: Change::Code("run_abandoned"), changelog: "`run_abandoned`" },
+    Accepted { release: "0.1.8", change: Change::Code("write_pending"), changelog: "`write_pending`" },
 ];
 
 /// In what a scenario differs.
