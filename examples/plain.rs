@@ -6,7 +6,7 @@
 //! curl -i http://127.0.0.1:3000/v1/comments -H 'Authorization: Bearer anna' -H 'Idempotency-Key: key-1' -d 'Hello'
 //! ```
 //!
-//! `docs/production.md` adds a durable and encrypted store, sessions, and a graceful shutdown.
+//! `examples/production.rs` adds a durable and encrypted store, and a graceful shutdown.
 
 use std::{env, error::Error};
 

@@ -39,8 +39,13 @@ impl Instance {
     /// Starts the first request. After `seconds`, its client gives up, and the instance loses the store.
     async fn lose_store_after(&self, seconds: u32) {
         timeout(seconds * SECOND, send(&self.app, "POST /", "", "k", "{}")).await.unwrap_err();
+        self.fail_store(Fault::BeforeEffect);
+    }
+
+    fn fail_store(&self, fault: Fault) {
+        self.store.heal();
         for call in [Operation::Claim, Operation::Renew, Operation::Complete, Operation::Release, Operation::Lookup] {
-            self.store.fail_all(call, Fault::BeforeEffect);
+            self.store.fail_all(call, fault);
         }
     }
 
@@ -78,6 +83,44 @@ async fn a_failover_of_up_to_two_minutes_runs_a_handler_once_with_the_printed_le
 #[tokio::test(start_paused = true)]
 async fn a_lease_below_one_and_a_half_failovers_can_run_a_slow_handler_twice() {
     assert_eq!(runs_in_failover(None, (59, 200), 125).await, 2);
+}
+
+/// A renewal that has hung is repeated only after a delay, during which the lease can end.
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_outlasts_the_failover_needs_a_lease_of_two_failovers() {
+    for (lease, expected) in [(180, 2), (240, 1)] {
+        let mut most_runs = 0;
+        for start in (1..=100).step_by(3) {
+            let runs = Runs::default();
+            let [owner, other] = Instance::pair(Some(lease * SECOND), 400, &runs);
+            owner.lose_store_after(start).await;
+            owner.fail_store(Fault::HangBefore);
+            sleep(120 * SECOND).await;
+            owner.store.heal();
+            assert_eq!(other.retry(for_five_minutes()).await, 200);
+            most_runs = most_runs.max(runs.total());
+        }
+        assert_eq!(most_runs, expected, "{lease}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumable_handler_repeats_no_finished_step_in_a_failover_with_the_default_lease() {
+    let records = Arc::new(MemoryStore::new());
+    let charges = Runs::default();
+    let [owner, other] = [charges.clone(), charges.clone()].map(|charges| {
+        let store = Arc::new(Faulty::new(Arc::clone(&records)));
+        let layer = layer(Arc::clone(&store)).resumable().lease(DEFAULT_LEASE).scope(|_| Some("user/7".into()));
+        let handler = async move |attempt: Attempt| {
+            attempt.step("charge", async |_| Ok::<_, ()>(charges.count())).await.unwrap();
+            sleep(2 * SECOND).await;
+        };
+        Instance { app: Router::new().route("/", post(handler)).route_layer(layer), store }
+    });
+    owner.lose_store_after(1).await;
+    sleep(120 * SECOND).await;
+    assert_eq!(other.retry(RetryPolicy::new()).await, 200);
+    assert_eq!(charges.total(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,9 +23,7 @@ const OUTAGE: Duration = Duration::from_secs(60);
 const LEASES: [&str; 2] = ["printed", "default"];
 
 fn printed(option: &str) -> Duration {
-    let page = support::read("docs/production.md");
-    let (_, rest) = page.split_once(&format!(".{option}(Duration::from_secs(")).unwrap();
-    Duration::from_secs(rest.split(')').next().unwrap().parse().unwrap())
+    support::two_instances::printed(&support::read("docs/production.md"), option)
 }
 
 /// Serves a handler that inserts a row, and does not respond until the standard input ends.
