@@ -277,6 +277,9 @@ pub struct Filter {
     /// Set by the recovery scan, which finds omitted records in its next pass, and cannot use read-only ones.
     #[allow(dead_code, reason = "only Redis can omit records")]
     pub(crate) for_recovery: bool,
+    /// Set by `erase_scope`, because after a failover, the old primary still serves reads without the newest records.
+    #[allow(dead_code, reason = "only servers have replicas")]
+    pub(crate) needs_primary: bool,
 }
 
 impl Filter {

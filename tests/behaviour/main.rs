@@ -129,7 +129,7 @@ mod recovery {
 
 /// Erasing responses, forgetting keys, and responses of which only the status is stored.
 mod forgetting {
-    #[cfg(any(feature = "postgres", feature = "redis"))]
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
     mod failover;
     mod keys;
     mod marks;

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
-
 use super::settle::Settled;
 use crate::{
-    key::{IdempotencyKey, Scope},
+    key::Scope,
     purge::Purge,
     response::StoredResponse,
     run::state::coordinator::Coordinator,
@@ -71,8 +69,8 @@ impl Coordinator {
     pub(crate) async fn erase_scope(&self, scope: &Scope) -> Result<Erased, StoreError> {
         let store =
             self.store.as_inspect().ok_or_else(|| StoreError::rejected("this store cannot list its records"))?;
-        self.reach_primary(scope).await?;
-        let filter = Filter::new().scope(scope.clone());
+        let mut filter = Filter::new().scope(scope.clone());
+        filter.needs_primary = true;
         let mut erased = Erased::default();
         let mut after = None;
         let mut has_expired = false;
@@ -106,18 +104,6 @@ impl Coordinator {
             Purge::new(Arc::clone(&self.store)).run().await?;
         }
         Ok(erased)
-    }
-
-    /// Sends a write that matches no record. After a failover, only a write makes a store leave the old primary, whose
-    /// listing would lack the newest records.
-    async fn reach_primary(&self, scope: &Scope) -> Result<(), StoreError> {
-        let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
-        let status = StoredResponse::not_replayable(StatusCode::OK);
-        match self.with_timeout("complete", self.store.erase(&id, Token::random(), &status)).await {
-            Err(error) if error.is_unavailable() => Err(error),
-            // A store that cannot erase fails only if the scope has a response.
-            _ => Ok(()),
-        }
     }
 
     /// Removes a completed record, and the copies that unfinished work has of it.

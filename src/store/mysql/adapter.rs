@@ -109,6 +109,7 @@ impl Store for MySqlStore {
 #[async_trait]
 impl Inspect for MySqlStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        self.body.prepare_listing(filter).await?;
         listing::list(self, filter, after, limit).await
     }
 

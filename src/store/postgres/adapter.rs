@@ -111,6 +111,7 @@ impl Store for PostgresStore {
 #[async_trait]
 impl Inspect for PostgresStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        self.body.prepare_listing(filter).await?;
         listing::list(self, filter, after, limit).await
     }
 

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
+use futures_util::TryFutureExt;
 use redis::{
     Cmd, Pipeline, RedisResult, Value,
     cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, Slot, SlotAddr},
@@ -29,7 +30,7 @@ const MAX_NAMES: usize = 500;
 /// The cursor with which `SCAN` begins and ends.
 const START: &str = "0";
 
-/// A script that does nothing. It does not declare `no-writes`, so a replica redirects it to the primary.
+/// A script that does nothing. It does not declare `no-writes`, so a replica redirects or rejects it.
 const PRIMARY_ONLY: &str = "#!lua flags=allow-oom\nreturn 0";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,6 +60,10 @@ impl<C: RedisConnection> RedisStore<C> {
         limit: usize,
     ) -> Result<(Vec<Vec<u8>>, Option<Cursor>), StoreError> {
         let mut position = after.map_or_else(|| Ok(Position::first(filter)), Position::parse)?;
+        if filter.needs_primary && self.cluster.is_none() {
+            // The first failure closes the connection, and a new connection may lead to the new primary.
+            self.expect_primary().or_else(|_| self.expect_primary()).await?;
+        }
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {
             push_escaped(&mut begin, scope.as_str());
@@ -97,6 +102,14 @@ impl<C: RedisConnection> RedisStore<C> {
         names.dedup();
         let next = number + usize::from(scanned == START);
         Ok((names, (next < shards.len()).then(|| Cursor::new(format!("{scanned}-{next}-{}", checksum(&scanned))))))
+    }
+
+    /// Fails if the server is a replica. Its other reasons to reject a script do not keep it from listing.
+    async fn expect_primary(&self) -> Result<(), StoreError> {
+        match self.query(redis::cmd("EVAL").arg((PRIMARY_ONLY, 0))).await {
+            Err(error) if error.code().is_none_or(|code| code == "READONLY") => Err(store_error(error)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the reply of the shard's primary, and the identity of its process unless the server withholds that.

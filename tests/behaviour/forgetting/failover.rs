@@ -83,3 +83,38 @@ async fn an_open_connection_to_a_demoted_postgres_does_not_hide_records() {
 
     assert_erases_all(store).await;
 }
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn an_open_connection_to_a_demoted_mysql_does_not_hide_records() {
+    use support::{mysql::Server, sql::SqlPool};
+    use tower_idempotency::MySqlStore;
+
+    let connect = async |port: u16| {
+        let store = MySqlStore::connect(&format!("mysql://shop@127.0.0.1:{port}/shop")).await.unwrap();
+        store.migrate().await.unwrap();
+        store
+    };
+    let old = Server::own();
+    let new = Server::own();
+    for server in [&old, &new] {
+        let admin = sqlx::MySqlPool::connect(&server.url()).await.unwrap();
+        admin.run("create database shop; create user shop; grant all on shop.* to shop").await;
+    }
+    let endpoint = Proxy::before(([127, 0, 0, 1], old.port()).into()).await;
+    let store = connect(endpoint.port()).await;
+    assert!(all_records(&store).await.is_empty());
+    old.demote().await;
+    endpoint.lead_to(([127, 0, 0, 1], new.port()).into());
+    fill(connect(new.port()).await).await;
+
+    assert_erases_all(store).await;
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn an_empty_scope_is_erased_on_a_primary_that_rejects_writes() {
+    let server = support::redis_server::Server::start(&["--min-replicas-to-write", "1"]);
+    let layer = IdempotencyLayer::new(tower_idempotency::RedisStore::new(server.connect_patiently().await));
+    assert_eq!(layer.store_timeout(PATIENCE).erase_scope(&"tenant".into()).await.unwrap().left(), 0);
+}

@@ -7,15 +7,17 @@ use tokio::time::timeout;
 
 use super::{Dialect, Table, read, resend_after, when_unlocked};
 use crate::{
+    key::IdempotencyKey,
     response::StoredResponse,
     store::{
-        Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
+        Claim, Claimed, Fenced, Filter, Record, RecordId, StoreError, Token,
         batch::{Backend, Batcher, Batching, Call, WriteResult},
         error::Retry,
         home::Home,
         sql::{
+            cause,
             connections::{Connections, Purpose, Session},
-            failed_claim,
+            failed_claim, is_transient,
             receipts::{Found, ReceiptTable},
         },
     },
@@ -151,6 +153,18 @@ impl<D: Records> ServerStore<D> {
             async move { D::keep(&table, &id, token, unsettled).await }
         };
         when_unlocked(self.table.home(), keep).await
+    }
+
+    /// Leaves a demoted primary if a listing needs that, or else fails. Only a write shows that the server is read-only,
+    /// so this sends one that matches no record.
+    pub(crate) async fn prepare_listing(&self, filter: &Filter) -> Result<(), StoreError> {
+        let Some(scope) = filter.wanted_scope().filter(|_| filter.needs_primary) else { return Ok(()) };
+        let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
+        match self.keep(&id, Token::random(), Duration::ZERO).await {
+            // A missing privilege, for example, does not keep the store from listing.
+            Err(error) if cause(&error).is_none_or(is_transient) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Erases or forgets a response. These writes are rare, so they are not batched.
