@@ -259,6 +259,11 @@ pub(crate) fn claimed(warnings: &Throttle, id: &RecordId, attempt: u32) {
 /// a rejection may replace the outcome, and a stream outlives its span.
 pub(crate) fn ran(warnings: &Throttle, id: &RecordId, attempt: u32, outcome: Outcome) {
     set_outcome(outcome);
+    // Such a request has not started yet, and its span shows whether it is rejected after all.
+    #[cfg(feature = "tracing")]
+    if outcome == Outcome::Unprotected {
+        return request::began(warnings, attempt);
+    }
     if let Some(warning) = outcome.warning() {
         #[cfg(feature = "tracing")]
         request::warned(outcome);

@@ -59,7 +59,7 @@ pub(crate) fn identified(id: &RecordId) {
     with_request(|request| request.trace.identified(id));
 }
 
-/// Records in the span that a run has started.
+/// Records in the span that a run has started. `attempt` is 0 if it has no record.
 #[cfg(feature = "tracing")]
 pub(super) fn began(warnings: &super::Throttle, attempt: u32) {
     with_request(|request| request.trace.began(warnings, attempt));

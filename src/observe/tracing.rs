@@ -68,8 +68,10 @@ impl Trace {
         let Some(fields) = &self.0 else { return };
         fields.warnings.get_or_init(|| warnings.clone());
 
-        fields.attempt.store(attempt, Ordering::Relaxed);
-        fields.span.record("idempotency.attempt", attempt);
+        if attempt > 0 {
+            fields.attempt.store(attempt, Ordering::Relaxed);
+            fields.span.record("idempotency.attempt", attempt);
+        }
     }
 
     pub(super) fn ended(&self, outcome: Outcome, warned: Option<Outcome>) {

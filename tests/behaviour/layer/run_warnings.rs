@@ -76,3 +76,16 @@ async fn a_job_that_times_out_is_logged_once() {
     once.key("jobs", "k").run(|_| pending::<Result<(), ()>>()).await.unwrap_err();
     assert_eq!(log.events("run_abandoned", &["WARN"]).len(), 1);
 }
+
+#[cfg(feature = "full")]
+#[tokio::test(start_paused = true)]
+async fn with_tracing_a_request_that_is_rejected_in_an_outage_is_not_logged_as_unprotected() {
+    let (log, _guard) = Log::start();
+    let (store, layer) = faulty();
+    let layer = layer.on_outage(OnOutage::Proceed).max_runs(1);
+    let charges = Charges::held();
+    let _running = charges.begin(charge(&layer, "first", &charges)).await;
+    store.fail_all(Operation::Claim, Fault::BeforeEffect);
+    assert_eq!(charge(&layer, "second", &charges).await.problem(), "too-many-runs");
+    assert_eq!(log.events("run_unprotected", &[]), [""; 0]);
+}
