@@ -5,7 +5,7 @@
 //! because that record may be restored later.
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-use crate::store::StoreError;
+use crate::store::{StoreError, diagnosed};
 
 /// Something that the store needs, but that a table has lost when it was copied or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Flaw {
     /// Returns the error of `check`.
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     pub(crate) fn error(self, table: &str) -> StoreError {
-        StoreError::unavailable(self.advice(table))
+        StoreError::unavailable(diagnosed(self.advice(table)))
     }
 
     /// Returns the error of a migration that could not fix this flaw. The text omits the cause, which may quote a key.
