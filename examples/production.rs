@@ -136,7 +136,7 @@ async fn create_charge(
     let insert = sqlx::query_scalar(INSERT_CHARGE).bind(user.id).bind(key).bind(amount);
     let mut tx = pool.begin().await.map_err(unavailable)?; // 503
     let id: i64 = insert.fetch_one(&mut *tx).await.map_err(unavailable)?; // 503
-    tx.commit().await.map_err(outcome_unknown)?; // 500
+    tx.commit().await.map_err(|error| outcome_unknown(error, id))?; // 500
     Ok((StatusCode::CREATED, Json(json!({ "id": id, "amount": amount }))))
 }
 
@@ -147,8 +147,8 @@ fn unavailable(error: sqlx::Error) -> (StatusCode, &'static str) {
 }
 
 /// A 500 is stored, so no retry repeats a commit that may have succeeded.
-fn outcome_unknown(error: sqlx::Error) -> (StatusCode, &'static str) {
-    tracing::error!(%error, "a commit failed, so its charge may or may not exist");
+fn outcome_unknown(error: sqlx::Error, charge_id: i64) -> (StatusCode, &'static str) {
+    tracing::error!(%error, charge_id, "a commit failed, so its charge may or may not exist");
     (StatusCode::INTERNAL_SERVER_ERROR, "The charge may have been created. Do not repeat it with a new key.\n")
 }
 

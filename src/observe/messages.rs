@@ -256,7 +256,7 @@ impl fmt::Display for Event<'_> {
             Self::DuplicateRejected(..) => {
                 "a duplicate got 409 while the first request was still running, and few clients retry a 409. Raise \
                  `wait` or set `run_timeout` if the handler is slow, or raise `max_waiters` if many requests are \
-                 waiting"
+                 waiting. After a crash, this is expected until the lease ends"
             }
             Self::OnlyStatusStored(..) => {
                 "only the status of a response was stored, so a retry gets `not-replayable`. Raise `response_limit` \
