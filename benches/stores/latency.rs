@@ -11,7 +11,7 @@ use crate::{
     measured::median,
     production,
     requests::Clients,
-    server::{PRODUCTION, Server},
+    server::{LATENCY, Server},
     sql::DEFAULT_POOL,
 };
 
@@ -21,7 +21,7 @@ pub async fn compare(database: &mut Database, options: &Options, delay: Duration
     let mut round_trips = vec![Vec::new(); names.len()];
     for _ in 0..options.rounds {
         for (number, rounds) in round_trips.iter_mut().enumerate() {
-            let server = Server::start(PRODUCTION, &database.fresh(), options.pool.unwrap_or(DEFAULT_POOL), number)?;
+            let server = Server::start(LATENCY, &database.fresh(), options.pool.unwrap_or(DEFAULT_POOL), number)?;
             let mut clients = Clients::connect(&server, options).await?.pausing_for_up_to(4 * delay);
             rounds.push(clients.measure(&server, options.time()).await?.p50_us / 1e6 / delay.as_secs_f64());
         }

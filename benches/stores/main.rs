@@ -105,7 +105,7 @@ enum Question {
     /// `recommended` with `scope_from`, without and with encryption, compared with the crate `idempotent` and a
     /// hand-written baseline. Needs memory, Redis or PostgreSQL, where the handler inserts a row.
     Production,
-    /// The round trips that a request of `production` takes if clients send at random times. Needs a `--delay`.
+    /// The round trips that each server of `production` adds if clients send at random times. Needs a `--delay`.
     Latency,
     /// First requests, each with a new key.
     First,

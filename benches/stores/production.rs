@@ -1,6 +1,6 @@
 //! The layer with `recommended` and `scope_from`, the crate `idempotent`, and the usual flow by hand.
 //!
-//! Each of them scopes keys by user, hashes the request and stores the response. On PostgreSQL, the handler inserts a row.
+//! Each of them scopes keys by user, hashes the request and stores the response.
 
 use axum::{
     Extension,
@@ -15,7 +15,9 @@ use idempotent::{memory::MemoryStore as PeerMemory, middleware::IdempotencyLayer
 use redis::aio::ConnectionManager;
 use sha2::{Digest, Sha256};
 use sqlx::{PgPool, query};
-use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore, PostgresStore, RedisStore, Store};
+use tower_idempotency::{
+    EncryptedStore, EncryptionKeys, IdempotencyLayer, MemoryStore, PostgresStore, RedisStore, Store,
+};
 
 use crate::{
     Outcome,
@@ -42,6 +44,13 @@ const TABLES: &str = "
     );
     create index on by_hand (created_at)";
 
+/// What the handler does on PostgreSQL before it responds.
+#[derive(Clone, Copy)]
+pub enum Work {
+    InsertRow,
+    Nothing,
+}
+
 /// What authentication has added to the request.
 #[derive(Clone, Copy)]
 struct UserId(i64);
@@ -63,12 +72,12 @@ pub fn names(store: Kind) -> Vec<&'static str> {
 }
 
 /// Makes an empty database at this address, and returns the server with this number among [`names`].
-pub async fn open(url: &str, pool: u32, number: usize) -> Outcome<MethodRouter> {
+pub async fn open(url: &str, pool: u32, number: usize, work: Work) -> Outcome<MethodRouter> {
     let route = post(async |body: String| created(charge(&body)));
     let route = match url.split_once(':') {
         Some(("memory", _)) => in_memory(route, names(Kind::Memory)[number])?,
         Some(("redis", _)) => on_redis(route, url, names(Kind::Redis)[number]).await?,
-        _ => on_postgres(url, pool, names(Kind::Postgres)[number]).await?,
+        _ => on_postgres(route, url, pool, names(Kind::Postgres)[number], work).await?,
     };
     Ok(route.layer(Extension(UserId(7))))
 }
@@ -110,10 +119,13 @@ async fn on_redis(route: MethodRouter, url: &str, name: &str) -> Outcome<MethodR
     })
 }
 
-async fn on_postgres(url: &str, size: u32, name: &str) -> Outcome<MethodRouter> {
+async fn on_postgres(route: MethodRouter, url: &str, size: u32, name: &str, work: Work) -> Outcome<MethodRouter> {
     let pool = sql::postgres::pool(url, size, matches!(name, UNPROTECTED | BY_HAND)).await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
-    let route = post(add_comment).with_state(pool.clone());
+    let route = match work {
+        Work::InsertRow => post(add_comment).with_state(pool.clone()),
+        Work::Nothing => route,
+    };
     Ok(match name {
         UNPROTECTED => route,
         BY_HAND => route.layer(from_fn_with_state(pool, by_hand_on_postgres)),

@@ -12,12 +12,19 @@ use std::{
 use axum::Router;
 use tokio::net::TcpListener;
 
-use crate::{Outcome, charge::PADDING, payment, production, store};
+use crate::{
+    Outcome,
+    charge::PADDING,
+    payment,
+    production::{self, Work},
+    store,
+};
 
 /// The first argument of a server, which says what it serves.
 pub const REQUESTS: &str = "serve";
 pub const PAYMENT: &str = "serve-payment";
 pub const PRODUCTION: &str = "serve-production";
+pub const LATENCY: &str = "serve-latency";
 
 /// Serves on an empty database until the process is killed or its input ends.
 pub async fn run(kind: &str, url: &str, pool: u32, number: usize) -> Outcome<()> {
@@ -27,7 +34,9 @@ pub async fn run(kind: &str, url: &str, pool: u32, number: usize) -> Outcome<()>
     });
     let route = match kind {
         PAYMENT => payment::open(url, pool, number).await?,
-        PRODUCTION => production::open(url, pool, number).await?,
+        PRODUCTION => production::open(url, pool, number, Work::InsertRow).await?,
+        // An insert would add its own round trips, and wait for the pool.
+        LATENCY => production::open(url, pool, number, Work::Nothing).await?,
         _ => store::open(url, pool, Some(number)).await?.swap_remove(number).1,
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
