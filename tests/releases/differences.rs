@@ -49,6 +49,7 @@ const ACCEPTED: &[Accepted] = &[
     Accepted { release: "0.1.7", change: Change::Code("nested_work_released"), changelog: "`nested_work_released`" },
     Accepted { release: "0.1.8", change: Change::Code("run_abandoned"), changelog: "`run_abandoned`" },
     Accepted { release: "0.1.8", change: Change::Code("write_pending"), changelog: "`write_pending`" },
+    Accepted { release: "0.1.8", change: Change::Code("warnings_left_out"), changelog: "`warnings_left_out`" },
 ];
 
 /// In what a scenario differs.
