@@ -27,6 +27,8 @@ mod release_0_1_6;
 mod release_0_1_7;
 #[rustfmt::skip]
 mod release_0_1_8;
+#[rustfmt::skip]
+mod release_0_1_9;
 
 /// The generator cannot name the bound of `Attempt::commit`, which is new in 0.1.4.
 macro_rules! commit_on {
