@@ -3,8 +3,8 @@
 //!
 //! * Getting started: [Production setup](production) · [Concepts](concepts) · [Tutorial](tutorial) ·
 //!   [Add it to an existing service](existing)
-//! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) · [Checkout with a payment gateway](payments) ·
-//!   [Transactional mode](transactions)
+//! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) ·
+//!   [Checkout with a payment gateway](payments) · [Transactional mode](transactions)
 //! * Integrations: [actix-web](actix) · [Webhooks](webhooks) · [gRPC](grpc) · [HTML forms](forms) ·
 //!   [Sessions and cookies](sessions) · [Queues and jobs](work) · [Other frameworks](recipes)
 //! * Operations: [Stores](stores) · [Monitoring](observability) · [Runbook](operating) ·
@@ -18,8 +18,8 @@
 
 #![cfg_attr(not(doc), allow(missing_docs, reason = "only rustdoc reads the pages, so editing one recompiles nothing"))]
 
-// The first definition of a link wins. So `links.md`, which points into rustdoc, overrides the definitions at the end of
-// each page, which point to files in the repository. An item that needs a feature is defined on its page instead, so
+// The first definition of a link wins. So `links.md`, which points into rustdoc, overrides the definitions at the end
+// of each page, which point to files in the repository. An item that needs a feature is defined on its page instead, so
 // that its link can lead to the list of features if that feature is disabled.
 
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/actix.md"))]

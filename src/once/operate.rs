@@ -132,8 +132,8 @@ impl Once {
     }
 
     /// Removes the record of completed work, so **the next call runs the work again**, as attempt 1 and with all its
-    /// steps. That includes a call from unfinished outer work, whose [copy](crate::OnceKey::run) of the result is removed
-    /// too.
+    /// steps. That includes a call from unfinished outer work, whose [copy](crate::OnceKey::run) of the result is
+    /// removed too.
     ///
     /// Do not rely on this method to undo nested work after an error. If the store fails, the call can fail or return
     /// [`Settled::InFlight`], and a result that is still being written can return afterwards. Instead, undo the work in

@@ -85,7 +85,8 @@ pub(crate) enum Command {
     Stats(Selection),
     /// Show one record.
     ///
-    /// With --json, `is_encrypted` is true only if the response is encrypted and this command has no keys to decrypt it.
+    /// With --json, `is_encrypted` is true only if the response is encrypted and this command has no keys to decrypt
+    /// it.
     Show(Show),
     /// Record the result of an unresolved step, after you have looked it up at the gateway.
     ///

@@ -80,8 +80,8 @@ pub enum RedisWarning {
     EvictionUnknown,
     /// The server does not report whether it writes an append-only file. Make sure that a restart loses no writes.
     PersistenceUnknown,
-    /// The server cannot list records, for example because `SCAN` is disabled. Requests work, but no partially completed
-    /// work is reported or recovered, and `erase_scope` fails.
+    /// The server cannot list records, for example because `SCAN` is disabled. Requests work, but no partially
+    /// completed work is reported or recovered, and `erase_scope` fails.
     CannotList,
 }
 

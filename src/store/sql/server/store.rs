@@ -155,8 +155,8 @@ impl<D: Records> ServerStore<D> {
         when_unlocked(self.table.home(), keep).await
     }
 
-    /// Leaves a demoted primary if a listing needs that, or else fails. Only a write shows that the server is read-only,
-    /// so this sends one that matches no record.
+    /// Leaves a demoted primary if a listing needs that, or else fails. Only a write shows that the server is
+    /// read-only, so this sends one that matches no record.
     pub(crate) async fn prepare_listing(&self, filter: &Filter) -> Result<(), StoreError> {
         let Some(scope) = filter.wanted_scope().filter(|_| filter.needs_primary) else { return Ok(()) };
         let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
