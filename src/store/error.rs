@@ -114,6 +114,16 @@ impl StoreError {
         Self { kind: Kind::Rejected, ..self }
     }
 
+    /// Marks the error of the write with which a listing checks that its server is the primary.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+    pub(crate) fn into_no_primary(self) -> Self {
+        Self::new(self.kind, Box::new(NoPrimary(self)))
+    }
+
+    pub(crate) fn is_no_primary(&self) -> bool {
+        self.source().is_some_and(|cause| cause.is::<NoPrimary>())
+    }
+
     /// Returns the name of the kind.
     pub(crate) fn name(&self) -> &'static str {
         match self.kind {
@@ -176,6 +186,23 @@ impl fmt::Display for Diagnosed {
 }
 
 impl StdError for Diagnosed {}
+
+/// Why a listing that needs the primary has not started.
+#[derive(Debug)]
+#[allow(dead_code, reason = "only servers have replicas")]
+struct NoPrimary(StoreError);
+
+impl fmt::Display for NoPrimary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot reach a server that accepts writes")
+    }
+}
+
+impl StdError for NoPrimary {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.0.source()
+    }
+}
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

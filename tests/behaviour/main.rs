@@ -133,6 +133,8 @@ mod forgetting {
     mod failover;
     mod keys;
     mod marks;
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+    mod read_only;
     mod wrappers;
 }
 

@@ -251,7 +251,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// # Errors
     ///
     /// Fails if the store fails. The error [is a rejection](StoreError::is_rejected) if the store does not support
-    /// erasing or [listing](Store::as_inspect) records.
+    /// erasing or [listing](Store::as_inspect) records. PostgreSQL, MySQL and Redis have to accept writes even if the
+    /// scope is empty, because a read-only server may lack the newest records.
     ///
     /// # Cancel safety
     ///

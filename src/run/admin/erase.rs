@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use http::StatusCode;
+
 use super::settle::Settled;
 use crate::{
-    key::Scope,
+    key::{IdempotencyKey, Scope},
     purge::Purge,
     response::StoredResponse,
     run::state::coordinator::Coordinator,
@@ -75,7 +77,14 @@ impl Coordinator {
         let mut after = None;
         let mut has_expired = false;
         loop {
-            let page = self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await?;
+            let page = match self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await {
+                // A custom store may list through a read-only connection, and write through another one.
+                Err(error) if filter.needs_primary && error.is_no_primary() && self.accepts_writes(scope).await => {
+                    filter.needs_primary = false;
+                    continue;
+                }
+                page => page?,
+            };
             erased.unreadable += page.unreadable;
             has_expired |= page.expired > 0;
             for record in page.records {
@@ -104,6 +113,13 @@ impl Coordinator {
             Purge::new(Arc::clone(&self.store)).run().await?;
         }
         Ok(erased)
+    }
+
+    /// Returns whether the store accepts a write that matches no record.
+    async fn accepts_writes(&self, scope: &Scope) -> bool {
+        let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
+        let status = StoredResponse::not_replayable(StatusCode::OK);
+        self.with_timeout("complete", self.store.erase(&id, Token::random(), &status)).await.is_ok()
     }
 
     /// Removes a completed record, and the copies that unfinished work has of it.

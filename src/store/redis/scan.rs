@@ -62,7 +62,7 @@ impl<C: RedisConnection> RedisStore<C> {
         let mut position = after.map_or_else(|| Ok(Position::first(filter)), Position::parse)?;
         if filter.needs_primary && self.cluster.is_none() {
             // The first failure closes the connection, and a new connection may lead to the new primary.
-            self.expect_primary().or_else(|_| self.expect_primary()).await?;
+            self.expect_primary().or_else(|_| self.expect_primary()).await.map_err(StoreError::into_no_primary)?;
         }
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {

@@ -162,7 +162,7 @@ impl<D: Records> ServerStore<D> {
         let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
         match self.keep(&id, Token::random(), Duration::ZERO).await {
             // A missing privilege, for example, does not keep the store from listing.
-            Err(error) if cause(&error).is_none_or(is_transient) => Err(error),
+            Err(error) if cause(&error).is_none_or(is_transient) => Err(error.into_no_primary()),
             _ => Ok(()),
         }
     }

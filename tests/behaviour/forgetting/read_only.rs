@@ -1,0 +1,122 @@
+//! `erase_scope` lists through a read-only connection only if the store writes through another one.
+
+use async_trait::async_trait;
+use support::{
+    calls::{claimed, completed, id, until},
+    prelude::*,
+};
+use tower_idempotency::store::{Inspect, Record, RecordId, StoreError};
+
+/// A custom store that has a separate connection for listings.
+#[derive(Debug)]
+struct Split<S> {
+    writer: S,
+    reader: S,
+}
+
+#[async_trait]
+impl<S: Inspect> Store for Split<S> {
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        self.writer.claim(id, claim).await
+    }
+
+    async fn renew(
+        &self,
+        id: &RecordId,
+        token: Token,
+        lease: Lease,
+        steps: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        self.writer.renew(id, token, lease, steps).await
+    }
+
+    async fn complete(
+        &self,
+        id: &RecordId,
+        token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.writer.complete(id, token, response, retention).await
+    }
+
+    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.writer.release(id, token).await
+    }
+
+    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        self.writer.lookup(id).await
+    }
+
+    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
+        self.writer.purge(limit).await
+    }
+
+    async fn erase(&self, id: &RecordId, token: Token, status: &StoredResponse) -> Result<Fenced, StoreError> {
+        self.writer.erase(id, token, status).await
+    }
+
+    fn as_inspect(&self) -> Option<&dyn Inspect> {
+        Some(&self.reader)
+    }
+}
+
+async fn assert_needs_only_one_writer<S: Inspect + Clone>(writer: S, reader: S) {
+    let read_only = IdempotencyLayer::new(reader.clone()).store_timeout(PATIENCE);
+    assert!(read_only.erase_scope(&"tenant".into()).await.unwrap_err().is_unavailable());
+
+    completed(&writer, "order", claimed(&writer, "order").await, "Anna").await;
+    let id = id("order");
+    let is_completed = |record: &Record| matches!(record.state, State::Completed(_));
+    until("the reader has the response", async || reader.lookup(&id).await.ok()?.filter(is_completed)).await;
+    let layer = IdempotencyLayer::new(Split { writer, reader }).store_timeout(PATIENCE);
+    assert_eq!(layer.erase_scope(&"tenant".into()).await.unwrap().completed, 1);
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn a_store_that_lists_on_a_redis_replica_erases_on_the_primary() {
+    use support::redis_server::Server;
+    use tower_idempotency::RedisStore;
+
+    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = Server::start(&[]);
+    let writer = RedisStore::connect(("127.0.0.1", primary.port)).await.unwrap();
+    let reader = RedisStore::connect(("127.0.0.1", replica.port)).await.unwrap();
+    replica.command::<()>(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]);
+    let is_linked = || replica.command::<String>(&["INFO", "replication"]).contains("master_link_status:up");
+    until("the replica has synchronized", async || is_linked().then_some(())).await;
+
+    assert_needs_only_one_writer(writer, reader).await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_store_that_lists_in_a_read_only_postgres_session_erases_in_another() {
+    use tower_idempotency::PostgresStore;
+
+    let server = support::postgres::Server::own();
+    let url = format!("postgres://postgres@127.0.0.1:{}", server.port());
+    let writer = PostgresStore::connect(&url).await.unwrap();
+    writer.migrate().await.unwrap();
+    let options = url.parse::<sqlx::postgres::PgConnectOptions>().unwrap();
+    let pool = sqlx::PgPool::connect_lazy_with(options.options([("default_transaction_read_only", "on")]));
+
+    assert_needs_only_one_writer(writer, PostgresStore::new(pool)).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn a_store_that_lists_in_a_read_only_mysql_session_erases_in_another() {
+    use sqlx::{Executor, mysql::MySqlPoolOptions};
+    use tower_idempotency::MySqlStore;
+
+    let database = support::mysql::Server::shared().database().await;
+    let writer = MySqlStore::connect(database.url()).await.unwrap();
+    writer.migrate().await.unwrap();
+    let options = MySqlPoolOptions::new().after_connect(|connection, _| {
+        Box::pin(async { connection.execute("set session transaction read only").await.map(drop) })
+    });
+
+    assert_needs_only_one_writer(writer, MySqlStore::new(options.connect_lazy(database.url()).unwrap())).await;
+}
