@@ -110,8 +110,8 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 ///   not invalidate its token: until another claim takes over the abandoned record, the token's holder can still
 ///   complete, renew or release it.
 /// * **One clock.** Only the store's clock decides when leases end and records expire. Methods take and return
-///   durations, with millisecond precision. A duration that is too long for the store's clock means forever, and must
-///   not overflow or wrap around.
+///   durations, with millisecond precision. A duration above 250 years, such as `Duration::MAX`, means forever, and
+///   must not overflow or wrap around.
 /// * **Exact lifetimes.** The lifetime of an abandoned record, [`Lease::unsettled`], also encodes its state: 100 years
 ///   mean "until the work is finished", 150 years stand for a very long retention, and 211 to 214 years say why a key
 ///   is stuck. So keep lifetimes of up to 250 years as they are, and represent "forever" as at least 250 years. This
@@ -126,7 +126,7 @@ pub use transaction::{Committed, StoreTransaction, TransactionalStore};
 ///   record's lease.
 ///
 /// The conformance kit in the `testing` module (feature `testing`) checks this contract, except for the exact
-/// lifetimes.
+/// lifetimes and their replacement by [`renew`](Store::renew).
 ///
 /// # Errors
 ///
@@ -209,7 +209,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 
     /// Renews the lease, so that it ends `lease.term` from now.
     ///
-    /// A term of zero ends the lease immediately, which makes the record abandoned.
+    /// The record then expires after `lease.term` plus `lease.unsettled`. Both replace the earlier values, and may be
+    /// longer or shorter. A term of zero ends the lease immediately, which makes the record abandoned.
     ///
     /// `steps` is the encoded list of the run's [steps](crate::Attempt::step) so far. `Some` replaces the record's
     /// [steps](Record::steps), and `None` leaves them unchanged. A takeover keeps the record's steps.
@@ -228,7 +229,7 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError>;
 
-    /// Stores the response and ends the claim. The record then expires after `retention`, its TTL.
+    /// Stores the response, clears the steps and ends the claim. The record then expires after `retention`, its TTL.
     ///
     /// Returns [`Fenced::Applied`] if the record is in flight or abandoned and has this token. If the record is already
     /// completed with this token, nothing changes and the result is also `Applied`, so the caller can repeat a
