@@ -14,6 +14,7 @@ use std::{
 use support::{example::Running, postgres::Server, read, root, sql::SqlPool, sqlite::Folder};
 
 const ADDRESS: &str = "127.0.0.1:3000";
+const ADD: &str = "cargo add tower-idempotency";
 const SOURCE: &str = "--path ../tower-idempotency";
 const URL: &str = "postgres://USER:PASSWORD@HOST/shop";
 
@@ -118,11 +119,14 @@ fn dora_pays(response: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds a project of its own; `scripts/check package` runs it"]
 async fn the_tutorial_works_as_it_is_printed() {
-    let (mut page, parent) = (read("docs/tutorial.md"), Folder::new());
-    match env::var("TOWER_IDEMPOTENCY_SOURCE") {
-        Ok(source) => page = page.replace(SOURCE, &source),
-        Err(_) => symlink(root(), parent.path().join("tower-idempotency")).unwrap(),
-    }
+    let parent = Folder::new();
+    let source = env::var("TOWER_IDEMPOTENCY_SOURCE").unwrap_or_else(|_| {
+        symlink(root(), parent.path().join("tower-idempotency")).unwrap();
+        SOURCE.to_owned()
+    });
+    // If the page names no source, cargo would use the published version instead of this one.
+    let page =
+        read("docs/tutorial.md").replace(&format!("{ADD} {SOURCE}"), ADD).replace(ADD, &format!("{ADD} {source}"));
     let database = Server::shared().database().await;
     let (mut reader, mut tests) = (Reader { folder: parent.path().into(), shop: None, ids: HashMap::new() }, 0);
     let parts = Vec::from_iter(page.split("```"));
