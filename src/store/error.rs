@@ -1,6 +1,6 @@
 //! The error that every store method returns.
 
-use std::{error::Error as StdError, fmt, sync::Arc};
+use std::{error::Error as StdError, fmt, iter, sync::Arc};
 
 /// The error of a failed store call.
 ///
@@ -28,7 +28,6 @@ use std::{error::Error as StdError, fmt, sync::Arc};
 pub struct StoreError {
     kind: Kind,
     source: Option<Arc<dyn StdError + Send + Sync>>,
-    #[allow(dead_code, reason = "only databases need one")]
     retry: Retry,
 }
 
@@ -40,7 +39,7 @@ enum Kind {
     Damaged,
 }
 
-/// How the batcher may retry a failed write before it reports the failure.
+/// How a failed call may be retried before its failure is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store has some of them")]
 pub(crate) enum Retry {
@@ -55,6 +54,9 @@ pub(crate) enum Retry {
     RowLocked,
     /// The connection broke, or the call needs a different command. The call is resent once, with the next batch.
     Resend,
+    /// A listing that needs the primary has found its connection read-only. It is repeated on that connection if the
+    /// store's writes use another one.
+    ReadOnlyListing,
 }
 
 impl StoreError {
@@ -114,14 +116,11 @@ impl StoreError {
         Self { kind: Kind::Rejected, ..self }
     }
 
-    /// Marks the error of the write with which a listing checks that its server is the primary.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-    pub(crate) fn into_no_primary(self) -> Self {
-        Self::new(self.kind, Box::new(NoPrimary(self)))
-    }
-
-    pub(crate) fn is_no_primary(&self) -> bool {
-        self.source().is_some_and(|cause| cause.is::<NoPrimary>())
+    /// Returns whether this error, or one that a custom store has wrapped in it, is a [`Retry::ReadOnlyListing`].
+    pub(crate) fn is_read_only_listing(&self) -> bool {
+        iter::successors(Some(self as &dyn StdError), |error| (**error).source())
+            .filter_map(|error| error.downcast_ref::<Self>())
+            .any(|error| error.retry == Retry::ReadOnlyListing)
     }
 
     /// Returns the name of the kind.
@@ -186,23 +185,6 @@ impl fmt::Display for Diagnosed {
 }
 
 impl StdError for Diagnosed {}
-
-/// Why a listing that needs the primary has not started.
-#[derive(Debug)]
-#[allow(dead_code, reason = "only servers have replicas")]
-struct NoPrimary(StoreError);
-
-impl fmt::Display for NoPrimary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("cannot reach a server that accepts writes")
-    }
-}
-
-impl StdError for NoPrimary {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.0.source()
-    }
-}
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -246,7 +246,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// The result also counts the records that were not erased. If this method finds expired records, it purges the
     /// store.
     ///
-    /// A key that is claimed during the call may be missed, so stop the scope's requests first.
+    /// A key that is claimed during the call may be missed, so stop the scope's requests first. If a custom store
+    /// lists on a replica, the keys that the replica lacks are missed too.
     ///
     /// # Errors
     ///

@@ -79,7 +79,9 @@ impl Coordinator {
         loop {
             let page = match self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await {
                 // A custom store may list through a read-only connection, and write through another one.
-                Err(error) if filter.needs_primary && error.is_no_primary() && self.accepts_writes(scope).await => {
+                Err(error)
+                    if filter.needs_primary && error.is_read_only_listing() && self.accepts_writes(scope).await =>
+                {
                     filter.needs_primary = false;
                     continue;
                 }

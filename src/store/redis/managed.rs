@@ -310,6 +310,11 @@ fn check_usable(reply: &Value) -> RedisResult<()> {
     }
 }
 
+/// Returns whether a replica has rejected a write, also if [`check_usable`] has turned that into a lost connection.
+pub(super) fn is_from_replica(error: &RedisError) -> bool {
+    error.code() == Some("READONLY") || error.to_string().contains("read only replica")
+}
+
 // An `async fn` would hold `reply` twice, which makes each command allocate and copy twice as much.
 pub(super) fn within<T>(
     limit: Duration,

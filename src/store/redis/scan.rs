@@ -16,12 +16,12 @@ use redis::{
 use super::{
     Cluster, RedisConnection, RedisStore,
     adapter::store_error,
-    managed::{COMMAND_TIMEOUT, interruptible, within},
+    managed::{COMMAND_TIMEOUT, interruptible, is_from_replica, within},
     record::push_escaped,
 };
 use crate::{
     random::random_uuid,
-    store::{Cursor, Filter, StoreError, search::Part},
+    store::{Cursor, Filter, StoreError, error::Retry, search::Part},
 };
 
 /// The maximum number of keys that are read at once, because claims wait behind them on the connection.
@@ -62,7 +62,7 @@ impl<C: RedisConnection> RedisStore<C> {
         let mut position = after.map_or_else(|| Ok(Position::first(filter)), Position::parse)?;
         if filter.needs_primary && self.cluster.is_none() {
             // The first failure closes the connection, and a new connection may lead to the new primary.
-            self.expect_primary().or_else(|_| self.expect_primary()).await.map_err(StoreError::into_no_primary)?;
+            self.expect_primary().or_else(|_| self.expect_primary()).await?;
         }
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {
@@ -107,7 +107,11 @@ impl<C: RedisConnection> RedisStore<C> {
     /// Fails if the server is a replica. Its other reasons to reject a script do not keep it from listing.
     async fn expect_primary(&self) -> Result<(), StoreError> {
         match self.query(redis::cmd("EVAL").arg((PRIMARY_ONLY, 0))).await {
-            Err(error) if error.code().is_none_or(|code| code == "READONLY") => Err(store_error(error)),
+            // With `wait_for_replicas`, only the connection for writes may have reached the new primary.
+            Err(error) if is_from_replica(&error) && self.writes.wait.is_none() => {
+                Err(store_error(error).with(Retry::ReadOnlyListing))
+            }
+            Err(error) if error.code().is_none() || is_from_replica(&error) => Err(store_error(error)),
             _ => Ok(()),
         }
     }

@@ -1,5 +1,7 @@
 //! `erase_scope` lists through a read-only connection only if the store writes through another one.
 
+use std::error::Error;
+
 use async_trait::async_trait;
 use support::{
     calls::{claimed, completed, id, until},
@@ -61,9 +63,11 @@ impl<S: Inspect> Store for Split<S> {
     }
 }
 
-async fn assert_needs_only_one_writer<S: Inspect + Clone>(writer: S, reader: S) {
+/// `E` is the error type of the driver.
+async fn assert_needs_only_one_writer<S: Inspect + Clone, E: Error + 'static>(writer: S, reader: S) {
     let read_only = IdempotencyLayer::new(reader.clone()).store_timeout(PATIENCE);
-    assert!(read_only.erase_scope(&"tenant".into()).await.unwrap_err().is_unavailable());
+    let error = read_only.erase_scope(&"tenant".into()).await.unwrap_err();
+    assert!(error.is_unavailable() && error.source().unwrap().is::<E>(), "{error:?}");
 
     completed(&writer, "order", claimed(&writer, "order").await, "Anna").await;
     let id = id("order");
@@ -87,7 +91,7 @@ async fn a_store_that_lists_on_a_redis_replica_erases_on_the_primary() {
     let is_linked = || replica.command::<String>(&["INFO", "replication"]).contains("master_link_status:up");
     until("the replica has synchronized", async || is_linked().then_some(())).await;
 
-    assert_needs_only_one_writer(writer, reader).await;
+    assert_needs_only_one_writer::<_, redis::RedisError>(writer, reader).await;
 }
 
 #[cfg(feature = "postgres")]
@@ -102,7 +106,7 @@ async fn a_store_that_lists_in_a_read_only_postgres_session_erases_in_another() 
     let options = url.parse::<sqlx::postgres::PgConnectOptions>().unwrap();
     let pool = sqlx::PgPool::connect_lazy_with(options.options([("default_transaction_read_only", "on")]));
 
-    assert_needs_only_one_writer(writer, PostgresStore::new(pool)).await;
+    assert_needs_only_one_writer::<_, sqlx::Error>(writer, PostgresStore::new(pool)).await;
 }
 
 #[cfg(feature = "mysql")]
@@ -118,5 +122,28 @@ async fn a_store_that_lists_in_a_read_only_mysql_session_erases_in_another() {
         Box::pin(async { connection.execute("set session transaction read only").await.map(drop) })
     });
 
-    assert_needs_only_one_writer(writer, MySqlStore::new(options.connect_lazy(database.url()).unwrap())).await;
+    assert_needs_only_one_writer::<_, sqlx::Error>(
+        writer,
+        MySqlStore::new(options.connect_lazy(database.url()).unwrap()),
+    )
+    .await;
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn a_write_connection_on_the_new_redis_primary_does_not_vouch_for_a_listing_on_the_old_one() {
+    use support::redis_server::Server;
+    use tower_idempotency::RedisStore;
+
+    let old = Server::start(&[]);
+    let new = Server::start(&[]);
+    let store = RedisStore::connect(("127.0.0.1", old.port)).await.unwrap();
+    let on_new = RedisStore::connect(("127.0.0.1", new.port)).await.unwrap();
+    let store = store.wait_for_replicas(1, Duration::from_millis(1), on_new.new_connection());
+    new.command::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync"]);
+    old.command::<()>(&["REPLICAOF", "127.0.0.1", &new.port.to_string()]);
+    completed(&on_new, "order", claimed(&on_new, "order").await, "Anna").await;
+
+    let error = IdempotencyLayer::new(store).store_timeout(PATIENCE).erase_scope(&"tenant".into()).await.unwrap_err();
+    assert!(error.is_unavailable(), "{error:?}");
 }

@@ -19,6 +19,7 @@ use crate::{
             connections::{Connections, Purpose, Session},
             failed_claim, is_transient,
             receipts::{Found, ReceiptTable},
+            retries::is_read_only,
         },
     },
 };
@@ -161,8 +162,9 @@ impl<D: Records> ServerStore<D> {
         let Some(scope) = filter.wanted_scope().filter(|_| filter.needs_primary) else { return Ok(()) };
         let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
         match self.keep(&id, Token::random(), Duration::ZERO).await {
+            Err(error) if cause(&error).is_some_and(is_read_only) => Err(error.with(Retry::ReadOnlyListing)),
             // A missing privilege, for example, does not keep the store from listing.
-            Err(error) if cause(&error).is_none_or(is_transient) => Err(error.into_no_primary()),
+            Err(error) if cause(&error).is_none_or(is_transient) => Err(error),
             _ => Ok(()),
         }
     }
