@@ -1,6 +1,6 @@
 //! The error that every store method returns.
 
-use std::{error::Error as StdError, fmt, iter, sync::Arc};
+use std::{error::Error as StdError, fmt, sync::Arc};
 
 /// The error of a failed store call.
 ///
@@ -28,6 +28,7 @@ use std::{error::Error as StdError, fmt, iter, sync::Arc};
 pub struct StoreError {
     kind: Kind,
     source: Option<Arc<dyn StdError + Send + Sync>>,
+    #[allow(dead_code, reason = "only databases need one")]
     retry: Retry,
 }
 
@@ -39,7 +40,7 @@ enum Kind {
     Damaged,
 }
 
-/// How a failed call may be retried before its failure is reported.
+/// How the batcher may retry a failed write before it reports the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store has some of them")]
 pub(crate) enum Retry {
@@ -54,9 +55,6 @@ pub(crate) enum Retry {
     RowLocked,
     /// The connection broke, or the call needs a different command. The call is resent once, with the next batch.
     Resend,
-    /// A listing that needs the primary has found its connection read-only. It is repeated on that connection if the
-    /// store's writes use another one.
-    ReadOnlyListing,
 }
 
 impl StoreError {
@@ -114,13 +112,6 @@ impl StoreError {
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn into_rejected(self) -> Self {
         Self { kind: Kind::Rejected, ..self }
-    }
-
-    /// Returns whether this error, or one that a custom store has wrapped in it, is a [`Retry::ReadOnlyListing`].
-    pub(crate) fn is_read_only_listing(&self) -> bool {
-        iter::successors(Some(self as &dyn StdError), |error| (**error).source())
-            .filter_map(|error| error.downcast_ref::<Self>())
-            .any(|error| error.retry == Retry::ReadOnlyListing)
     }
 
     /// Returns the name of the kind.

@@ -2,7 +2,10 @@
 
 use std::{
     fmt,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -278,8 +281,23 @@ pub struct Filter {
     #[allow(dead_code, reason = "only Redis can omit records")]
     pub(crate) for_recovery: bool,
     /// Set by `erase_scope`, because after a failover, the old primary still serves reads without the newest records.
-    #[allow(dead_code, reason = "only servers have replicas")]
-    pub(crate) needs_primary: bool,
+    pub(crate) primary_check: Option<Arc<PrimaryCheck>>,
+}
+
+/// Makes a listing fail on a read-only connection. The finding is kept here, because a custom store may replace the
+/// listing's error.
+#[derive(Debug, Default)]
+pub(crate) struct PrimaryCheck(AtomicBool);
+
+impl PrimaryCheck {
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+    pub(crate) fn set_read_only(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 impl Filter {

@@ -249,6 +249,9 @@ impl<S: Store> IdempotencyLayer<S> {
     /// A key that is claimed during the call may be missed, so stop the scope's requests first. If a custom store
     /// lists on a replica, the keys that the replica lacks are missed too.
     ///
+    /// After a SQL failover, the call can miss keys while the store's address still leads to both servers, or if the
+    /// store's MySQL user has a privilege that overrides `read_only`.
+    ///
     /// # Errors
     ///
     /// Fails if the store fails. The error [is a rejection](StoreError::is_rejected) if the store does not support

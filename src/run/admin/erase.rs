@@ -72,21 +72,19 @@ impl Coordinator {
         let store =
             self.store.as_inspect().ok_or_else(|| StoreError::rejected("this store cannot list its records"))?;
         let mut filter = Filter::new().scope(scope.clone());
-        filter.needs_primary = true;
+        filter.primary_check = Some(Arc::default());
         let mut erased = Erased::default();
         let mut after = None;
         let mut has_expired = false;
         loop {
-            let page = match self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await {
-                // A custom store may list through a read-only connection, and write through another one.
-                Err(error)
-                    if filter.needs_primary && error.is_read_only_listing() && self.accepts_writes(scope).await =>
-                {
-                    filter.needs_primary = false;
-                    continue;
-                }
-                page => page?,
-            };
+            let page = self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await;
+            let is_read_only = filter.primary_check.as_ref().is_some_and(|check| check.is_read_only());
+            // A custom store may list through a read-only connection, and write through another one.
+            if page.is_err() && is_read_only && self.accepts_writes(scope).await {
+                filter.primary_check = None;
+                continue;
+            }
+            let page = page?;
             erased.unreadable += page.unreadable;
             has_expired |= page.expired > 0;
             for record in page.records {

@@ -92,18 +92,23 @@ impl<C: RedisConnection> Store for RedisStore<C> {
 }
 
 impl<C: RedisConnection> RedisStore<C> {
-    /// Sends a command that is safe to repeat, and resends it once if its connection broke.
+    /// Like [`request`](Self::request), but also closes the connection to a demoted primary.
     pub(super) async fn query(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
-        let reply = match interruptible(true, connection.req_packed_command(command)).await {
-            Err(error) if error.is_connection_dropped() => connection.req_packed_command(command).await,
-            reply => reply,
-        };
-        let reply = reply.and_then(Value::extract_error);
+        let reply = Self::request(&mut connection, command).await;
         if !self.writes.is_cluster && reply.as_ref().is_err_and(is_read_only) {
             quit(&mut connection).await;
         }
         reply
+    }
+
+    /// Sends a command that is safe to repeat, and resends it once if its connection broke.
+    pub(super) async fn request(connection: &mut C, command: &Cmd) -> Result<Value, RedisError> {
+        let reply = match interruptible(true, connection.req_packed_command(command)).await {
+            Err(error) if error.is_connection_dropped() => connection.req_packed_command(command).await,
+            reply => reply,
+        };
+        reply.and_then(Value::extract_error)
     }
 }
 

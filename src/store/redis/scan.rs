@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     random::random_uuid,
-    store::{Cursor, Filter, StoreError, error::Retry, search::Part},
+    store::{Cursor, Filter, StoreError, inspect::PrimaryCheck, search::Part},
 };
 
 /// The maximum number of keys that are read at once, because claims wait behind them on the connection.
@@ -60,9 +60,10 @@ impl<C: RedisConnection> RedisStore<C> {
         limit: usize,
     ) -> Result<(Vec<Vec<u8>>, Option<Cursor>), StoreError> {
         let mut position = after.map_or_else(|| Ok(Position::first(filter)), Position::parse)?;
-        if filter.needs_primary && self.cluster.is_none() {
-            // The first failure closes the connection, and a new connection may lead to the new primary.
-            self.expect_primary().or_else(|_| self.expect_primary()).await?;
+        if let Some(check) = &filter.primary_check
+            && self.cluster.is_none()
+        {
+            self.expect_primary(check).await?;
         }
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {
@@ -105,12 +106,22 @@ impl<C: RedisConnection> RedisStore<C> {
     }
 
     /// Fails if the server is a replica. Its other reasons to reject a script do not keep it from listing.
-    async fn expect_primary(&self) -> Result<(), StoreError> {
-        match self.query(redis::cmd("EVAL").arg((PRIMARY_ONLY, 0))).await {
-            // With `wait_for_replicas`, only the connection for writes may have reached the new primary.
-            Err(error) if is_from_replica(&error) && self.writes.wait.is_none() => {
-                Err(store_error(error).with(Retry::ReadOnlyListing))
+    async fn expect_primary(&self, check: &PrimaryCheck) -> Result<(), StoreError> {
+        let mut probe = redis::cmd("EVAL");
+        probe.arg((PRIMARY_ONLY, 0));
+        let reply = if self.writes.wait.is_some() {
+            // Writes use another connection, so this one has to reach the new primary by itself. The first failure
+            // closes it.
+            self.query(&probe).or_else(|_| self.query(&probe)).await
+        } else {
+            // This may be the application's own connection to a replica, so only a rejected write closes it.
+            let reply = Self::request(&mut self.connection.clone(), &probe).await;
+            if reply.as_ref().is_err_and(is_from_replica) {
+                check.set_read_only();
             }
+            reply
+        };
+        match reply {
             Err(error) if error.code().is_none() || is_from_replica(&error) => Err(store_error(error)),
             _ => Ok(()),
         }

@@ -53,6 +53,9 @@ async fn an_open_connection_to_a_demoted_redis_does_not_hide_records() {
     let new = Server::start(&[]);
     let endpoint = Proxy::before(old.address()).await;
     let store = RedisStore::connect(("127.0.0.1", endpoint.port())).await.unwrap();
+    // redis-rs reconnects only after the store has closed the connection.
+    let client = redis::Client::open(("127.0.0.1", endpoint.port())).unwrap();
+    let manager = until("redis-rs has connected", async || client.get_connection_manager().await.ok()).await;
     new.command::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync"]);
     old.command::<()>(&["REPLICAOF", "127.0.0.1", &new.port.to_string()]);
     endpoint.lead_to(new.address());
@@ -60,6 +63,9 @@ async fn an_open_connection_to_a_demoted_redis_does_not_hide_records() {
 
     assert!(all_records(&store).await.is_empty(), "an operator can still list a replica");
     assert_erases_all(store).await;
+    new.command::<()>(&["FLUSHALL"]);
+    fill(RedisStore::new(new.connect_patiently().await)).await;
+    assert_erases_all(RedisStore::new(manager)).await;
 }
 
 #[cfg(feature = "postgres")]

@@ -7,9 +7,9 @@ use support::{
     calls::{claimed, completed, id, until},
     prelude::*,
 };
-use tower_idempotency::store::{Inspect, Record, RecordId, StoreError};
+use tower_idempotency::store::{Cursor, Filter, Inspect, Page, Record, RecordId, StoreError};
 
-/// A custom store that has a separate connection for listings.
+/// A custom store that has a separate connection for listings, and keeps only the text of their errors.
 #[derive(Debug)]
 struct Split<S> {
     writer: S,
@@ -59,7 +59,14 @@ impl<S: Inspect> Store for Split<S> {
     }
 
     fn as_inspect(&self) -> Option<&dyn Inspect> {
-        Some(&self.reader)
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl<S: Inspect> Inspect for Split<S> {
+    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        self.reader.list(filter, after, limit).await.map_err(|error| StoreError::unavailable(error.to_string()))
     }
 }
 
@@ -146,4 +153,30 @@ async fn a_write_connection_on_the_new_redis_primary_does_not_vouch_for_a_listin
 
     let error = IdempotencyLayer::new(store).store_timeout(PATIENCE).erase_scope(&"tenant".into()).await.unwrap_err();
     assert!(error.is_unavailable(), "{error:?}");
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn an_applications_connection_to_a_redis_replica_stays_open() {
+    use support::redis_server::Server;
+    use tower_idempotency::RedisStore;
+
+    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = Server::start(&[]);
+    // This kind of connection never reconnects.
+    let connect = async |server: &Server| {
+        let config = redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        let client = redis::Client::open(server.url()).unwrap();
+        RedisStore::new(client.get_multiplexed_async_connection_with_config(&config).await.unwrap())
+    };
+    let writer = connect(&primary).await;
+    let reader = connect(&replica).await;
+    completed(&writer, "order", claimed(&writer, "order").await, "Anna").await;
+    replica.command::<()>(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]);
+    until("the replica has the response", async || reader.lookup(&id("order")).await.ok()?).await;
+
+    let layer = IdempotencyLayer::new(Split { writer, reader: reader.clone() }).store_timeout(PATIENCE);
+    let erased = layer.erase_scope(&"tenant".into()).await;
+    assert!(reader.lookup(&id("order")).await.unwrap().is_some());
+    assert_eq!(erased.unwrap().completed, 1);
 }

@@ -159,10 +159,14 @@ impl<D: Records> ServerStore<D> {
     /// Leaves a demoted primary if a listing needs that, or else fails. Only a write shows that the server is
     /// read-only, so this sends one that matches no record.
     pub(crate) async fn prepare_listing(&self, filter: &Filter) -> Result<(), StoreError> {
-        let Some(scope) = filter.wanted_scope().filter(|_| filter.needs_primary) else { return Ok(()) };
+        let Some(check) = &filter.primary_check else { return Ok(()) };
+        let Some(scope) = filter.wanted_scope() else { return Ok(()) };
         let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
         match self.keep(&id, Token::random(), Duration::ZERO).await {
-            Err(error) if cause(&error).is_some_and(is_read_only) => Err(error.with(Retry::ReadOnlyListing)),
+            Err(error) if cause(&error).is_some_and(is_read_only) => {
+                check.set_read_only();
+                Err(error)
+            }
             // A missing privilege, for example, does not keep the store from listing.
             Err(error) if cause(&error).is_none_or(is_transient) => Err(error),
             _ => Ok(()),
