@@ -284,8 +284,8 @@ pub struct Filter {
     pub(crate) primary_check: Option<Arc<PrimaryCheck>>,
 }
 
-/// Makes a listing fail on a read-only connection. The finding is kept here, because a custom store may replace the
-/// listing's error.
+/// Lets a listing report that its connection is read-only. The finding is not part of the listing's result, because a
+/// custom store may replace that result, or retry an error.
 #[derive(Debug, Default)]
 pub(crate) struct PrimaryCheck(AtomicBool);
 

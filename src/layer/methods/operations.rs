@@ -249,14 +249,14 @@ impl<S: Store> IdempotencyLayer<S> {
     /// A key that is claimed during the call may be missed, so stop the scope's requests first. If a custom store
     /// lists on a replica, the keys that the replica lacks are missed too.
     ///
-    /// After a SQL failover, the call can miss keys while the store's address still leads to both servers, or if the
-    /// store's MySQL user has a privilege that overrides `read_only`.
+    /// After a SQL failover, the call can miss keys while the store has connections to both servers, or if the store's
+    /// MySQL user has a privilege that overrides `read_only`.
     ///
     /// # Errors
     ///
     /// Fails if the store fails. The error [is a rejection](StoreError::is_rejected) if the store does not support
-    /// erasing or [listing](Store::as_inspect) records. PostgreSQL, MySQL and Redis have to accept writes even if the
-    /// scope is empty, because a read-only server may lack the newest records.
+    /// erasing or [listing](Store::as_inspect) records. On a read-only PostgreSQL, MySQL or Redis server, it fails even
+    /// if the scope is empty, because that server may lack the newest records.
     ///
     /// # Cancel safety
     ///

@@ -78,9 +78,10 @@ impl Coordinator {
         let mut has_expired = false;
         loop {
             let page = self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await;
-            let is_read_only = filter.primary_check.as_ref().is_some_and(|check| check.is_read_only());
-            // A custom store may list through a read-only connection, and write through another one.
-            if page.is_err() && is_read_only && self.accepts_writes(scope).await {
+            if filter.primary_check.as_ref().is_some_and(|check| check.is_read_only()) {
+                // A write makes the store leave a demoted primary, or else fails. The next listing is not checked,
+                // because a custom store may list on a replica on purpose.
+                self.probe_write(scope).await?;
                 filter.primary_check = None;
                 continue;
             }
@@ -115,11 +116,11 @@ impl Coordinator {
         Ok(erased)
     }
 
-    /// Returns whether the store accepts a write that matches no record.
-    async fn accepts_writes(&self, scope: &Scope) -> bool {
+    /// Sends a write that matches no record.
+    async fn probe_write(&self, scope: &Scope) -> Result<(), StoreError> {
         let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
         let status = StoredResponse::not_replayable(StatusCode::OK);
-        self.with_timeout("complete", self.store.erase(&id, Token::random(), &status)).await.is_ok()
+        self.with_timeout("complete", self.store.erase(&id, Token::random(), &status)).await.map(drop)
     }
 
     /// Removes a completed record, and the copies that unfinished work has of it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use sqlx::mysql::MySqlRow;
 
-use super::{MySqlStore, calls::FOREVER, protocol::Value, statements as sql};
+use super::{MySqlStore, calls::FOREVER, protocol::Value, session::Session, statements as sql};
 use crate::{
     response::StoredResponse,
     store::{
@@ -109,7 +109,6 @@ impl Store for MySqlStore {
 #[async_trait]
 impl Inspect for MySqlStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        self.body.prepare_listing(filter).await?;
         listing::list(self, filter, after, limit).await
     }
 
@@ -121,26 +120,32 @@ impl Inspect for MySqlStore {
 impl Listing for MySqlStore {
     type Row = MySqlRow;
 
-    async fn by_key(&self, _: &Filter, place: Position, limit: i64) -> Result<Vec<MySqlRow>, StoreError> {
+    async fn by_key(&self, filter: &Filter, place: Position, limit: i64) -> Result<Vec<MySqlRow>, StoreError> {
+        let session = self.body.table.acquire_for_listing(filter).await?;
         let scope = Value::Bytes(place.scope.as_bytes());
         let key = Value::Bytes(place.key.as_bytes());
         if place.scope == place.last {
-            self.fetch_list(sql::LIST_IN_SCOPE, &[scope, key, Value::Number(limit)]).await
+            self.fetch_list(session, sql::LIST_IN_SCOPE, &[scope, key, Value::Number(limit)]).await
         } else {
-            self.fetch_list(sql::LIST, &[scope, key, scope, Value::Number(limit)]).await
+            self.fetch_list(session, sql::LIST, &[scope, key, scope, Value::Number(limit)]).await
         }
     }
 
     async fn by_purge_at(&self, window: Window, limit: i64) -> Result<Vec<MySqlRow>, StoreError> {
         let values = [window.start, window.end.unwrap_or(FOREVER), window.reached, limit];
-        self.fetch_list(sql::LIST_BY_PURGE_AT, &values.map(Value::Number)).await
+        let session = self.body.table.acquire().await?;
+        self.fetch_list(session, sql::LIST_BY_PURGE_AT, &values.map(Value::Number)).await
     }
 }
 
 impl MySqlStore {
-    async fn fetch_list(&self, template: &str, values: &[Value<'_>]) -> Result<Vec<MySqlRow>, StoreError> {
+    async fn fetch_list(
+        &self,
+        mut session: Session,
+        template: &str,
+        values: &[Value<'_>],
+    ) -> Result<Vec<MySqlRow>, StoreError> {
         let table = &self.body.table;
-        let mut session = table.acquire().await?;
         let message = table.message(&session).then(template, values.iter().copied());
         let replies = table.transact(&mut session, message).await?;
         Ok(replies.into_iter().next().map(|reply| reply.rows).unwrap_or_default())

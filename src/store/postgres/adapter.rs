@@ -8,6 +8,7 @@ use sqlx::postgres::PgRow;
 use super::{
     PostgresStore,
     protocol::Value,
+    session::Session,
     statements::{BEGIN_LIST, Statement, Statements},
 };
 use crate::{
@@ -111,7 +112,6 @@ impl Store for PostgresStore {
 #[async_trait]
 impl Inspect for PostgresStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        self.body.prepare_listing(filter).await?;
         listing::list(self, filter, after, limit).await
     }
 
@@ -132,24 +132,27 @@ impl Listing for PostgresStore {
             Value::Integers(vec![Some(limit)]),
             Value::Integers(vec![Some(is_unbounded.into())]),
         ];
-        self.fetch_list(|all| &all.list, &values).await
+        let session = self.body.table.acquire_for_listing(filter).await?;
+        self.fetch_list(session, |all| &all.list, &values).await
     }
 
     async fn by_purge_at(&self, window: Window, limit: i64) -> Result<Vec<PgRow>, StoreError> {
         let values = [Some(window.start), window.end, Some(window.reached), Some(limit)];
-        self.fetch_list(|all| &all.list_by_purge_at, &values.map(|value| Value::Integers(vec![value]))).await
+        let session = self.body.table.acquire().await?;
+        self.fetch_list(session, |all| &all.list_by_purge_at, &values.map(|value| Value::Integers(vec![value]))).await
     }
 }
 
 impl PostgresStore {
     async fn fetch_list(
         &self,
+        session: Session,
         statement: fn(&Statements) -> &Statement,
         values: &[Value<'_>],
     ) -> Result<Vec<PgRow>, StoreError> {
         let table = &self.body.table;
         let time_limit = table.statement_time.max(MAINTENANCE_TIMEOUT);
-        let rows = table.fetch_in_transaction(BEGIN_LIST.to_owned(), time_limit, statement, values).await?;
+        let rows = table.fetch_in_transaction(session, BEGIN_LIST.to_owned(), time_limit, statement, values).await?;
         rows.map_err(|error| table.failed(error))
     }
 }

@@ -171,7 +171,9 @@ impl ReceiptTable for Arc<Table> {
         if self.resolve().await?.is_serializable.load(Ordering::Relaxed) {
             // A serializable read would abort slow transactions that add a receipt to the same page of the index.
             let begin = "begin isolation level read committed".to_owned();
-            let rows = self.fetch_in_transaction(begin, self.statement_time, |all| &all.receipts, &values).await?;
+            let session = self.acquire().await?;
+            let rows =
+                self.fetch_in_transaction(session, begin, self.statement_time, |all| &all.receipts, &values).await?;
             return rows.map_err(|error| self.failed(error));
         }
         self.fetch(&mut self.acquire_untested(Purpose::General).await?, &self.statements().receipts, &values).await

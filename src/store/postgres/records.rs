@@ -85,7 +85,8 @@ impl Records for PgDialect {
             Value::Integers(vec![Some(i64::try_from(rows).unwrap_or(i64::MAX))]),
             Value::Integers(vec![Some(table.purge_cursor.load(Ordering::Relaxed))]),
         ];
-        match table.fetch_in_transaction(begin, time_limit, |all| &all.purge, &values).await? {
+        let session = table.acquire().await?;
+        match table.fetch_in_transaction(session, begin, time_limit, |all| &all.purge, &values).await? {
             Ok(counted) => {
                 let row = counted.first().ok_or_else(|| StoreError::unavailable("the purge returned no row"))?;
                 let removed = row.number(0)?.unwrap_or(0);

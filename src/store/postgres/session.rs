@@ -183,12 +183,12 @@ impl Table {
     /// Sends a statement in its own transaction, which `begin` starts. The inner error is the database's error.
     pub(super) async fn fetch_in_transaction(
         &self,
+        mut session: Session,
         begin: String,
         time_limit: Duration,
         statement: fn(&Statements) -> &Statement,
         values: &[Value<'_>],
     ) -> Result<Result<Vec<PgRow>, Error>, StoreError> {
-        let mut session = self.acquire().await?;
         let protocol = self.dialect.protocol.hiding_values(session.is_logged());
         let connection = session.start()?;
         let fetched = timeout(time_limit, async {

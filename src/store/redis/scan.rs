@@ -63,7 +63,7 @@ impl<C: RedisConnection> RedisStore<C> {
         if let Some(check) = &filter.primary_check
             && self.cluster.is_none()
         {
-            self.expect_primary(check).await?;
+            self.check_primary(check).await?;
         }
         let mut begin = self.writes.prefix.to_string();
         if let Some(scope) = filter.wanted_scope() {
@@ -105,8 +105,9 @@ impl<C: RedisConnection> RedisStore<C> {
         Ok((names, (next < shards.len()).then(|| Cursor::new(format!("{scanned}-{next}-{}", checksum(&scanned))))))
     }
 
-    /// Fails if the server is a replica. Its other reasons to reject a script do not keep it from listing.
-    async fn expect_primary(&self, check: &PrimaryCheck) -> Result<(), StoreError> {
+    /// Reports a replica to `check`, or fails on one if writes use another connection. The server's other reasons to
+    /// reject a script do not keep it from listing.
+    async fn check_primary(&self, check: &PrimaryCheck) -> Result<(), StoreError> {
         let mut probe = redis::cmd("EVAL");
         probe.arg((PRIMARY_ONLY, 0));
         let reply = if self.writes.wait.is_some() {
@@ -118,6 +119,7 @@ impl<C: RedisConnection> RedisStore<C> {
             let reply = Self::request(&mut self.connection.clone(), &probe).await;
             if reply.as_ref().is_err_and(is_from_replica) {
                 check.set_read_only();
+                return Ok(());
             }
             reply
         };

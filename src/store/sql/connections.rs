@@ -175,6 +175,13 @@ impl<DB: Database> Connections<DB> {
         self.current().is_application_logged
     }
 
+    /// Closes the stores' own connections, so that the next calls open new ones.
+    pub(crate) fn retire(&self) {
+        if let Some(generation) = &*self.generation.lock().unwrap_or_else(PoisonError::into_inner) {
+            generation.retire();
+        }
+    }
+
     fn borrow_delay(&self) -> Duration {
         if self.home.has_moved() { MOVED_BORROW_DELAY } else { FALLBACK_DELAY }
     }
@@ -261,9 +268,7 @@ impl<DB: Database> Connections<DB> {
 
 impl<DB: Database> Drop for Connections<DB> {
     fn drop(&mut self) {
-        if let Some(generation) = self.generation.get_mut().unwrap_or_else(PoisonError::into_inner) {
-            generation.retire();
-        }
+        self.retire();
     }
 }
 

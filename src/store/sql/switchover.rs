@@ -14,11 +14,30 @@ use tokio::time::Instant;
 /// How long connections are tested. If an old connection is left after that, it fails one write, and testing restarts.
 const TESTING: Duration = Duration::from_secs(60);
 
-/// When a connection was last found to be read-only.
+/// What a store knows about its read-only connections.
 #[derive(Default)]
-pub(crate) struct Switchover(Mutex<Option<Instant>>);
+pub(crate) struct Switchover {
+    /// When a connection for writes was last found to be read-only.
+    noted_at: Mutex<Option<Instant>>,
+    /// Whether a listing has found its connection read-only, which is normal for a store that only reads a replica.
+    is_suspected: Mutex<bool>,
+}
 
 impl Switchover {
+    pub(crate) fn suspect(&self) {
+        *self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner) = true;
+    }
+
+    /// If a switchover is suspected, this notes it and calls `reconnect`. Concurrent calls wait for that.
+    pub(crate) fn confirm(&self, reconnect: impl FnOnce()) {
+        let mut is_suspected = self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner);
+        if *is_suspected {
+            self.note();
+            reconnect();
+            *is_suspected = false;
+        }
+    }
+
     pub(crate) fn note(&self) {
         *self.noted_at() = Some(Instant::now());
     }
@@ -28,6 +47,6 @@ impl Switchover {
     }
 
     fn noted_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noted_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -90,6 +90,35 @@ async fn an_open_connection_to_a_demoted_postgres_does_not_hide_records() {
     assert_erases_all(store).await;
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_write_on_the_new_postgres_primary_does_not_vouch_for_the_pools_connections_to_the_old_one() {
+    use sqlx::postgres::PgPoolOptions;
+    use support::postgres::{Server, Standby};
+    use tower_idempotency::PostgresStore;
+
+    let url = |port: u16| format!("postgres://postgres@127.0.0.1:{port}");
+    let old = Server::own();
+    let endpoint = Proxy::before(([127, 0, 0, 1], old.port()).into()).await;
+    let pool = PgPoolOptions::new().max_connections(2).connect_lazy(&url(endpoint.port())).unwrap();
+    let store = PostgresStore::new(pool.clone()).own_connections(0);
+    store.migrate().await.unwrap();
+    let mut new = Standby::of(&old);
+    assert!(all_records(&store).await.is_empty());
+    let mut on_old = pool.acquire().await.unwrap();
+    pool.acquire().await.unwrap().close().await.unwrap();
+    old.demote().await;
+    new.promote();
+    endpoint.lead_to(([127, 0, 0, 1], new.port).into());
+    fill(PostgresStore::connect(&url(new.port)).await.unwrap()).await;
+    let mut on_new = pool.acquire().await.unwrap();
+    // The pool hands its connections out in this order.
+    on_old.return_to_pool().await;
+    on_new.return_to_pool().await;
+
+    assert_erases_all(store).await;
+}
+
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn an_open_connection_to_a_demoted_mysql_does_not_hide_records() {

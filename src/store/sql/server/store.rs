@@ -7,19 +7,16 @@ use tokio::time::timeout;
 
 use super::{Dialect, Table, read, resend_after, when_unlocked};
 use crate::{
-    key::IdempotencyKey,
     response::StoredResponse,
     store::{
-        Claim, Claimed, Fenced, Filter, Record, RecordId, StoreError, Token,
+        Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
         batch::{Backend, Batcher, Batching, Call, WriteResult},
         error::Retry,
         home::Home,
         sql::{
-            cause,
             connections::{Connections, Purpose, Session},
-            failed_claim, is_transient,
+            failed_claim,
             receipts::{Found, ReceiptTable},
-            retries::is_read_only,
         },
     },
 };
@@ -156,23 +153,6 @@ impl<D: Records> ServerStore<D> {
         when_unlocked(self.table.home(), keep).await
     }
 
-    /// Leaves a demoted primary if a listing needs that, or else fails. Only a write shows that the server is
-    /// read-only, so this sends one that matches no record.
-    pub(crate) async fn prepare_listing(&self, filter: &Filter) -> Result<(), StoreError> {
-        let Some(check) = &filter.primary_check else { return Ok(()) };
-        let Some(scope) = filter.wanted_scope() else { return Ok(()) };
-        let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
-        match self.keep(&id, Token::random(), Duration::ZERO).await {
-            Err(error) if cause(&error).is_some_and(is_read_only) => {
-                check.set_read_only();
-                Err(error)
-            }
-            // A missing privilege, for example, does not keep the store from listing.
-            Err(error) if cause(&error).is_none_or(is_transient) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
     /// Erases or forgets a response. These writes are rare, so they are not batched.
     pub(crate) async fn change_completed(
         &self,
@@ -180,6 +160,9 @@ impl<D: Records> ServerStore<D> {
         token: Token,
         replacement: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
+        // This store writes, so it does not list on a replica on purpose. The write itself may reach the new primary,
+        // and would then leave the other connections on the old one.
+        self.table.switchover.confirm(|| self.table.connections.retire());
         let change = || {
             let table = Arc::clone(&self.table);
             let id = id.clone();

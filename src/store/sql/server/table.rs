@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::Isolation;
 use crate::store::{
-    ReceiptStatement, SqlSettings, StoreError,
+    Filter, ReceiptStatement, SqlSettings, StoreError,
     home::Home,
     sql::{
         TABLE,
@@ -132,6 +132,22 @@ impl<D: Dialect> Table<D> {
     pub(crate) async fn acquire(&self) -> Result<Session<D::Database>, StoreError> {
         self.resolve().await?;
         self.prepared(self.connections.acquire().await).await
+    }
+
+    /// Acquires a connection for a listing, and tells the filter's primary check if it is read-only.
+    pub(crate) async fn acquire_for_listing(&self, filter: &Filter) -> Result<Session<D::Database>, StoreError> {
+        let mut session = self.acquire().await?;
+        let Some(check) = &filter.primary_check else { return Ok(session) };
+        let tested = match timeout(self.statement_time, D::can_write(session.start()?)).await {
+            // The error would close the connection, which may be the application's own connection to a replica.
+            Ok(Err(error)) if is_read_only(&error) => Ok(Ok(false)),
+            tested => tested,
+        };
+        if !session.finish(tested)?.unwrap_or(false) {
+            self.switchover.suspect();
+            check.set_read_only();
+        }
+        Ok(session)
     }
 
     /// Acquires a connection without a ping, for a call that is resent if the connection has broken.
