@@ -249,8 +249,8 @@ impl<S: Store> IdempotencyLayer<S> {
     /// A key that is claimed during the call may be missed, so stop the scope's requests first. If a custom store
     /// lists on a replica, the keys that the replica lacks are missed too.
     ///
-    /// After a SQL failover, the call can miss keys while the store has connections to both servers, or if the store's
-    /// MySQL user has a privilege that overrides `read_only`.
+    /// After a SQL failover, the call can miss keys while the store or its pooler has connections to both servers, or
+    /// if the store's MySQL user has a privilege that overrides `read_only`.
     ///
     /// # Errors
     ///
