@@ -38,7 +38,12 @@ async fn outer_middleware_finishes_after_a_timeout_only_if_run_to_end_is_inside_
         });
         assert_eq!(server.pay().await.status, 504);
         server.gate.open();
+        if is_inside {
+            // A replay could overtake this save.
+            let first = tokio::time::timeout(PATIENCE, saved.recv()).await;
+            assert_eq!(first, Ok(Some(false)), "the request that timed out still saves");
+        }
         assert!(server.pay().await.replayed().is_some());
-        assert_eq!(saved.recv().await, Some(!is_inside), "whether the first save is that of the replay");
+        assert_eq!(saved.recv().await, Some(true), "the next save is that of the replay");
     }
 }
