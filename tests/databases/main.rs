@@ -33,6 +33,8 @@ mod commits {
     mod statistics;
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod switchover;
+    #[cfg(all(feature = "mysql", feature = "postgres"))]
+    mod vanished;
 }
 
 /// Transactional mode on real databases.
