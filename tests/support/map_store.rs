@@ -50,10 +50,19 @@ impl MapStore {
         self.flaw == Some(flaw)
     }
 
+    /// Lets other calls run between a read and its write.
+    async fn pause_if(&self, flaw: &str) {
+        if self.has(flaw) {
+            yield_now().await;
+        }
+    }
+
     fn name(&self, id: &RecordId) -> (String, String) {
         let (mut scope, mut key) = (id.scope().as_str().to_owned(), id.key().as_str().to_owned());
         match self.flaw {
             Some("joins names") => (scope, key) = (String::new(), format!("{scope}:{key}")),
+            Some("concatenates names") => (scope, key) = (String::new(), scope + &key),
+            Some("concatenates names in reverse") => (scope, key) = (String::new(), key + &scope),
             Some("ignores case") => (scope, key) = (scope.to_lowercase(), key.to_lowercase()),
             Some("trims names") => scope.truncate(scope.trim_end_matches(' ').len()),
             Some("ends names at nul") => scope.truncate(scope.find('\0').unwrap_or(scope.len())),
@@ -110,9 +119,7 @@ impl MapStore {
 impl Store for MapStore {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         let found = self.row(id);
-        if self.has("claim reads then writes") {
-            yield_now().await;
-        }
+        self.pause_if("claim reads then writes").await;
         let now = self.start.elapsed();
         let lease_until = self.after(now, claim.lease.term);
         let expires_at = self.after(lease_until, claim.lease.unsettled);
@@ -135,6 +142,9 @@ impl Store for MapStore {
             }
             new.attempt = if own || self.has("keeps attempt") { row.attempt } else { row.attempt + 1 };
             new.steps = row.steps.filter(|_| !self.has("forgets steps"));
+            if self.has("takeover keeps expiry") {
+                new.expires_at = row.expires_at;
+            }
             if self.has("keeps fingerprint") {
                 new.claim.fingerprint = row.claim.fingerprint;
             }
@@ -157,12 +167,20 @@ impl Store for MapStore {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
+        if self.has("unfenced steps")
+            && let Some(row) = self.row(id).filter(|_| steps.is_some())
+        {
+            self.put(id, Row { steps: steps.cloned(), ..row });
+        }
         let Some(mut row) = self.held(id, token) else { return Ok(Fenced::Lost) };
+        self.pause_if("renewal reads then writes").await;
         if row.response.is_some() && !self.has("completion is not the end") {
             return Ok(Fenced::Lost);
         }
         row.lease_until = self.after(self.start.elapsed(), lease.term);
-        row.expires_at = self.after(row.lease_until, lease.unsettled);
+        if !self.has("renewal keeps expiry") {
+            row.expires_at = self.after(row.lease_until, lease.unsettled);
+        }
         if steps.is_some() || self.has("renewal forgets steps") {
             row.steps = steps.cloned();
         }
@@ -178,6 +196,8 @@ impl Store for MapStore {
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
         let Some(mut row) = self.held(id, token) else { return Ok(Fenced::Lost) };
+        self.pause_if("completion reads then writes").await;
+        let retention = if self.has("retention in the wrong unit") { retention / 1000 } else { retention };
         if row.response.is_some() && self.has("repeated completion is lost") {
             return Ok(Fenced::Lost);
         }
@@ -199,6 +219,7 @@ impl Store for MapStore {
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
         match self.held(id, token) {
             Some(row) if row.response.is_none() || self.has("completion is not the end") => {
+                self.pause_if("release reads then deletes").await;
                 self.rows.lock().unwrap().remove(&self.name(id));
                 Ok(Fenced::Applied)
             }
@@ -211,11 +232,15 @@ impl Store for MapStore {
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        let (mut rows, now) = (self.rows.lock().unwrap(), self.start.elapsed());
-        let over = rows.iter().filter(|(_, row)| row.expires_at <= now || self.has("purges everything"));
+        let is_over = |row: &Row| row.expires_at <= self.start.elapsed() || self.has("purges everything");
         let limit = if self.has("purges without limit") { usize::MAX } else { limit };
-        let over: Vec<_> = over.map(|(name, _)| name.clone()).take(limit).collect();
-        rows.retain(|name, _| !over.contains(name));
+        let over: Vec<_> = {
+            let rows = self.rows.lock().unwrap();
+            rows.iter().filter(|(_, row)| is_over(row)).map(|(name, _)| name.clone()).take(limit).collect()
+        };
+        self.pause_if("purge selects then deletes").await;
+        let may_delete = |row: &Row| is_over(row) || self.has("purge selects then deletes");
+        self.rows.lock().unwrap().retain(|name, row| !(over.contains(name) && may_delete(row)));
         Ok(over.len())
     }
 }

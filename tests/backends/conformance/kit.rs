@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use support::map_store::MapStore;
+use support::{calls::run_the_kit, map_store::MapStore};
 use tokio::time::timeout;
-use tower_idempotency::testing::CASES;
+use tower_idempotency::testing::{self, CASES, Fault, Faulty, Operation::*};
 
 /// What is wrong with a store, and the case that must notice it.
 const FLAWS: &[(&str, &str)] = &[
@@ -77,4 +77,41 @@ async fn every_flaw_is_noticed_by_the_case_that_is_meant_for_it() {
         }
     }
     assert!(unnoticed.is_empty(), "{unnoticed:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_names_the_rule_that_was_broken() {
+    let mut unnamed = Vec::new();
+    for (flaw, rule) in [
+        ("concatenates names", ["RecordId", "scope"]),
+        ("concatenates names in reverse", ["RecordId", "scope"]),
+        ("retention in the wrong unit", ["`complete`", "retention"]),
+        ("purge selects then deletes", ["Atomic", "`purge`"]),
+        ("renewal reads then writes", ["Atomic", "`renew`"]),
+        ("release reads then deletes", ["Atomic", "`release`"]),
+        ("completion reads then writes", ["Atomic", "`complete`"]),
+        ("unfenced steps", ["Fenced", "steps"]),
+        ("takeover keeps expiry", ["takeover", "expiry"]),
+        ("renewal keeps expiry", ["`renew`", "expiry"]),
+    ] {
+        let failure = tokio::spawn(async move { run_the_kit(&MapStore::new(Some(flaw))).await }).await.err();
+        if !failure.as_ref().is_some_and(|failure| rule.iter().all(|term| failure.to_string().contains(term))) {
+            unnamed.push((flaw, failure));
+        }
+    }
+    assert!(unnamed.is_empty(), "{unnamed:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_passes_the_cases_with_races_and_short_lifetimes() {
+    for millis in [50, 300, 599, 601, 5000] {
+        let store = Faulty::new(MapStore::new(None));
+        for operation in [Claim, Renew, Complete, Release, Lookup, Purge] {
+            store.fail_all(operation, Fault::DelayBefore(Duration::from_millis(millis)));
+        }
+        testing::renewing_extends_the_lease(&store).await;
+        testing::an_abandoned_record_can_be_taken_over(&store).await;
+        testing::of_concurrent_takeovers_exactly_one_is_acquired(&store).await;
+        testing::a_purge_leaves_every_record_whose_time_is_not_over(&store).await;
+    }
 }
