@@ -21,6 +21,20 @@ async fn on_redis() {
     assert_eq!(plain(&proxy, store).await, Plain { first: 2, replay: 1, released: 2, with_step: 3 });
 }
 
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn erasing_a_scope_on_redis_takes_one_round_trip_for_each_page() {
+    let server = support::redis_server::Server::start(&[]);
+    server.command::<()>(&["EVAL", "for n = 1, 10000 do redis.call('SET', n, '') end", "0"]);
+    let proxy = Proxy::before(server.address()).await;
+    let store = tower_idempotency::RedisStore::connect(("127.0.0.1", proxy.port())).await.unwrap();
+    let layer = patient(IdempotencyLayer::new(store));
+    let erase = async { assert_eq!(layer.erase_scope(&"tenant".into()).await.unwrap().left(), 0) };
+    let sent = proxy.round_trips(erase).await;
+    let pages = sent.iter().filter(|sent| String::from_utf8_lossy(sent).contains("MATCH")).count();
+    assert!(pages > 30 && sent.len() <= pages + 5, "{} round trips for {pages} pages", sent.len());
+}
+
 #[derive(Debug, PartialEq)]
 struct Plain {
     first: usize,

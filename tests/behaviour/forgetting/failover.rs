@@ -68,6 +68,31 @@ async fn an_open_connection_to_a_demoted_redis_does_not_hide_records() {
     assert_erases_all(RedisStore::new(manager)).await;
 }
 
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn a_redis_that_is_demoted_during_the_scan_does_not_hide_records() {
+    use support::redis_server::Server;
+    use tower_idempotency::RedisStore;
+
+    let old = Server::start(&[]);
+    let new = Server::start(&[]);
+    old.command::<()>(&["EVAL", "for n = 1, 20000 do redis.call('SET', n, '') end", "0"]);
+    new.command::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync"]);
+    let endpoint = Proxy::before(old.address()).await;
+    let store = RedisStore::connect(("127.0.0.1", endpoint.port())).await.unwrap();
+    endpoint.lead_to(new.address());
+    fill(RedisStore::new(new.connect_patiently().await)).await;
+
+    // This is polled between any two pages.
+    let demote = async {
+        while !old.command::<String>(&["INFO", "commandstats"]).contains("cmdstat_scan") {
+            tokio::task::yield_now().await;
+        }
+        old.command::<()>(&["REPLICAOF", "127.0.0.1", &new.port.to_string()]);
+    };
+    tokio::join!(assert_erases_all(store), demote);
+}
+
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn an_open_connection_to_a_demoted_postgres_does_not_hide_records() {
