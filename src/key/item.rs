@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode;
+
 use super::error::KeyError;
 
 /// What is left to read of a field line.
@@ -114,21 +116,11 @@ impl<'a> Cursor<'a> {
     /// Section 4.2.10: percent-encoded UTF-8, hexadecimal digits in lower case.
     fn display_string(&mut self) -> Option<()> {
         self.rest = self.rest.strip_prefix(b"%\"")?;
-        let mut decoded = Vec::new();
-        loop {
-            let (byte, rest) = match *self.rest {
-                [b'%', high, low, ref rest @ ..] => (hex(high)? << 4 | hex(low)?, rest),
-                [b'%', ..] => return None,
-                [b'"', ref rest @ ..] => {
-                    self.rest = rest;
-                    return std::str::from_utf8(&decoded).ok().map(drop);
-                }
-                [byte @ 0x20..=0x7E, ref rest @ ..] => (byte, rest),
-                _ => return None,
-            };
-            decoded.push(byte);
-            self.rest = rest;
-        }
+        let text = self.take_while(|byte| matches!(byte, 0x20..=0x7E) && byte != b'"');
+        // The decoder would accept upper case, and pass a malformed escape through.
+        let is_escape = |rest: &[u8]| matches!(rest, [b'0'..=b'9' | b'a'..=b'f', b'0'..=b'9' | b'a'..=b'f', ..]);
+        let is_well_formed = text.split(|byte| *byte == b'%').skip(1).all(is_escape);
+        (is_well_formed && percent_decode(text).decode_utf8().is_ok() && self.take(b'"')).then_some(())
     }
 
     fn take(&mut self, byte: u8) -> bool {
@@ -158,12 +150,4 @@ fn unescape(text: &str) -> String {
         plain.extend(if char == '\\' { chars.next() } else { Some(char) });
     }
     plain
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    }
 }

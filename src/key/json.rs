@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_core::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::{Deserializer, value::RawValue};
 
@@ -26,7 +27,9 @@ pub(crate) fn key_of(pointers: &[Pointer], document: &[u8]) -> Result<Option<Ide
     if fields.len() < 2 {
         return Ok(fields.pop());
     }
-    let escaped = fields.iter().map(|field| field.as_str().replace('%', "%25").replace(':', "%3A"));
+    // A field is printable ASCII, so only these two characters change.
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b':');
+    let escaped = fields.iter().map(|field| utf8_percent_encode(field.as_str(), ESCAPED).to_string());
     IdempotencyKey::from_stored(&Vec::from_iter(escaped).join(":")).map(Some)
 }
 
