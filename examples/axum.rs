@@ -38,7 +38,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // All connections are closed now. Handlers whose clients disconnected may still be running.
     match idempotency.drain(Duration::from_secs(10)).await {
         0 => Ok(()),
-        left => Err(format!("{left} requests were interrupted").into()),
+        left => Err(format!("{left} runs or store writes are unfinished").into()),
     }
 }
 

@@ -76,7 +76,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     server.await??;
     match layer.drain(Duration::from_secs(10)).await {
         0 => Ok(()),
-        left => Err(format!("{left} requests were interrupted").into()),
+        left => Err(format!("{left} runs or store writes are unfinished").into()),
     }
 }
 

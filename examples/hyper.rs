@@ -85,7 +85,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     match layer.drain(GRACE).await {
         0 => Ok(()),
-        left => Err(format!("{left} requests were interrupted").into()),
+        left => Err(format!("{left} runs or store writes are unfinished").into()),
     }
 }
 

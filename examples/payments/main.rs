@@ -6,7 +6,7 @@
 //!
 //! This prints the address of a demo page, and some `curl` commands. `-- --help` lists the options. [`orders`] has a
 //! resumable handler, whose payment is finished or refunded even if the client never retries. [`charges::create`] shows
-//! what the layer does for an ordinary handler.
+//! what the layer does for an ordinary handler. On Windows, the printed commands need Git Bash or WSL.
 //!
 //! The keys and the charges can also live in a database. Then they survive a crash:
 //!
@@ -46,7 +46,7 @@ async fn main() -> ExitCode {
     match store::open_and_serve(&Options::from_args()).await {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
-            eprintln!("{left} requests were interrupted");
+            eprintln!("{left} runs or store writes are unfinished");
             ExitCode::FAILURE
         }
         Err(error) => {
@@ -57,7 +57,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Serves until the process is told to stop, and returns how many requests were interrupted.
+/// Serves until the process is told to stop, and returns the result of `drain`.
 async fn serve<S: Store>(
     options: &Options,
     mut layer: IdempotencyLayer<S>,
