@@ -3,6 +3,7 @@
 //! `drivers --payments URL` runs the recipes for an existing handler that calls a gateway.
 
 mod existing;
+mod timeouts;
 mod with_deadpool;
 mod with_diesel;
 mod with_diesel_async;
@@ -40,6 +41,7 @@ async fn check_drivers(url: &str, root: &str) -> Result<(), Box<dyn Error>> {
     shop.pool.execute("create table charges (id bigserial primary key, amount int8 not null)").await?;
 
     shop.check("sqlx 0.8", sqlx_0_8::PgPool::connect(url).await?, with_sqlx_0_8::charge).await?;
+    timeouts::check(url).await?;
     existing::check(url).await?;
     shop.check("an existing service", sqlx_0_8::PgPool::connect(url).await?, |attempt, pool, cents| async move {
         existing::run_transfer(attempt, pool, cents).await.map_err(|error| match error {

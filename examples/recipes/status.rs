@@ -3,6 +3,8 @@
 //! A POST that takes longer than `limit` gets 202 while its handler continues, and the client then polls `/status` with
 //! the same key header. Set `limit` below the timeout of your proxy. Your authentication has to put a `Scope` into the
 //! request's extensions. Requests are not stored, so after a crash the client has to send its request again.
+//!
+//! Outer middleware ends with the 202, even within `RunToEndLayer`. So set task-locals in a layer of `routes`.
 
 use std::time::Duration;
 
