@@ -23,15 +23,22 @@ env:
 jobs:
   # The README's test command needs no server and no root, so it runs outside a container as the runner's user.
   readme:
-    name: cargo test
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
+    name: cargo test (${{ matrix.system }})
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [ubuntu-latest, macos-latest, windows-latest]
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal
-      - run: ulimit -Sn 256 && cargo test --workspace
+      - if: runner.os != 'Windows'
+        run: ulimit -Sn 256 && cargo test --workspace
+      - if: runner.os == 'Windows'
+        run: cargo test --workspace
 
   test:
     name: test (${{ matrix.dependencies }} dependencies)
@@ -71,14 +78,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, stores, upgrades, lowest, newest]
+        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, install, stores, upgrades, systems, lowest, newest]
     steps:
       - uses: actions/checkout@v4
         with:
-          # These two build earlier releases from the history. 0 fetches all of it.
-          fetch-depth: ${{ (matrix.group == 'releases' || matrix.group == 'upgrades') && '0' || '1' }}
+          # Several groups compare with earlier releases, or clone the repository. 0 fetches the whole history.
+          fetch-depth: 0
       # The checkout belongs to another user than that of the container.
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: git config --global --add safe.directory '*'
       - run: rustup component add clippy rustfmt
       # The script uses it to fetch its tools, the newest servers, and older versions of Rust.
       - uses: mamba-org/setup-micromamba@v2
@@ -92,6 +99,9 @@ jobs:
         with:
           node-version: 20
       - run: scripts/check ${{ matrix.group }}
+      # A push that changes the list of versions is a release.
+      - if: matrix.group == 'releases' && github.event_name == 'push'
+        run: git diff --quiet ${{ github.event.before }} -- tests/releases/versions.txt || scripts/check-releases --package
 
   nightly-docs:
     name: docs (nightly, as on docs.rs)

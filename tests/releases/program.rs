@@ -43,9 +43,9 @@ pub(super) fn versions() -> Vec<Release> {
     include_str!("versions.txt").lines().map(release).collect()
 }
 
-/// Returns the release before the crate's own version.
+/// Returns the newest release, or the one before it if the source has not changed since.
 pub(super) fn previous_release() -> &'static str {
-    versions().iter().nth_back(1).unwrap().version
+    env::var("TOWER_IDEMPOTENCY_PREVIOUS").expect("set by scripts/check-releases").leak()
 }
 
 /// Returns the releases that have golden data, oldest first.
