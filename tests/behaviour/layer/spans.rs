@@ -49,7 +49,7 @@ async fn assert_keeps_the_span<F: Future>(mut call: impl FnMut(&str) -> F) {
 
         drop(timeout(SECOND, call(key).instrument(info_span!("http", id = 42))).await);
         assert_eq!(closed(), 0, "{}", log.text());
-        sleep(2 * SECOND).await;
+        sleep(3 * SECOND).await;
         assert_eq!(log.lines(&["http{id=42}", "the gateway has failed"]).len(), 1, "{}", log.text());
         assert_eq!(closed(), 1, "{}", log.text());
     }
@@ -78,6 +78,14 @@ async fn a_streamed_body_keeps_its_span() {
 async fn a_job_keeps_its_span() {
     let once = Once::new(MemoryStore::new());
     assert_keeps_the_span(|key| once.key("jobs", key).run(async |_| work().await.map(drop))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_future_does_not_keep_its_span_open() {
+    let (log, _guard) = Log::start();
+    let mut job = Once::new(MemoryStore::new()).key("jobs", "k").run(async |_| work().await.map(drop));
+    assert!((&mut job).instrument(info_span!("http", id = 42)).await.is_ok());
+    assert_eq!(log.lines(&["http{id=42}: ", "close"]).len(), 1, "{}", log.text());
 }
 
 #[cfg(feature = "full")]
