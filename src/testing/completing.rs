@@ -103,7 +103,10 @@ pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
         .await;
         let completed = outcomes.contains(&(true, Fenced::Applied));
         let released = outcomes.contains(&(false, Fenced::Applied));
-        assert!(completed != released, "completed: {completed}, released: {released}");
+        assert!(
+            completed != released,
+            "\"Atomic\": exactly one of `complete` ({completed}) and `release` ({released}) must apply"
+        );
         assert_eq!(holder.lookup().await.is_some(), completed);
     }
 }

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use support::{calls::run_the_kit, map_store::MapStore};
 use tokio::time::timeout;
-use tower_idempotency::testing::{self, CASES, Fault, Faulty, Operation::*};
+use tower_idempotency::{
+    MemoryStore,
+    testing::{self, CASES, Fault, Faulty, Operation::*},
+};
 
 /// What is wrong with a store, and the case that must notice it.
 const FLAWS: &[(&str, &str)] = &[
@@ -114,4 +117,12 @@ async fn a_slow_store_passes_the_cases_with_races_and_short_lifetimes() {
         testing::of_concurrent_takeovers_exactly_one_is_acquired(&store).await;
         testing::a_purge_leaves_every_record_whose_time_is_not_over(&store).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kit_fits_into_a_small_store() {
+    for case in CASES {
+        case.run(&MemoryStore::new().max_records(33)).await;
+    }
+    run_the_kit(&MemoryStore::new().max_records(158)).await;
 }
