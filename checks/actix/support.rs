@@ -69,6 +69,12 @@ pub struct Gate {
     barrier: Semaphore,
 }
 
+impl Default for Gate {
+    fn default() -> Self {
+        Self { arrivals: 0.into(), barrier: Semaphore::new(0) }
+    }
+}
+
 impl Gate {
     pub fn count(&self) -> usize {
         self.arrivals.fetch_add(1, Ordering::SeqCst) + 1
@@ -141,7 +147,7 @@ pub fn serve(routes: impl Fn(&mut ServiceConfig) + Clone + Send + 'static) -> Se
 }
 
 pub fn serve_with(allow_half_closed: bool, routes: impl Fn(&mut ServiceConfig) + Clone + Send + 'static) -> Server {
-    let gate = Arc::new(Gate { arrivals: 0.into(), barrier: Semaphore::new(0) });
+    let gate = Arc::new(Gate::default());
     let data = Data::from(gate.clone());
     let server = HttpServer::new(move || App::new().app_data(data.clone()).configure(&routes))
         .workers(2)
