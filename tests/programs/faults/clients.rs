@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::faults::{
@@ -121,6 +121,7 @@ impl Client {
     }
 
     async fn until_answered(&mut self, key: &str, give_up: impl Fn(&Self) -> bool) {
+        let start = Instant::now();
         let mut pause = Duration::from_millis(10);
         while !give_up(self) {
             let manner = self.manner();
@@ -131,7 +132,9 @@ impl Client {
             }
             // Exponential, with jitter.
             sleep(pause.mul_f64(0.5 + self.random.f64())).await;
-            pause = (pause * 2).min(Duration::from_millis(320));
+            // On a busy machine, commits outlast the short lease, and constant retries would take over every run.
+            let longest = Duration::from_millis(320) + start.elapsed().saturating_sub(Duration::from_secs(5)) / 2;
+            pause = (pause * 2).min(longest);
         }
     }
 
