@@ -17,6 +17,7 @@ mod stores {
     #[cfg(feature = "sql")]
     mod full_disk;
     mod late_steps;
+    mod listings;
     #[cfg(any(feature = "sql", feature = "redis"))]
     mod mistakes;
     mod model;

@@ -174,6 +174,8 @@ impl Drop for Proxy {
 async fn pass(client: TcpStream, state: watch::Receiver<Network>, counts: Arc<Counts>) {
     let server = state.borrow().server;
     let Ok(server) = TcpStream::connect(server).await else { return };
+    // Otherwise a reply of several packets waits for a delayed acknowledgement.
+    let _ = client.set_nodelay(true);
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
     let (said, heard) = watch::channel(false);

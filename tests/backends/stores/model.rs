@@ -4,6 +4,11 @@
 //! and a long duration never expires during a test. So the results depend only on the calls, and not on timing. The
 //! memory store also runs on Tokio's paused clock, where it must match the model to the nanosecond.
 
+mod batches;
+mod conditions;
+mod contract;
+mod subject;
+
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicUsize, Ordering},

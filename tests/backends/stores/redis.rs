@@ -193,6 +193,21 @@ async fn a_record_that_cannot_be_read_is_damaged_and_stays_as_it_is() {
 }
 
 #[tokio::test]
+async fn a_record_without_a_ttl_is_neither_taken_over_nor_extended_nor_lost_by_a_repeated_write() {
+    let server = Server::start(&[]);
+    let store = store(&server).await;
+    let token = claimed(&store, "k").await;
+    let name = "idempotency:tenant:k";
+    server.command::<()>(&["PERSIST", name]);
+    assert!(store.claim(&id("k"), &claim().replacing(token)).await.unwrap_err().is_damaged());
+    assert_eq!(store.as_inspect().unwrap().keep_abandoned(&id("k"), token, DAY).unwrap().await.unwrap(), Fenced::Lost);
+    completed(&store, "k", token, "paid").await;
+    server.command::<()>(&["PERSIST", name]);
+    completed(&store, "k", token, "paid").await;
+    assert_eq!(kept(&store, "k").await, Some(answer("paid")));
+}
+
+#[tokio::test]
 async fn a_response_that_is_too_long_is_rejected() {
     let server = Server::start(&[]);
     let store = store(&server).await;

@@ -234,3 +234,14 @@ mod on_servers {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_live_record_that_is_due_first_neither_is_purged_nor_hides_an_expired_one() {
+    for home in Home::each().await {
+        let store = home.store(2).await;
+        fill(&store, "live", 1, Lease { term: DAY, ..OVER }).await;
+        fill(&store, "over", 1, OVER).await;
+        assert_eq!([store.purge(1).await.unwrap(), store.purge(1).await.unwrap()], [1, 0]);
+        assert_eq!(support::calls::all_records(&store).await.len(), 1);
+    }
+}
