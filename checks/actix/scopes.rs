@@ -137,3 +137,17 @@ async fn a_refusal_has_the_key_that_agentic_commerce_echoes() {
             .await;
     assert_eq!((refusal.status, refusal.values("idempotency-key")), (401, vec!["k"]));
 }
+
+#[actix_web::test]
+async fn one_key_in_two_scopes_stays_separate_in_every_operation_on_actix_web() {
+    crate::two_scopes::stay_separate(MemoryStore::new(), |layer, work| {
+        let server = guarded(&layer.actix_scope_from(|user: User| user.0), move |attempt| {
+            work.clone().run(attempt).map_ok(web::Json).map_err(actix_web::error::ErrorServiceUnavailable)
+        });
+        async move |user: u32, key: &str| {
+            let headers = format!("idempotency-key: {key}\r\nauthorization: {user}.token\r\n");
+            server.post("/", &headers, "").await.body.parse().ok()
+        }
+    })
+    .await;
+}

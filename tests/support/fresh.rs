@@ -157,6 +157,14 @@ impl Store for Fresh {
         told("purge", async { self.get().await.purge(limit).await }).await
     }
 
+    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
+        told("erase", async { self.get().await.erase(id, token, replacement).await }).await
+    }
+
+    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        told("forget", async { self.get().await.forget(id, token).await }).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }

@@ -12,6 +12,7 @@ pub mod prelude;
 pub mod proxy;
 pub mod sockets;
 pub mod two_instances;
+pub mod two_scopes;
 pub mod wire;
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]

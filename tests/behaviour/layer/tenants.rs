@@ -152,3 +152,20 @@ async fn a_reused_key_is_blamed_on_credentials_only_without_a_scope() {
         assert_eq!(["credentials", "caller"].map(|word| text.contains(word)), [!has_scope; 2], "{text}");
     }
 }
+
+#[tokio::test]
+async fn one_key_in_two_scopes_stays_separate_in_every_operation_of_the_layer() {
+    support::two_scopes::stay_separate(fresh_store(), |layer, work| {
+        let handler = async |attempt| match work.run(attempt).await {
+            Ok(user) => Ok(user.to_string()),
+            Err(_) => Err((StatusCode::BAD_GATEWAY, Outcome::Interrupted)),
+        };
+        let app = Router::new().route("/", post(handler)).layer(layer);
+        async move |user: u32, key: &str| {
+            let request = Request::post("/").header("idempotency-key", key).header("x-user", user);
+            let response = app.clone().oneshot(request.body(String::new()).unwrap()).await.unwrap();
+            serde_json::from_slice(&response.collect().await.unwrap().to_bytes()).ok()
+        }
+    })
+    .await;
+}

@@ -231,3 +231,15 @@ async fn what_the_work_writes_commits_together_with_its_result() {
     assert_eq!(ledger.entries(), ["7001"]);
     assert_eq!(ledger.events(), ["committed", "rolled back", "abandoned", "rolled back", "abandoned"]);
 }
+
+#[tokio::test]
+async fn one_key_in_two_scopes_stays_separate_in_every_operation_of_once() {
+    support::two_scopes::stay_separate(fresh_store(), |layer, work| {
+        let once = Once::from(layer).recover("jobs", support::two_scopes::recover);
+        async move |user: u32, key: &str| {
+            let work = work.clone();
+            once.key(user.to_string(), key).run(|attempt| work.run(attempt)).await.ok().map(Ran::into_result)
+        }
+    })
+    .await;
+}

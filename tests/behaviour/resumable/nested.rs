@@ -312,3 +312,30 @@ async fn only_erasing_the_scope_keeps_a_retry_from_restoring_an_erased_result() 
         assert_eq!((is_restored, payroll.paid()), (!erases_scope, [1, 1, 0, 0]));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn equal_outer_and_nested_keys_in_two_scopes_keep_their_own_copies() {
+    let once = Once::new(MemoryStore::new());
+    let payouts = Runs::default();
+    let pay_both = |scope| {
+        let people = ["anna", "bert"].map(|person| once.key(person, "payout"));
+        let payouts = payouts.clone();
+        once.clone().resumable().key(scope, "payroll").run(async move |attempt| {
+            attempt.step("debit", async |_| Ok::<_, ()>(())).await.unwrap();
+            let mut paid = Vec::new();
+            for person in people {
+                let payouts = payouts.clone();
+                paid.push(person.run(async move |_| Ok::<_, ()>(payouts.count())).await.unwrap().into_result());
+            }
+            if attempt.is_rerun() { Ok(paid) } else { Err("the booking has failed") }
+        })
+    };
+    for scope in ["north", "south"] {
+        pay_both(scope).await.unwrap_err();
+    }
+    // The nested keys expire, and each payroll removes its copies when it ends.
+    for scope in ["north", "south"] {
+        fast_forward(2 * DAY).await;
+        assert_eq!(pay_both(scope).await.unwrap().into_result(), [1, 2], "{scope}");
+    }
+}

@@ -195,3 +195,20 @@ async fn once_commits_in_the_same_way() {
         assert_eq!(shop.take_rows().await, ["seat"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_key_in_two_scopes_commits_once_in_each_and_replays_its_own_receipt() {
+    for shop in Shop::each().await {
+        let book = |user: &'static str| {
+            let pool = shop.other.clone();
+            super::app::send(shop.layer().scope(move |_| Some(user.into())), "k", async move |attempt| {
+                let booked = pool.commit(&attempt, "book", &[Insert(user)]).await;
+                if attempt.is_rerun() { respond(booked) } else { StatusCode::BAD_GATEWAY }
+            })
+        };
+        assert_eq!(tokio::join!(book("anna"), book("bert")), (502, 502));
+        assert_eq!(shop.take_rows().await, ["anna", "bert"]);
+        assert_eq!(tokio::join!(book("anna"), book("bert"), book("carl")), (201, 201, 502));
+        assert_eq!(shop.take_rows().await, ["carl"]);
+    }
+}
