@@ -1,6 +1,10 @@
 //! Limits, streams and broken bodies.
 
-use actix_web::body::SizedStream;
+use actix_web::{
+    body::SizedStream,
+    http::header::{HeaderValue, SET_COOKIE},
+};
+use tower_idempotency::StatusOnly;
 
 use crate::support::*;
 
@@ -103,4 +107,23 @@ async fn a_body_that_fails_panics_or_is_short_interrupts_the_run() {
         assert!(broken.values("content-length").is_empty() && !broken.body.ends_with("0\r\n\r\n"), "{broken:?}");
     }
     assert_eq!(server.pay().await.body, "attempt 4");
+}
+
+#[actix_web::test]
+async fn a_stream_on_actix_web_obeys_never_replay_status_only_and_the_response_limit() {
+    for (is_marked, limit, replayed) in [(false, 12, Some("first, run 1")), (false, 11, None), (true, 12, None)] {
+        let server = guarded(&layer().response_limit(limit), move |gate| async move {
+            let mut response = events(gate).await;
+            response.headers_mut().insert(SET_COOKIE, HeaderValue::from_static("s=1"));
+            if is_marked {
+                response.extensions_mut().insert(StatusOnly);
+            }
+            response
+        });
+        server.gate.open();
+        assert_eq!(server.pay().await.values("set-cookie"), ["s=1"]);
+        let retry = server.pay().await;
+        assert_eq!((retry.replayed().filter(|_| retry.status == 200), retry.values("set-cookie")), (replayed, vec![]));
+        assert_eq!(retry.body.contains("not-replayable"), replayed.is_none());
+    }
 }

@@ -129,3 +129,19 @@ impl Drop for Timer {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn suppressed_warnings_keep_at_most_100_keys_and_only_until_their_pause_ends() {
+        let throttle = Throttle::default();
+        let logged = (0..300).filter(|key| throttle.admits("first".into(), Some(&key.to_string()), false));
+        assert_eq!(logged.count(), 1);
+        assert_eq!(lock(&lock(&throttle.0)[0].left_out).key_hashes.len(), 100);
+        tokio::time::advance(PAUSE).await;
+        assert!(throttle.admits("second".into(), None, false));
+        assert_eq!(lock(&throttle.0).len(), 1);
+    }
+}

@@ -3,6 +3,7 @@
 //! It is a separate binary because it installs a counting allocator, and its tests run one at a time.
 
 mod hostile;
+mod leftovers;
 mod records;
 mod requests;
 

@@ -142,3 +142,16 @@ impl fmt::Debug for Shares {
         f.debug_struct("Shares").field("fraction", &self.fraction).finish_non_exhaustive()
     }
 }
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scope_without_records_has_no_counter() {
+        let room = Room { shares: Some(Shares::new(1.0)), ..Room::new(1, usize::MAX) };
+        assert_eq!([room.admit(b"anna", 9), room.admit(b"bert", 9)], [Ok(()), Err(NoRoom::StoreFull)]);
+        room.release(b"anna", 9);
+        assert!(room.shares.unwrap().used.lock().unwrap().is_empty());
+    }
+}

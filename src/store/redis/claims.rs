@@ -80,4 +80,14 @@ mod tests {
         claims.set_ifeq_supported(true);
         assert!(claims.may_use_ifeq() && claims.may_use_ifeq());
     }
+
+    #[test]
+    fn claims_that_end_without_a_write_do_not_pile_up() {
+        let claims = Claims::default();
+        let lease = crate::store::Lease { term: Default::default(), unsettled: Default::default() };
+        for _ in 0..=MAX_CLAIMS {
+            claims.add(&Claim::new(Token::random(), crate::Fingerprint::from_bytes([0; 32]), lease));
+        }
+        assert_eq!(claims.claims().len(), 1);
+    }
 }

@@ -27,3 +27,19 @@ impl<DB: Database, T: Default> Pools<DB, T> {
         value
     }
 }
+
+#[cfg(all(test, feature = "postgres"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_values_of_replaced_connect_options_are_removed() {
+        let pools = Pools::<_, ()>::new();
+        let pool = sqlx::PgPool::connect_lazy("postgres:").unwrap();
+        for _ in 0..3 {
+            pool.set_connect_options((*pool.connect_options()).clone());
+            pools.of(&pool);
+        }
+        assert_eq!(pools.0.lock().unwrap().len(), 1);
+    }
+}

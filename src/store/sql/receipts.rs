@@ -204,3 +204,17 @@ pub(crate) async fn try_reading(store: &impl Store) -> Result<(), StoreError> {
 pub(crate) fn unreadable(name: &str) -> StoreError {
     StoreError::unavailable(diagnosed(format!("the store lacks the SELECT privilege on {name}; grant it for all rows")))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_holds_256_reads_of_receipts() {
+        let queue = Queue::default();
+        let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new("k").unwrap());
+        let wanted = || Wanted { id: id.clone(), token: Token::random(), names: Default::default() };
+        let batches = Vec::from_iter((0..600).filter_map(|_| queue.enqueue(wanted(), oneshot::channel().0)));
+        assert_eq!(Vec::from_iter(batches.iter().map(|batch| lock(batch).len())), [256, 256, 88]);
+    }
+}

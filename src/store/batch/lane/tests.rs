@@ -41,9 +41,15 @@ impl Backend for Silent {
 /// Adds a call with its own record to the queue. It stays there while its result is awaited.
 fn enqueue(lane: &Lane<Silent>, number: usize, bytes: usize) -> oneshot::Receiver<WriteResult> {
     let (caller, outcome) = oneshot::channel();
-    let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new(&number.to_string()).unwrap());
-    lane.enqueue((Call::new(&id, Write::Release(Token::from_uuid(Uuid::from_u128(bytes as u128)))), caller));
+    lane.enqueue((
+        Call::new(&numbered(number), Write::Release(Token::from_uuid(Uuid::from_u128(bytes as u128)))),
+        caller,
+    ));
     outcome
+}
+
+fn numbered(number: usize) -> RecordId {
+    RecordId::new(Scope::new("tenant"), IdempotencyKey::new(&number.to_string()).unwrap())
 }
 
 fn lane(batching: Batching) -> Lane<Silent> {
@@ -83,6 +89,24 @@ fn calls_that_nobody_waits_for_do_not_fill_the_queue() {
     let _last = enqueue(&lane, MAX_QUEUED, 1);
     assert_eq!(lane.queue().lines[0].waiting.len(), 2);
     assert_eq!(lane.next(Route::Batched).len(), 2);
+}
+
+#[test]
+fn calls_beyond_the_limit_wait_outside_of_the_queue() {
+    let lane = Arc::new(lane(Batching::Mixed));
+    // As during a slow batch.
+    lane.queue().lines[0].running = true;
+    let call = |number| lane.call(Call::new(&numbered(number), Write::Release(Token::random()))).boxed();
+    let mut calls = Vec::from_iter((0..=MAX_QUEUED).map(call));
+    assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+    assert_eq!(lane.queue().lines[0].waiting.len(), MAX_QUEUED);
+}
+
+#[test]
+fn the_names_of_locked_records_do_not_pile_up() {
+    let lane = lane(Batching::ByKind);
+    (0..=MAX_QUEUED).for_each(|number| lane.mark_locked(&numbered(number)));
+    assert_eq!(lane.queue().locked, HashSet::from([numbered(MAX_QUEUED)]));
 }
 
 /// A store that is down and counts connection attempts.
