@@ -1,10 +1,11 @@
 //! Replays, scopes, extractors, errors and other middleware.
 
 use actix_web::{
-    HttpMessage,
+    App, HttpMessage,
     dev::Service,
     error::{ErrorBadGateway, InternalError},
     http::StatusCode,
+    test,
 };
 use futures_util::{TryFutureExt, future::join_all};
 use tower_idempotency::{Outcome, Scope, SqliteTransaction, StatusOnly, TransactionError};
@@ -165,4 +166,13 @@ async fn a_receipt_commits_with_and_without_a_key() {
         assert_eq!(server.post("/", headers, "").await.body, id);
     }
     std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[actix_web::test]
+async fn a_key_that_is_reused_with_another_method_is_rejected() {
+    let app = test::init_service(App::new().default_service(web::to(HttpResponse::Created)).wrap(layer())).await;
+    for (request, status) in [(test::TestRequest::post(), 201), (test::TestRequest::patch(), 400)] {
+        let request = request.insert_header(("idempotency-key", "k")).to_request();
+        assert_eq!(test::call_service(&app, request).await.status(), status);
+    }
 }

@@ -14,6 +14,7 @@ mod cli {
     mod key_variable;
     mod outage;
     pub(crate) mod program;
+    mod prompts;
     mod redis_listings;
     mod runbook;
     mod safeguards;

@@ -271,3 +271,18 @@ async fn each_stage_of_a_rollout_reads_what_its_neighbours_write() {
         }
     }
 }
+
+#[tokio::test]
+async fn resuming_a_key_does_not_make_its_unencrypted_steps_trusted() {
+    let inner = Arc::new(MemoryStore::new());
+    let plant = async |attempt: Attempt| {
+        attempt.step("charge", async |_| Ok(666)).await?;
+        Err::<u32, _>(StepError::Failed(()))
+    };
+    Once::new(Arc::clone(&inner)).key("tenant", "k").run(plant).await.unwrap_err();
+    let once = Once::new(EncryptedStore::new(inner, keys(1)));
+    once.resume(&id("k")).await.unwrap_err();
+    let work = async |attempt: Attempt| attempt.step("charge", async |_| Ok::<u32, ()>(1)).await;
+    let retry = once.key("tenant", "k").run(work).await;
+    assert!(matches!(retry, Err(OnceError::Refused(Rejection::RecordDamaged))), "{retry:?}");
+}

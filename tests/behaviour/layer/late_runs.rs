@@ -285,3 +285,25 @@ async fn of_two_operators_at_once_one_settles_the_key() {
     let winner = if outcomes[0] == Settled::Done { "one" } else { "two" };
     assert_eq!(charge(&here, "k", &Charges::free()).await.body, winner);
 }
+
+#[tokio::test]
+async fn a_slow_run_leaves_the_abandoned_record_of_another_request() {
+    let store = fresh_store();
+    let elsewhere = store.clone();
+    let other = support::calls::claim();
+    let expected = (other.token, other.fingerprint);
+    let handler = move |_| {
+        let store = elsewhere.clone();
+        let other = other.clone();
+        async move {
+            let token = take_over(&store, "k").await;
+            assert_eq!(store.release(&record("k"), token).await.unwrap(), Fenced::Applied);
+            assert!(matches!(store.claim(&record("k"), &other).await.unwrap(), Claimed::Acquired { .. }));
+            end_lease(&store, "k").await;
+            Ok(Response::default())
+        }
+    };
+    call(&IdempotencyLayer::new(store.clone()).store_timeout(PATIENCE), "k", handler).await.unwrap();
+    let left = store.lookup(&record("k")).await.unwrap().unwrap();
+    assert_eq!((left.token, left.fingerprint), expected);
+}

@@ -140,3 +140,23 @@ async fn a_stable_key_depends_on_scope_key_and_name_alone() {
     let keys = join_all(others.map(|(scope, id, name)| key(scope, id, "", name))).await;
     assert_eq!(HashSet::<_>::from_iter(keys).len(), 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_step_starts_after_the_lease_has_ended() {
+    let store = Arc::new(MemoryStore::new());
+    let cut_off = Faulty::new(Arc::clone(&store));
+    cut_off.fail_all(Operation::Renew, Fault::BeforeEffect);
+    let charges = Runs::default();
+    let charge_after = |seconds| {
+        let charges = charges.clone();
+        async move |attempt: Attempt| {
+            sleep(Duration::from_secs(seconds)).await;
+            attempt.step("charge", async move |_| Ok::<_, ()>(charges.count())).await
+        }
+    };
+    let slow = tokio::spawn(Once::new(cut_off).lease(Duration::from_secs(3)).key("shop", "k").run(charge_after(10)));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(Once::new(store).key("shop", "k").run(charge_after(0)).await.unwrap().into_result(), 1);
+    let _ = slow.await.unwrap();
+    assert_eq!(charges.total(), 1);
+}

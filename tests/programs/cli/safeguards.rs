@@ -104,6 +104,15 @@ async fn a_settled_record_lives_as_long_as_it_would_have_unless_a_retention_is_g
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_settled_record_lives_for_at_least_a_day() {
+    let (program, store, folder) = on_sqlite().await;
+    claimed(&store, &id("", "k"), Duration::ZERO).await;
+    program.says(&["settle", "k", "--result", "null", "--yes"]);
+    let records = calls::all_records(&folder.store().await).await;
+    assert!(records[0].expires_in > DAY * 23 / 24, "{records:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_is_gone() {
     let (program, store, folder) = on_sqlite().await;
     let with = |number: u8| EncryptedStore::new(Arc::clone(&store), EncryptionKeys::new(number.into(), [number; 32]));

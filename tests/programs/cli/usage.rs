@@ -3,16 +3,15 @@
 use std::{
     env,
     ffi::OsString,
-    fs::{self, File},
+    fs,
     io::{self, BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpListener},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Command,
     thread,
     time::Duration,
 };
 
-use nix::{pty::openpty, sys::signal::Signal};
 use sqlx::SqlitePool;
 use support::{calls::claim, mysql, postgres, read, redis_server, sqlite};
 use tower_idempotency::{
@@ -23,9 +22,8 @@ use tower_idempotency::{
 use crate::{
     cli::{
         commands::on_sqlite,
-        program::{ERROR, Program, SCOPE, Service, claimed, has_all, id, numbers},
+        program::{Program, SCOPE, Service, claimed, has_all, id},
         runbook::RUNBOOK,
-        signals::send,
     },
     ports::closed_port,
 };
@@ -33,7 +31,7 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Adds so many expired records, or so many that live, as one statement.
-async fn fill(pool: &SqlitePool, records: u32, life: i64) {
+pub(crate) async fn fill(pool: &SqlitePool, records: u32, life: i64) {
     let insert = "with recursive n(i) as (select 1 union all select i + 1 from n where i < $1)
         insert into idempotency_keys (scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
             lease_until, expires_at, purge_at)
@@ -199,123 +197,6 @@ async fn a_key_that_waits_to_be_settled_is_kept_for_ever_also_after_an_attempt_t
     assert_ne!(ran.code, Some(0), "{ran:?}");
     let kept = &folder.store().await.list(&Filter::new().abandoned(), None, 10).await.unwrap().records[0];
     assert!(kept.expires_in > 1000 * 365 * 24 * 60 * MINUTE, "a retry would run again after {:?}", kept.expires_in);
-}
-
-/// A program at a terminal, whose other end is here.
-struct AtTerminal {
-    process: Child,
-    terminal: File,
-    seen: String,
-}
-
-impl AtTerminal {
-    fn start(program: &Program, arguments: &[&str]) -> Self {
-        let terminal = openpty(None, None).unwrap();
-        let end = || Stdio::from(terminal.slave.try_clone().unwrap());
-        let process = program.command(arguments).stdin(end()).stderr(end()).env("TERM", "xterm").spawn().unwrap();
-        Self { process, terminal: terminal.master.into(), seen: String::new() }
-    }
-
-    fn read_until(&mut self, words: &str) {
-        let mut bytes = [0; 1024];
-        while !self.seen.contains(words) {
-            let count = self.terminal.read(&mut bytes).unwrap_or_else(|error| panic!("{error}: {}", self.seen));
-            self.seen.push_str(&String::from_utf8_lossy(&bytes[..count]));
-        }
-    }
-
-    fn answer(&mut self, line: &str) {
-        self.seen.clear();
-        writeln!(self.terminal, "{line}").unwrap();
-    }
-
-    fn end(mut self) -> (Option<i32>, String) {
-        let mut out = String::new();
-        self.process.stdout.take().unwrap().read_to_string(&mut out).unwrap();
-        (self.process.wait().unwrap().code(), out)
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_was_said_of_one_run_is_not_done_to_a_later_one() {
-    let (program, store, _folder) = on_sqlite().await;
-    let id = id("", "k");
-    claimed(&store, &id, Duration::ZERO).await;
-    for arguments in [&["release", "k"][..], &["settle", "k", "--status", "201"]] {
-        let mut asking = AtTerminal::start(&program, arguments);
-        tokio::task::block_in_place(|| asking.read_until("[y/N]"));
-
-        let before = store.lookup(&id).await.unwrap().unwrap();
-        let mut retry = claim().replacing(before.token);
-        retry.lease.term = Duration::ZERO;
-        assert!(matches!(store.claim(&id, &retry).await.unwrap(), Claimed::Acquired { .. }));
-
-        tokio::task::block_in_place(|| {
-            asking.answer("y");
-            asking.read_until("interrupted");
-            assert_eq!(asking.end(), (Some(3), String::new()));
-        });
-        assert_eq!(store.lookup(&id).await.unwrap().unwrap().token, retry.token);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn at_a_terminal_a_purge_asks_and_counts_along() {
-    let (program, _store, folder) = on_sqlite().await;
-    fill(&folder.pool().await, 3000, -1000).await;
-    tokio::task::block_in_place(|| {
-        let mut purge = AtTerminal::start(&program, &["purge"]);
-        purge.read_until("[y/N]");
-        purge.answer("n");
-        purge.read_until(ERROR);
-        assert_eq!(purge.end(), (Some(3), String::new()));
-
-        let mut purge = AtTerminal::start(&program, &["purge"]);
-        purge.read_until("[y/N]");
-        purge.answer("y");
-        purge.read_until("3000");
-        let (code, out) = purge.end();
-        assert_eq!((code, numbers(&out)), (Some(0), vec![3000]));
-    });
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
-    let (program, _store, folder) = on_sqlite().await;
-    let pool = folder.pool().await;
-    fill(&pool, 12_000, -1000).await;
-    // The last records come back, so the purge cannot end before the signal.
-    let refill = "create table spare as select * from idempotency_keys limit 3000;
-        create trigger refill after delete on idempotency_keys when not exists (select 1 from idempotency_keys)
-        begin insert into idempotency_keys select * from spare; end";
-    sqlx::raw_sql(refill).execute(&pool).await.unwrap();
-    tokio::task::block_in_place(|| {
-        let mut purge = AtTerminal::start(&program, &["purge", "--yes"]);
-        purge.read_until("000");
-        send(Signal::SIGINT, &purge.process);
-        purge.read_until(ERROR);
-        assert_eq!(purge.end(), (Some(130), String::new()));
-    });
-    sqlx::raw_sql("drop trigger refill").execute(&pool).await.unwrap();
-    let left = sqlite::number(&pool, "select count(*) from idempotency_keys").await;
-    assert!(left > 0 && left < 12_000, "{left}");
-    assert_eq!(numbers(&program.says(&["purge", "--yes"])), [left]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_signal_at_the_prompt_ends_the_command_at_once() {
-    let (program, store, _folder) = on_sqlite().await;
-    let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
-    for arguments in [&["apply", "/dev/null"][..], &["resume", "k"], &["release", "k"]] {
-        tokio::task::block_in_place(|| {
-            let mut asking = AtTerminal::start(&program, arguments);
-            asking.read_until("[y/N]");
-            // A process that a shell has started in the background ignores SIGINT, and so do its children.
-            send(Signal::SIGTERM, &asking.process);
-            assert_eq!(asking.end(), (None, String::new()));
-        });
-    }
-    assert_eq!(store.lookup(&id("", "k")).await.unwrap().unwrap().token, token);
 }
 
 /// The commands of the session that settles a key, each with what it prints.

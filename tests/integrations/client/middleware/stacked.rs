@@ -110,3 +110,21 @@ async fn reqwest_retry_alone_does_what_the_guide_says() {
         assert_eq!(runs.total(), attempts, "{status}");
     }
 }
+
+#[tokio::test]
+async fn an_outer_retry_keeps_its_key_after_each_retryable_status_and_after_no_other() {
+    let echo = async |headers: http::HeaderMap, status: String| {
+        (status.parse::<http::StatusCode>().unwrap(), headers["idempotency-key"].to_str().unwrap().to_owned())
+    };
+    let server = support::sockets::serve(axum::Router::new().fallback(echo)).await;
+    let client = builder().with(ReqwestMiddleware::new().policy(RetryPolicy::new().max_attempts(1))).build();
+    let retryable = ["401", "403", "408", "409", "425", "429", "500", "502", "503", "504"];
+    for status in retryable.into_iter().chain(["201", "400", "402", "404", "422"]) {
+        let mut extensions = Extensions::new();
+        let mut sent_key = async || {
+            let request = client.post(server.uri("/")).body(status).build().unwrap();
+            client.execute_with_extensions(request, &mut extensions).await.unwrap().text().await.unwrap()
+        };
+        assert_eq!(sent_key().await == sent_key().await, retryable.contains(&status), "{status}");
+    }
+}
