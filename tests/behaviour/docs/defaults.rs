@@ -7,27 +7,29 @@ use tower_idempotency::{Fingerprinter, IdempotencyLayer, KeySyntax, MemoryStore,
 
 type Layer = IdempotencyLayer<MemoryStore>;
 
-/// The default of each option.
+const FINGERPRINT: &str = "the method, path, query, Content-Type and body, and also the credentials if no scope is set";
+
+/// The default of each option, in the words of its documentation.
 const DEFAULTS: &[(&str, &str)] = &[
     ("methods", "POST and PATCH"),
     ("key_headers", "Idempotency-Key and X-Idempotency-Key"),
     ("key_source", "none"),
     ("key_syntax", "KeySyntax::new()"),
-    ("require_key", "off"),
+    ("require_key", "a request without a key passes through unguarded"),
     ("guard_keyless", "off"),
-    ("scope", "none"),
-    ("scope_async", "none"),
-    ("scope_cookie", "none"),
-    ("fingerprint", "Fingerprinter::new()"),
+    ("scope", "all requests share one scope"),
+    ("scope_async", "no scope"),
+    ("scope_cookie", "no scope"),
+    ("fingerprint", FINGERPRINT),
     ("keyed_fingerprint", "off"),
     ("request_limit", "2 MiB"),
     ("response_limit", "1 MiB"),
-    ("response_time", "30 s, or a shorter lease"),
+    ("response_time", "30 s, or the lease(Self::lease) if that is shorter"),
     ("stream_grace_period", "10 min"),
     ("lease", "30 s"),
     ("retention", "24 h"),
-    ("wait", "none"),
-    ("max_waiters", "none"),
+    ("wait", "no wait"),
+    ("max_waiters", "no limit"),
     ("on_abandoned", "OnAbandoned::Rerun"),
     ("recover", "none"),
     ("recover_after", "5 minutes"),
@@ -36,8 +38,8 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("without_search", "not set"),
     ("on_outage", "OnOutage::Refuse"),
     ("store_timeout", "5 s"),
-    ("max_runs", "none"),
-    ("run_timeout", "none"),
+    ("max_runs", "no limit"),
+    ("run_timeout", "no limit"),
     ("max_steps", "1000"),
     ("outcome", "Outcome::of"),
     ("never_replay", "Set-Cookie"),
@@ -98,7 +100,7 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
         ("on_abandoned", "OnAbandoned::Rerun") => layer.on_abandoned(OnAbandoned::Rerun),
         ("on_outage", "OnOutage::Refuse") => layer.on_outage(OnOutage::Refuse),
         ("profile", "Profile::Default") => layer.profile(Profile::Default),
-        ("fingerprint", "Fingerprinter::new()") => layer.fingerprint(Fingerprinter::new()),
+        ("fingerprint", FINGERPRINT) => layer.fingerprint(Fingerprinter::new()),
         _ => return None,
     })
 }
@@ -108,7 +110,8 @@ fn states(text: &str, value: &str) -> bool {
     let start = Vec::from_iter(text.split([' ', ',', '.', ';']).take(2)).join(" ");
     match humantime::parse_duration(value) {
         Ok(duration) => humantime::parse_duration(&start) == Ok(duration),
-        Err(_) => text.starts_with(value),
+        // Otherwise `1000` would match `10000`, and `POST` would match `POST and PUT`.
+        Err(_) => text.strip_prefix(value).is_some_and(|rest| rest.trim_start().starts_with(['.', ',', ':', '('])),
     }
 }
 
@@ -125,24 +128,22 @@ fn every_documented_default_is_the_real_one() {
     let (defaults, recommended) = (format!("{layer:?}"), format!("{:?}", layer.clone().recommended()));
     assert_ne!(format!("{:?}", layer.clone().lease(Duration::from_secs(7))), defaults, "`Debug` shows the options");
     for &(option, value) in DEFAULTS {
+        assert!(states(&setters[option], value), "the setter of {option} does not state {value}");
         if let Some(explicit) = set(layer.clone(), option, value) {
             let explicit = format!("{explicit:?}");
             assert_eq!(explicit, defaults, "the default of {option} is not {value}");
-            // The setter of `fingerprint` spells out what its default covers.
-            let agrees = option == "fingerprint" || states(&setters[option], value);
-            assert!(agrees, "the setter of {option} does not state {value}");
             continue;
         }
         let field = match (option, value) {
             ("max_steps", steps) => &format!("{steps},"),
             (_, "no preset") if defaults.contains(" preset: None") => continue,
-            // It sets the field of `scope`.
-            ("scope_async" | "scope_cookie", "none") if defaults.contains(" scope: None") => continue,
+            // These setters share a field.
+            (_, "no scope" | "all requests share one scope") if defaults.contains(" scope: None") => continue,
             ("recover", "none") if defaults.contains(" recovered: []") => continue,
             ("keyed_fingerprint", "off") => "None",
-            (_, "off") => "false",
-            (_, "none") | ("outcome", "Outcome::of") => "None",
-            ("response_time", "30 s, or a shorter lease") => "30s",
+            (_, "off" | "a request without a key passes through unguarded") => "false",
+            (_, "none" | "no limit" | "no wait") | ("outcome", "Outcome::of") => "None",
+            ("response_time", "30 s, or the lease(Self::lease) if that is shorter") => "30s",
             ("rejection_response", "problem documents") => "None",
             ("without_purge" | "without_search", "not set") if recommended.contains("purges: true, searches: true") => {
                 continue;
@@ -150,5 +151,20 @@ fn every_documented_default_is_the_real_one() {
             _ => panic!("`set` cannot check that the default of {option} is {value}"),
         };
         assert!(defaults.contains(&format!(" {option}: {field}")), "the default of {option} is not {value}");
+    }
+}
+
+#[test]
+fn every_default_that_a_mode_changes_is_documented_as_it_is() {
+    let setters = setters();
+    let layer = Layer::new(MemoryStore::new()).lease(Duration::from_secs(7));
+    for (option, documented, layer, field) in [
+        ("response_time", "or the lease", layer.clone(), "7s"),
+        ("wait", "the default is the lease plus 5 s.", layer.clone().recommended(), "Some(12s)"),
+        ("max_waiters", "or 1,000 if the layer is recommended", layer.clone().recommended(), "Some(1000)"),
+        ("run_timeout", "or 30 minutes with resumable", layer.resumable(), "Some(1800s)"),
+    ] {
+        assert!(setters[option].contains(documented), "the setter of {option} does not state {documented}");
+        assert!(format!("{layer:?}").contains(&format!(" {option}: {field}")), "{option} is not {field}");
     }
 }
