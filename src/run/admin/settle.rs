@@ -197,22 +197,22 @@ impl Coordinator {
     }
 
     /// Removes an abandoned record, unless it has a receipt.
-    pub(crate) async fn release(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        self.release_as_of(id, None).await
+    pub(crate) async fn release_as_of(&self, id: &RecordId, as_of: Option<LookedUp>) -> Result<Settled, StoreError> {
+        match self.abandoned(id, as_of, None).await? {
+            Ok(abandoned) => self.release(id, &abandoned).await,
+            Err(otherwise) => Ok(otherwise),
+        }
     }
 
-    pub(crate) async fn release_as_of(&self, id: &RecordId, as_of: Option<LookedUp>) -> Result<Settled, StoreError> {
-        let abandoned = match self.abandoned(id, as_of, None).await? {
-            Ok(abandoned) => abandoned,
-            Err(otherwise) => return Ok(otherwise),
-        };
+    /// Removes the abandoned record that the caller has read, unless it has a receipt or has been claimed since.
+    pub(in crate::run) async fn release(&self, id: &RecordId, abandoned: &Record) -> Result<Settled, StoreError> {
         let settled = if self.keeps_receipts().await? {
             // The takeover waits for a commit that is under way, and prevents later ones.
-            self.take_over_for(id, &abandoned, Command::End(FinalWrite::Release)).await?
+            self.take_over_for(id, abandoned, Command::End(FinalWrite::Release)).await?
         } else {
             self.with_timeout("release", self.store.release(id, abandoned.token)).await?.into()
         };
-        if let Some(steps) = finished_steps(&abandoned).filter(|_| settled == Settled::Done) {
+        if let Some(steps) = finished_steps(abandoned).filter(|_| settled == Settled::Done) {
             self.warnings.emit(&Event::StepsErased(id, &steps));
         }
         let steps = abandoned.decode_steps().unwrap_or_default();

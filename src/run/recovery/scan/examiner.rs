@@ -125,7 +125,7 @@ impl Examiner {
             && Kept::of(&finding.summary) == Kept::UntilFinished
             && self.engines.rerun_retention().is_some_and(|retention| found.since >= retention.max(LATE_RETRIES))
         {
-            let _ = engine.release(&found.id).await;
+            let _ = engine.release(&found.id, &found.record).await;
         }
     }
 
