@@ -1,0 +1,151 @@
+//! Work that changes its task closes its caller's spans in time, under their own subscriber, and disturbs no other.
+
+use std::{env, process::Command};
+
+use support::prelude::*;
+use tokio::runtime::Builder;
+use tower_idempotency::Once;
+use tracing::{Event, Instrument, Level, Span, Subscriber, info_span, instrument::WithSubscriber, span::Id};
+use tracing_subscriber::{filter::Targets, layer::Context, prelude::*, registry::LookupSpan};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Counts what a subscriber sees of the application's spans and events.
+#[derive(Clone, Default)]
+struct Counts {
+    entered: Runs,
+    closed: Runs,
+    /// The events during which `Span::current` has found a span, as a layer needs it for a trace ID.
+    traced: Runs,
+}
+
+impl Counts {
+    /// With the feature `tracing`, only the level `info` adds the crate's own span.
+    fn subscriber(&self, level: Level) -> impl Subscriber + Send + Sync + use<> {
+        let filter = Targets::new().with_default(Level::INFO).with_target("tower_idempotency", level);
+        tracing_subscriber::registry().with(filter).with(self.clone())
+    }
+}
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> tracing_subscriber::Layer<S> for Counts {
+    fn on_enter(&self, _: &Id, _: Context<'_, S>) {
+        self.entered.count();
+    }
+
+    fn on_close(&self, id: Id, context: Context<'_, S>) {
+        if context.span(&id).unwrap().name() != "idempotency" {
+            self.closed.count();
+        }
+    }
+
+    fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
+        if !Span::current().is_none() {
+            self.traced.count();
+        }
+    }
+}
+
+/// Takes three seconds, and returns whether it has run in a span.
+fn job() -> impl Future<Output = bool> + Send + Unpin {
+    let work = async |_| {
+        sleep(3 * SECOND).await;
+        tracing::info!("the export is ready");
+        Ok::<_, ()>(!Span::current().is_none())
+    };
+    Once::new(MemoryStore::new()).key("jobs", "k").run(work).map(|ran| ran.unwrap().into_result())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spawned_job_keeps_its_callers_span_open_only_if_it_runs_in_that_span() {
+    let _log = support::log::Log::start();
+    for level in [Level::WARN, Level::INFO] {
+        let counts = Counts::default();
+        let _guard = tracing::subscriber::set_default(counts.subscriber(level));
+        let running = tokio::spawn(info_span!("http").in_scope(job));
+        sleep(SECOND).await;
+        let is_open = counts.closed.total() == 0;
+        assert_eq!((running.await.unwrap(), counts.closed.total()), (is_open, 1), "{level}");
+    }
+}
+
+/// How work leaves the task in which it was created.
+#[derive(Debug, Clone, Copy)]
+enum Departure {
+    TimedOut,
+    Spawned,
+    SpawnedInAnotherSpan,
+    SpawnedWhileRunning,
+    Aborted,
+    Streamed,
+}
+
+async fn depart(departure: Departure, other_span: Span) {
+    match departure {
+        Departure::TimedOut => assert!(timeout(SECOND, job()).await.is_err()),
+        Departure::Spawned => drop(tokio::spawn(job())),
+        Departure::SpawnedInAnotherSpan => drop(tokio::spawn(job().instrument(other_span))),
+        Departure::SpawnedWhileRunning => {
+            let mut job = job();
+            timeout(SECOND, &mut job).await.unwrap_err();
+            tokio::spawn(job);
+        }
+        Departure::Aborted => tokio::spawn(job()).abort(),
+        Departure::Streamed => {
+            let handler = service_fn(async |_| {
+                let event = sleep(3 * SECOND).map(|()| Frame::data(Bytes::from("data: 1\n\n")));
+                let head = Response::builder().header("content-type", "text/event-stream");
+                Ok::<_, Infallible>(framed(head, stream::once(event)))
+            });
+            let request = Request::post("/").header("idempotency-key", "k").body(String::new()).unwrap();
+            IdempotencyLayer::new(MemoryStore::new()).layer(handler).oneshot(request).await.unwrap();
+        }
+    }
+}
+
+/// Returns how many spans have closed: of the two that a worker has in its own subscriber, and of the runtime's.
+fn closed_spans(departure: Departure, levels: [Level; 2], until_shutdown: Duration) -> [usize; 2] {
+    let [worker, others] = <[Counts; 2]>::default();
+    let _guard = tracing::subscriber::set_default(others.subscriber(levels[1]));
+    // These have the same IDs as the worker's spans. They are never dropped, because a second close would panic.
+    let unrelated = std::mem::ManuallyDrop::new([(); 3].map(|()| info_span!("server")));
+    Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
+        let message = async { depart(departure, unrelated[2].clone()).instrument(info_span!("message")).await };
+        async { message.instrument(info_span!("batch")).await }.with_subscriber(worker.subscriber(levels[0])).await;
+        sleep(until_shutdown).await;
+    });
+    [worker.closed.total(), others.closed.total()]
+}
+
+#[test]
+fn work_that_leaves_a_scoped_subscriber_closes_the_spans_of_that_subscriber_and_no_others() {
+    use Departure::*;
+    let mut wrong = Vec::new();
+    for departure in [TimedOut, Spawned, SpawnedInAnotherSpan, SpawnedWhileRunning, Aborted, Streamed] {
+        for levels in [[Level::WARN; 2], [Level::INFO; 2], [Level::WARN, Level::INFO], [Level::INFO, Level::WARN]] {
+            let closed = [SECOND, 9 * SECOND].map(|until_shutdown| closed_spans(departure, levels, until_shutdown));
+            wrong.extend((closed != [[2, 0]; 2]).then(|| format!("{departure:?} at {levels:?}: {closed:?}")));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Any scoped subscriber in the process would hide the current span from a layer, so this needs its own process.
+#[test]
+fn a_global_subscriber_still_finds_the_current_span_in_its_callbacks() {
+    let arguments = ["--ignored", "--exact", "layer::subscribers::with_only_a_global_subscriber"];
+    let output = Command::new(env::current_exe().unwrap()).args(arguments).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "a process of the test above"]
+async fn with_only_a_global_subscriber() {
+    let counts = Counts::default();
+    tracing::subscriber::set_global_default(counts.subscriber(Level::WARN)).unwrap();
+    timeout(SECOND, job()).instrument(info_span!("http")).await.unwrap_err();
+    let entered = counts.entered.total();
+    sleep(9 * SECOND).await;
+    assert_eq!((counts.traced.total(), counts.closed.total()), (1, 1));
+    assert_eq!(counts.entered.total() - entered, 2, "the span is entered once for each poll");
+}
