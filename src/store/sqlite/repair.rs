@@ -54,6 +54,9 @@ impl Table {
         let is_wanted = with_receipts && number(connection, &has_receipts).await? == 0;
         let mut statements = match self.find_flaw(connection).await? {
             Some(flaw @ (Flaw::NoKey | Flaw::ReceiptsWithoutKey | Flaw::Unfenced)) => {
+                if let Some(advice) = self.index_advice(connection, flaw).await? {
+                    return Err(misconfigured(advice));
+                }
                 return Err(misconfigured(format!(
                     "{}, and SQLite cannot add one; rename that table, run the migration, and copy all rows into the new \
                      table before the service starts",
@@ -68,6 +71,33 @@ impl Table {
             statements += &format!("create index main.\"{table}_purge_at{suffix}\" on {name} (purge_at);");
         }
         Ok(statements)
+    }
+
+    /// Returns the advice to create a unique index, if that repairs this flaw. It does not repair a table from `create
+    /// table … as select`, which has also lost its row IDs and `not null` constraints.
+    pub(super) async fn index_advice(
+        &self,
+        connection: &mut SqliteConnection,
+        flaw: Flaw,
+    ) -> Result<Option<String>, Error> {
+        let (suffix, more_columns, needed_column) = match flaw {
+            Flaw::NoKey => ("", "", "name = 'id' and type like 'integer' and pk = 1"),
+            Flaw::ReceiptsWithoutKey => ("_receipts", ", created_at, name_hash", "name = 'created_at' and \"notnull\""),
+            _ => return Ok(None),
+        };
+        let table = format!("{}{suffix}", self.table);
+        let is_intact = format!("select count(*) from pragma_table_info('{table}', 'main') where {needed_column}");
+        if number(connection, &is_intact).await? == 0 {
+            return Ok(None);
+        }
+        // A renamed table may still have the index of an earlier repair.
+        let version = number(connection, "pragma schema_version").await?;
+        // `Debug` output and JSON logs would escape double quotes, so that the statement could not be pasted.
+        Ok(Some(format!(
+            "{}; add it with `create unique index [{table}_key{version}] on [{table}] \
+             (scope, idempotency_key{more_columns})`, and then run `migrate`",
+            flaw.describe(&self.name())
+        )))
     }
 
     /// Fails if the path now leads to a different file than on the first call. Open connections keep writing to the old

@@ -93,7 +93,8 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
         self.check_format(&mut connection).await?;
         self.receipts.doubt();
         if let Some(flaw) = self.find_flaw(&mut connection).await? {
-            return Err(misconfigured(flaw.advice(&self.name())));
+            let advice = self.index_advice(&mut connection, flaw).await?;
+            return Err(misconfigured(advice.unwrap_or_else(|| flaw.advice(&self.name()))));
         }
         check_journal_mode(&text(&mut connection, "pragma journal_mode").await?)?;
         if number(&mut connection, "pragma synchronous").await? < 2 {

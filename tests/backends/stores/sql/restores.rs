@@ -79,7 +79,8 @@ async fn a_running_store_names_a_swapped_table_and_works_again_after_a_migration
             let migrated = pool.store().named(&table).unwrap().migrate_receipts().await;
             if home.kind == Kind::Sqlite && change.contains("as select") {
                 // The copy has lost its row ids and its constraints, which SQLite cannot add to a table.
-                assert!(told(&migrated.unwrap_err()).contains("copy"));
+                let advice = told(&migrated.unwrap_err());
+                assert!(advice.contains("copy") && !advice.contains("create unique index"), "{advice}");
                 continue;
             }
             migrated.unwrap();
@@ -157,4 +158,41 @@ async fn a_running_store_on_sqlite_names_a_file_that_was_replaced() {
     std::fs::copy(folder.file(), &backup).unwrap();
     std::fs::rename(backup, folder.file()).unwrap();
     assert!(told(&store.check().await.unwrap_err()).contains("replaced"));
+}
+
+/// Version 0.1.1 reuses the row of an expired record for the next claim, with a new `created_at`.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_receipts_of_an_earlier_record_in_the_same_row_do_not_count() {
+    for home in Home::each().await {
+        let pool = home.pool(3).await;
+        let store = pool.store();
+        store.migrate_receipts().await.unwrap();
+        book(&store, &*pool, "k").await;
+        pool.run("update idempotency_keys set created_at = lease_until").await;
+        let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
+        assert_eq!(store.receipts(&id("k"), token).await.unwrap(), Some(vec![]));
+    }
+}
+
+/// A schema file, such as that of Rails, can omit a table's constraints.
+#[cfg(feature = "sqlite")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_statement_in_the_error_repairs_a_sqlite_table_that_lacks_only_its_unique_key() {
+    for key in ["unique (scope, idempotency_key)", "primary key (scope, idempotency_key, created_at, name_hash)"] {
+        let folder = support::sqlite::Folder::new();
+        let pool = folder.pool().await;
+        let ddl = pool.store().ddl() + &tower_idempotency::SqliteStore::new(pool.clone()).receipts_ddl();
+        pool.run(&ddl.replace(key, "check (true)").replace(", without rowid", "")).await;
+        let store = pool.store();
+        let [checked, migrated] = [store.check().await, store.migrate().await].map(|it| told(&it.unwrap_err()));
+        let statement = migrated.split('`').find(|it| it.starts_with("create unique index")).expect(&migrated);
+        assert!(checked.contains("create unique index") && !migrated.contains("copy"), "{checked}; {migrated}");
+
+        pool.run(statement).await;
+        store.migrate_receipts().await.unwrap();
+        store.check().await.unwrap();
+        book(&store, &pool, "k").await;
+        let Claimed::Existing(record) = store.claim(&id("k"), &claim()).await.unwrap() else { panic!("it runs twice") };
+        support::calls::completed(&store, "k", record.token, "paid").await;
+    }
 }
