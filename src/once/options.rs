@@ -131,6 +131,11 @@ impl Once {
     ///
     /// Work that takes longer is cancelled, and its run counts as interrupted.
     ///
+    /// **In plain mode, the next call then runs the whole work again, even if its commit had succeeded,** because no
+    /// result was stored. So give the work's own calls a timeout instead. If a commit times out, return an `Ok` value
+    /// that says that the outcome is unknown, because an `Err` lets the work run again too. Resumable work does not
+    /// repeat a finished step or commit, and in transactional mode, the run's transaction is rolled back.
+    ///
     /// # Panics
     ///
     /// Panics if the time is zero.

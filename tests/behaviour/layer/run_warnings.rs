@@ -89,3 +89,20 @@ async fn with_tracing_a_request_that_is_rejected_in_an_outage_is_not_logged_as_u
     assert_eq!(charge(&layer, "second", &charges).await.problem(), "too-many-runs");
     assert_eq!(log.events("run_unprotected", &[]), [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_warning_about_a_slow_run_says_what_run_timeout_repeats() {
+    let (log, _guard) = Log::start();
+    let once = Once::new(MemoryStore::new()).run_timeout(600 * SECOND);
+    let commits = Runs::default();
+    for _ in 0..2 {
+        let commits = commits.clone();
+        let hang_after_the_commit = async move |_| {
+            commits.count();
+            pending::<Result<(), ()>>().await
+        };
+        once.key("jobs", "k").run(hang_after_the_commit).await.unwrap_err();
+    }
+    assert_eq!(commits.total(), 2);
+    assert_ne!(log.events("run_slow", &["`run_timeout`", "plain mode", "commit"]), [""; 0], "{}", log.text());
+}

@@ -78,7 +78,7 @@ async fn a_handler_that_is_slower_than_the_wait_is_logged() {
         let ((log, _guard), app) = (Log::start(), app(layer, post(move || sleep(Duration::from_secs(seconds)))));
         let statuses = futures_util::future::join_all([Some("k"); 3].map(|key| send(&app, key))).await;
         assert_eq!(statuses, [200, duplicate, duplicate]);
-        assert_eq!(log.events("duplicate_rejected", &["WARN", "`wait`"]).len(), expected);
+        assert_eq!(log.events("duplicate_rejected", &["WARN", "`wait`", "plain mode", "commit"]).len(), expected);
     }
 }
 
