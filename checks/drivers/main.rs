@@ -1,8 +1,10 @@
 //! Runs each driver's recipe against an empty PostgreSQL database: `drivers URL ROOT_CERTIFICATE`.
 //!
-//! `drivers --payments URL` runs the recipes for an existing handler that calls a gateway.
+//! `drivers --payments URL` runs the recipes for an existing handler that calls a gateway, and `drivers --mysql URL`
+//! checks the production pool on MySQL.
 
 mod existing;
+mod mysql;
 mod timeouts;
 mod with_deadpool;
 mod with_diesel;
@@ -24,6 +26,7 @@ use tower_idempotency::{Attempt, Once, OnceError, PostgresStore, StepError};
 async fn main() -> Result<(), Box<dyn Error>> {
     match &env::args().collect::<Vec<_>>()[..] {
         [_, option, url] if option == "--payments" => existing::payments::check(url).await,
+        [_, option, url] if option == "--mysql" => mysql::check(url).await?,
         [_, url, root] => check_drivers(url, root).await?,
         _ => return Err("expected two arguments".into()),
     }
