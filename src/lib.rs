@@ -9,8 +9,9 @@
 //! their keys in PostgreSQL, MySQL, MariaDB, SQLite, Redis, Valkey or memory.
 //!
 //! The crate also contains a durable-execution engine, which [resumes a handler](#write-a-resumable-handler) after a
-//! crash. The engine is always compiled, but you need not call it. If you only want the middleware, [Production
-//! setup](guide::production) is all you need. Read it before you guard a route with a password or a token.
+//! crash. The engine is always compiled, but you need not call it. [Production setup](guide::production) shows the
+//! middleware in front of existing handlers, and one optional route that uses the engine. Read it before you guard a
+//! route with a password or a token.
 //!
 //! This page is a short tour of the API. The [guide] lists every page of the manual, including a
 //! [tutorial](guide::tutorial) and a [glossary](guide::concepts#glossary).
