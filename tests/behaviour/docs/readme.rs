@@ -103,14 +103,15 @@ fn no_page_names_a_file_that_the_package_lacks() {
 /// These examples are not doctests, because they need other libraries or a test that calls them.
 #[test]
 fn the_other_examples_are_parts_of_the_code_that_is_tested() {
-    let pages: [(&str, &[&str]); 8] = [
+    let pages: [(&str, &[&str]); 9] = [
         ("docs/actix.md", &["checks/actix/existing/guide.rs"]),
         ("docs/behaviour.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
         ("docs/existing.md", &["checks/drivers/existing/guide.rs", "checks/drivers/existing/shared.rs"]),
         ("docs/payments.md", &["examples/postgres/main.rs"]),
-        ("docs/production.md", &["examples/production.rs"]),
+        ("docs/production.md", &["examples/production.rs", "tests/behaviour/docs/advice/production/example_test.rs"]),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/sessions.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
+        ("docs/stores.md", &["tests/behaviour/docs/advice/production/mysql_pool.rs"]),
         ("docs/webhooks.md", &["checks/senders/recipes/webhooks.rs", "tests/behaviour/senders/recipes/teams.rs"]),
     ];
     let unindented = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");

@@ -9,7 +9,7 @@ use super::service::*;
 
 type Idempotency<S> = IdempotencyLayer<EncryptedStore<S>>;
 
-fn idempotency<S: Store>(store: S, keys: EncryptionKeys) -> Idempotency<S> {
+pub(super) fn idempotency<S: Store>(store: S, keys: EncryptionKeys) -> Idempotency<S> {
     IdempotencyLayer::new(EncryptedStore::new(store, keys))
         .recommended()
         .keyed_fingerprint()
@@ -72,7 +72,7 @@ pub(super) mod outcome {
     pub(crate) const CORRECTABLE: fn(&Parts) -> Outcome = correctable;
 }
 
-/// Follows "Test a guarded route".
+/// Follows "Test a guarded route", on the router with sessions.
 #[tokio::test]
 async fn a_retry_is_replayed() {
     use axum::{body::Body, http::Request};

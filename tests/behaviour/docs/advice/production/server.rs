@@ -59,3 +59,21 @@ async fn the_production_lines_purge_expired_records() {
     let keys = async || pool.column("select idempotency_key from idempotency_keys", 0).await;
     until("only the expired record is purged", async || (keys().await == ["new"]).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_refuses_writes_replays_nothing_until_it_accepts_them_again() {
+    let database = postgres::Server::shared().database().await;
+    let state = AppState::default();
+    let app = instance(database.url(), &state).await;
+    post_to(&app, "/articles", "anna", "k").await;
+    assert!(post_to(&app, "/articles", "anna", "k").await.is_replay());
+
+    let admin = database.pool(1).await;
+    admin.run(&format!("alter database {} set default_transaction_read_only = on", database.name)).await;
+    let app = router(layer(PostgresStore::new(database.pool(2).await)), &state);
+    assert_eq!(send(&app, "POST /articles", "anna", "k", SIGN_UP).await.problem(), "store-unavailable");
+
+    admin.run(&format!("alter database {} reset default_transaction_read_only", database.name)).await;
+    assert!(post_to(&app, "/articles", "anna", "k").await.is_replay());
+    assert_eq!(state.runs.total(), 1);
+}

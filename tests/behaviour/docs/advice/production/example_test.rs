@@ -1,0 +1,37 @@
+//! The test that `docs/production.md` prints, on the router of the example. Another test compares the two texts.
+
+use sqlx::PgPool;
+use support::postgres;
+use tower_idempotency::EncryptionKeys;
+
+use super::{
+    example::{app, migrate},
+    printed::idempotency,
+};
+
+async fn a_retry_is_replayed(pool: PgPool) {
+    use axum::{body::Body, http::Request};
+    use tower::ServiceExt;
+    use tower_idempotency::MemoryStore;
+
+    migrate(&pool.connect_options()).await.unwrap();
+    let add_user = sqlx::query("insert into users values (7, sha256('anna'))");
+    add_user.execute(&pool).await.unwrap();
+    let layer = idempotency(MemoryStore::new(), EncryptionKeys::new(1, [0; 32]));
+    let app = app(layer, pool);
+    for is_retry in [false, true] {
+        let request = Request::post("/v1/notes")
+            .header("authorization", "Bearer anna")
+            .header("idempotency-key", "key-1")
+            .body(Body::from("Hello"));
+        let response = app.clone().oneshot(request.unwrap()).await.unwrap();
+        assert_eq!(response.status(), 201);
+        assert_eq!(response.headers().contains_key("idempotent-replayed"), is_retry);
+    }
+}
+
+#[tokio::test]
+async fn the_printed_test_passes() {
+    let database = postgres::schema().await;
+    a_retry_is_replayed(database.pool(2).await).await;
+}

@@ -1,0 +1,51 @@
+//! When a plain handler runs again after it has already written.
+
+use std::sync::Mutex;
+
+use axum::{response::IntoResponse, routing::put};
+use support::prelude::*;
+
+use super::{layer, send};
+
+type Writes = Arc<Mutex<Vec<&'static str>>>;
+
+#[tokio::test]
+async fn a_retry_finishes_a_half_applied_put_only_if_its_500_is_marked_as_interrupted() {
+    let stored = StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    let marked = (StatusCode::INTERNAL_SERVER_ERROR, Outcome::Interrupted, "Try again.").into_response();
+    for (error, retry, expected) in [(stored, 500, &["name"][..]), (marked, 200, &["name", "name", "address"])] {
+        let writes = Writes::default();
+        let written = Arc::clone(&writes);
+        let error = Arc::new(Mutex::new(Some(error)));
+        let handler = async move || {
+            writes.lock().unwrap().push("name");
+            if let Some(error) = error.lock().unwrap().take() {
+                return error;
+            }
+            writes.lock().unwrap().push("address");
+            StatusCode::OK.into_response()
+        };
+        let layer = layer(MemoryStore::new()).scope(|_| Some("user/7".into()));
+        let app = Router::new().route("/", put(handler)).route_layer(layer);
+        for status in [500, retry] {
+            assert_eq!(send(&app, "PUT /", "", "k", "{}").await.status, status);
+        }
+        assert_eq!(*written.lock().unwrap(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_run_timeout_a_retry_repeats_a_commit_whose_reply_never_came() {
+    let writes = Writes::default();
+    let written = Arc::clone(&writes);
+    let handler = async move || {
+        writes.lock().unwrap().push("note");
+        std::future::pending::<()>().await;
+    };
+    let layer = layer(MemoryStore::new()).run_timeout(Duration::from_secs(20)).scope(|_| Some("user/7".into()));
+    let app = Router::new().route("/", post(handler)).route_layer(layer);
+    for _ in 0..2 {
+        assert_eq!(send(&app, "POST /", "", "k", "{}").await.status, 503);
+    }
+    assert_eq!(*written.lock().unwrap(), ["note", "note"]);
+}
