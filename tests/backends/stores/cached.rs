@@ -146,6 +146,15 @@ async fn a_holder_that_lost_its_lease_leaves_no_copy() {
 }
 
 #[tokio::test]
+async fn a_completion_is_not_cached_with_the_claim_of_another_token() {
+    let (inner, store) = pair();
+    claimed(&store, "k").await;
+    let owner = support::prelude::take_over_id(&inner, &id("k")).await;
+    completed(&store, "k", owner, "right").await;
+    assert_eq!(store.lookup(&id("k")).await.unwrap(), inner.lookup(&id("k")).await.unwrap());
+}
+
+#[tokio::test]
 async fn it_holds_no_more_than_it_may() {
     let store = CachedStore::new(MemoryStore::new()).max_bytes(100_000);
     for number in 0..1000 {

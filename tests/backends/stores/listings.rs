@@ -10,6 +10,21 @@ use tower_idempotency::{
     store::{Claimed, Filter, Inspect, RecordId},
 };
 
+async fn sorted_keys(store: &Fresh, filter: &Filter, limit: usize) -> Vec<String> {
+    let mut listed = Vec::new();
+    let mut after = None;
+    for _ in 0..1000 {
+        let page = store.list(filter, after.as_ref(), limit).await.unwrap();
+        listed.extend(page.records.iter().map(|record| record.key.as_str().to_owned()));
+        after = page.next;
+        if after.is_none() {
+            listed.sort();
+            return listed;
+        }
+    }
+    panic!("the listing does not end");
+}
+
 #[tokio::test]
 async fn a_listing_returns_each_record_of_its_scope_once_and_no_other() {
     // SQL stores save only a digest of the long scope. It sorts between the others, and no later filter can compare it.
@@ -30,20 +45,10 @@ async fn a_listing_returns_each_record_of_its_scope_once_and_no_other() {
         // The pages of Redis also cover the keys of other tests.
         let limit = if *kind == "redis" { 500 } else { 2 };
         for (filter, expected) in scoped.chain([(Filter::new(), all)]) {
-            let mut listed = Vec::new();
-            let mut after = None;
-            for _ in 0..1000 {
-                let page = store.list(&filter, after.as_ref(), limit).await.unwrap();
-                listed.extend(page.records.iter().map(|record| record.key.as_str().to_owned()));
-                after = page.next;
-                if after.is_none() {
-                    break;
-                }
-            }
-            listed.sort();
+            let mut listed = sorted_keys(&store, &filter, limit).await;
             // Redis may repeat a key while its table shrinks.
             listed.dedup_by(|one, other| *kind == "redis" && one == other);
-            assert_eq!((listed, after), (expected, None), "{kind}");
+            assert_eq!(listed, expected, "{kind}");
         }
     }
 }
@@ -56,5 +61,23 @@ async fn a_page_from_a_database_is_bounded_whatever_limit_is_asked_for() {
         join_all((0..=most).map(async |key| claimed(&store, &key.to_string()).await)).await;
         let page = store.list(&Filter::new(), None, usize::MAX).await.unwrap();
         assert!(page.records.len() <= most && page.next.is_some(), "{kind}: {} records", page.records.len());
+    }
+}
+
+#[cfg(feature = "sql")]
+#[tokio::test]
+async fn the_indexed_listing_reaches_each_marked_record_and_no_other() {
+    for kind in support::fresh::sql_kinds() {
+        let store = Fresh::of(kind);
+        // A record is marked if it is due for the purge in 61 to 68 years.
+        for years in [1, 62, 63, 64, 65, 66, 80] {
+            let mut claim = claim();
+            claim.lease.unsettled = years * 365 * support::calls::DAY;
+            let _: Claimed = store.claim(&support::calls::id(&years.to_string()), &claim).await.unwrap();
+        }
+        let mut listed = sorted_keys(&store, &tower_idempotency::listing::marked(Filter::new()), 2).await;
+        // A page begins with the last record of the page before.
+        listed.dedup();
+        assert_eq!(listed, ["62", "63", "64", "65", "66"], "{kind}");
     }
 }

@@ -178,3 +178,37 @@ async fn a_layer_that_is_only_kept_does_not_recover_in_place_of_its_changed_clon
     let KeyStatus::Completed(stored) = layer.status(&id("k")).await.unwrap() else { panic!("not recovered") };
     assert!(!stored.headers().contains_key("etag"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_key_in_many_scopes_is_recovered_in_each_of_them_in_time() {
+    let (layer, refunds) = refunding(layer(MemoryStore::new()), "payments");
+    let of_user = |user: usize| layer.clone().scope(move |_| Some(user.to_string().into()));
+    let users = Vec::from_iter((0..20).map(of_user));
+    let charges = futures_util::future::join_all(users.iter().map(|user| pay(user, "k"))).await;
+    sleep(7 * MINUTE).await;
+    assert_eq!(refunds.total(), 20);
+    for (user, (_, charge)) in users.iter().zip(charges) {
+        assert_eq!(pay(user, "k").await, (410, format!("refunded {charge}")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_response_of_a_recovery_obeys_the_response_limit() {
+    for (length, status) in [(100, 200), (101, 409)] {
+        let charge = async |attempt: Attempt| attempt.step("charge", async |_| Ok::<_, ()>(())).await.unwrap();
+        let layer =
+            layer(MemoryStore::new()).response_limit(100).recover_from("order", async move |attempt, (): ()| {
+                charge(attempt).await;
+                "x".repeat(length)
+            });
+        let handler = crate::helpers::post_boxed(async move |attempt| {
+            attempt.decide("order", async || Ok::<_, ()>(())).await.unwrap();
+            charge(attempt).await;
+            (http::StatusCode::BAD_GATEWAY, Outcome::Interrupted, ())
+        });
+        let app = axum::Router::new().route("/", handler).layer(layer);
+        assert_eq!(send(&app, "k").await.0, 502);
+        sleep(7 * MINUTE).await;
+        assert_eq!(send(&app, "k").await.0, status);
+    }
+}

@@ -131,3 +131,14 @@ async fn on_redis_a_blocked_key_survives_this_scan_and_that_of_0_1_5() {
     assert!(listed(&store, "old").await.unwrap().known_age().unwrap() >= 8 * DAY);
     await_scan(&store, age).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_key_of_a_plain_layer_still_expires_with_its_retention() {
+    let (log, _guard) = support::log::Log::start();
+    let store = Arc::new(MemoryStore::new());
+    pay(&layer(Arc::clone(&store)).retention(HOUR), "k").await;
+    let _service = layer(Arc::clone(&store)).recommended().layer(());
+    sleep(HOUR + MINUTE).await;
+    assert_eq!(log.events("key_stuck", &[]).len(), 1);
+    assert_eq!(store.lookup(&id("k")).await.unwrap(), None);
+}

@@ -160,3 +160,20 @@ async fn no_step_starts_after_the_lease_has_ended() {
     let _ = slow.await.unwrap();
     assert_eq!(charges.total(), 1);
 }
+
+#[tokio::test]
+async fn the_results_of_a_run_may_have_a_mebibyte_together_and_so_may_an_operators_result() {
+    let once = Once::new(MemoryStore::new()).resumable();
+    let kibibytes = |number: usize| "x".repeat(number << 10);
+    let ran = once.key("tenant", "large").run(async move |attempt| -> Stepped<()> {
+        attempt.step("first", async |_| Ok::<_, ()>(kibibytes(600))).await.unwrap();
+        attempt.step("second", async |_| Ok(kibibytes(600))).await.map(drop)
+    });
+    assert!(matches!(ran.await, Err(OnceError::Failed(StepError::BadResult(_)))));
+
+    let fail = async |attempt: Attempt| attempt.step("charge", async |_| Err::<String, _>("timeout")).await;
+    once.key("tenant", "k").run(fail).await.unwrap_err();
+    let id = support::calls::id("k");
+    assert!(once.settle_step(&id, "charge", &kibibytes(1024)).await.unwrap_err().is_rejected());
+    assert_eq!(once.settle_step(&id, "charge", &kibibytes(1000)).await.unwrap(), Settled::Done);
+}

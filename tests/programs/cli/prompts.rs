@@ -219,15 +219,18 @@ async fn a_key_that_was_released_and_has_failed_again_during_the_prompt_is_left_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_whose_slow_run_has_finished_a_step_during_the_prompt_is_not_released() {
-    let (program, store, _folder) = on_sqlite().await;
-    let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
-    Service::start(store.clone()).await.charge("other").await;
-    let steps = store.lookup(&id(SCOPE, "other")).await.unwrap().unwrap().steps;
-    let ended = Lease { term: Duration::ZERO, unsettled: DAY };
-    let save =
-        async { assert_eq!(store.renew(&id("", "k"), token, ended, steps.as_ref()).await.unwrap(), Fenced::Applied) };
-    assert_changes_nothing((&program, &store), &["release", "k"], save, "y").await;
+async fn a_key_whose_slow_run_has_finished_a_step_during_the_prompt_is_left_alone() {
+    for arguments in &ON_ABANDONED_KEYS[..3] {
+        let (program, store, _folder) = on_sqlite().await;
+        let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
+        Service::start(store.clone()).await.charge("other").await;
+        let steps = store.lookup(&id(SCOPE, "other")).await.unwrap().unwrap().steps;
+        let ended = Lease { term: Duration::ZERO, unsettled: DAY };
+        let save = async {
+            assert_eq!(store.renew(&id("", "k"), token, ended, steps.as_ref()).await.unwrap(), Fenced::Applied)
+        };
+        assert_changes_nothing((&program, &store), arguments, save, "y").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

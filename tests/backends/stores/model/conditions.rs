@@ -15,17 +15,18 @@ use super::{
 enum Before {
     InFlight,
     Abandoned,
+    JustCompleted,
     Completed,
     ExpiredUnfinished,
     ExpiredCompleted,
     Absent,
 }
 
-const LIVE: [Before; 3] = [Before::InFlight, Before::Abandoned, Before::Completed];
+const LIVE: [Before; 4] = [Before::InFlight, Before::Abandoned, Before::JustCompleted, Before::Completed];
 const GONE: [Before; 3] = [Before::ExpiredUnfinished, Before::ExpiredCompleted, Before::Absent];
 
 /// Returns each write that a run with this token can send. The first five can form batches.
-fn writes(token: Token) -> [Call; 12] {
+fn writes(token: Token) -> [Call; 13] {
     let lease = Days { term: 5, unsettled: 6 };
     let own = |write| Call { write, token, content: 2 };
     let new = |write| Call { token: Token::random(), ..own(write) };
@@ -35,6 +36,8 @@ fn writes(token: Token) -> [Call; 12] {
         own(Write::Renew { lease, has_steps: true }),
         own(Write::Complete { retention: 7 }),
         own(Write::Release),
+        // MySQL usually sends a takeover only after reading an abandoned record, but sends this one in every state.
+        own(Write::Claim { replaces: Some(token), lease }),
         new(Write::ReplaceToken { replaces: token, lease }),
         // This repeats the call that has given the record its token, so it has the record's fingerprint.
         Call { content: 1, ..own(Write::ReplaceToken { replaces: Token::random(), lease }) },
@@ -58,28 +61,43 @@ async fn prepare(subject: &mut Subject, records: &[(RecordId, Before, Token)]) {
     let claim = |_| Some(Write::Claim { replaces: None, lease: Days { term: 1, unsettled: 0 } });
     subject.send_together(&calls(claim)).await;
     if subject.supports(Write::AddReceipt) {
+        // A receipt has its record's creation time, which must not be all that tells it from the others.
+        subject
+            .update_rows("created_at = (select * from (select min(created_at) from idempotency_keys) earliest)")
+            .await;
         subject.send_in_turn(&calls(|_| Some(Write::AddReceipt))).await;
     }
     let end = |state| match state {
-        Before::Completed => Some(Write::Complete { retention: 3 }),
-        Before::ExpiredCompleted => Some(Write::Complete { retention: 0 }),
+        // Most completed records are older than their lease, and then only their state protects them.
+        Before::Completed | Before::ExpiredCompleted | Before::Abandoned => {
+            Some(Write::Renew { lease: Days { term: 0, unsettled: 2 }, has_steps: true })
+        }
         Before::ExpiredUnfinished => Some(Write::Renew { lease: Days { term: 0, unsettled: 0 }, has_steps: true }),
-        Before::Abandoned => Some(Write::Renew { lease: Days { term: 0, unsettled: 2 }, has_steps: true }),
-        Before::InFlight | Before::Absent => None,
+        Before::InFlight | Before::JustCompleted | Before::Absent => None,
     };
     subject.send_together(&calls(end)).await;
+    let complete = |state| match state {
+        Before::Completed | Before::JustCompleted => Some(Write::Complete { retention: 3 }),
+        Before::ExpiredCompleted => Some(Write::Complete { retention: 0 }),
+        _ => None,
+    };
+    subject.send_together(&calls(complete)).await;
+    // These leases have run out by themselves, which unlike a lease of zero does not prevent a commit.
+    subject.update_rows("updated_at = created_at where scope like '%Expired%'").await;
 }
 
 async fn check(mut subject: Subject) {
     let own = Token::random();
     let foreign = Token::random();
-    let rows = |name: &str, states: [Before; 3], token| states.map(|state| (format!("{name} {state:?}"), state, token));
-    let targets = [rows("own", LIVE, own), rows("own", GONE, own), rows("foreign", LIVE, foreign)].concat();
+    let rows = |name: &str, states: &[Before], token| {
+        Vec::from_iter(states.iter().map(|state| (format!("{name} {state:?}"), *state, token)))
+    };
+    let targets = [rows("own", &LIVE, own), rows("own", &GONE, own), rows("foreign", &LIVE, foreign)].concat();
     let alone = Vec::from_iter(writes(own).into_iter().filter(|call| subject.supports(call.write)));
     let columns = [&alone, &alone[..5]].concat();
 
     let mut records = Vec::new();
-    for (scope, state, token) in targets.iter().chain(&rows("bystander", LIVE, own)) {
+    for (scope, state, token) in targets.iter().chain(&rows("bystander", &LIVE, own)) {
         records.extend((0..columns.len()).map(|key| (id(scope, key), *state, *token)));
         records.extend((columns.len()..).zip(LIVE).map(|(key, state)| (id(scope, key), state, own)));
     }
@@ -87,12 +105,14 @@ async fn check(mut subject: Subject) {
     subject.compare_readable_receipts(own).await;
 
     for (key, call) in columns.into_iter().enumerate() {
-        let calls = Vec::from_iter(targets.iter().map(|(scope, ..)| (id(scope, key), call)));
+        let mut calls = Vec::from_iter(targets.iter().map(|(scope, ..)| (id(scope, key), call)));
         if key < alone.len() {
             subject.send_in_turn(&calls).await;
         } else {
             // The first call of a burst can be sent alone, so it goes to a spare record.
-            subject.send_together(&[vec![(id("spare", key), call)], calls].concat()).await;
+            calls.insert(0, (id("spare", key), call));
+            calls.iter_mut().zip(2..).for_each(|((_, call), content)| call.content = content);
+            subject.send_together(&calls).await;
         }
     }
     subject.purge().await;

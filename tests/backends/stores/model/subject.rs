@@ -102,6 +102,14 @@ impl Subject {
         }
     }
 
+    /// Sets columns in the table of a SQL store that has receipts. Other stores are left as they are.
+    pub(super) async fn update_rows(&self, assignment: &str) {
+        #[cfg(feature = "sql")]
+        if let Some((_, pool)) = &self.application {
+            pool.run(&format!("update idempotency_keys set {assignment}")).await;
+        }
+    }
+
     pub(super) async fn purge(&self) {
         self.store.purge(1000).await.unwrap();
     }

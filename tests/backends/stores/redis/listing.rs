@@ -142,3 +142,13 @@ async fn erasing_a_scope_fails_if_its_user_may_not_read_or_change_the_records() 
         assert!(error.is_unavailable(), "{}", told(&error));
     }
 }
+
+#[tokio::test]
+async fn a_damaged_record_counts_only_in_the_listing_of_its_own_scope() {
+    let server = Server::start(&[]);
+    let store = super::store(&server).await;
+    server.command::<()>(&["SET", "idempotency:anna:k", "1 STARTED x"]);
+    for (scope, unreadable) in [("anna", 1), ("ann", 0)] {
+        assert_eq!(store.list(&Filter::new().scope(scope.into()), None, 100).await.unwrap().unreadable, unreadable);
+    }
+}

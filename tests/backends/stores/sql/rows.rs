@@ -245,3 +245,35 @@ async fn a_live_record_that_is_due_first_neither_is_purged_nor_hides_an_expired_
         assert_eq!(support::calls::all_records(&store).await.len(), 1);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_keeps_to_its_limit_among_records_that_share_scopes_and_keys() {
+    for home in Home::each().await {
+        let store = home.store(2).await;
+        for (scope, key) in ["a", "b", "c"].into_iter().flat_map(|scope| ["1", "2", "3"].map(|key| (scope, key))) {
+            let id = RecordId::new(Scope::new(scope), id(key).key().clone());
+            let _: Claimed = store.claim(&id, &Claim::new(Token::random(), claim().fingerprint, OVER)).await.unwrap();
+        }
+        assert_eq!(store.purge(2).await.unwrap(), 2);
+        assert_eq!(home.pool(1).await.number("select count(*) from idempotency_keys").await, 7);
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_that_has_seen_an_expired_record_does_not_delete_a_faster_claim_on_postgres() {
+    let home = Home::on(Kind::Postgres).await;
+    let store = home.store(2).await;
+    let faster = Claim::new(Token::random(), claim().fingerprint, OVER);
+    let _: Claimed = store.claim(&id("k"), &faster).await.unwrap();
+    // The record comes to life at the end of the statement that finds it expired.
+    let revive = "
+        create function revive() returns trigger language plpgsql as $$ begin
+            update idempotency_keys set lease_until = 'infinity', expires_at = 'infinity';
+            return null;
+        end $$;
+        create trigger revive after update of attempt on idempotency_keys execute function revive()";
+    home.pool(1).await.run(revive).await;
+    let slower = store.claim(&id("k"), &claim()).await.unwrap();
+    assert!(matches!(&slower, Claimed::Existing(record) if record.token == faster.token), "{slower:?}");
+}
