@@ -88,7 +88,7 @@ pub(crate) enum Command {
     /// With --json, `is_encrypted` is true only if the response is encrypted and this command has no keys to decrypt
     /// it.
     Show(Show),
-    /// Record the result of an unresolved step, after you have looked it up at the gateway.
+    /// Record the result of an unfinished step, after you have looked it up at the gateway.
     ///
     /// The next attempt uses this result instead of calling the step, and runs the rest of the handler. The output says
     /// whether that attempt can come from a retry or a recovery.
@@ -96,7 +96,7 @@ pub(crate) enum Command {
     /// If the result has the wrong type, the service logs the expected type, and you can repeat this command. The
     /// command fails if the request is still running or the step has finished.
     SettleStep(StepSettlement),
-    /// Record that an unresolved step never took effect and no longer can. The next attempt CALLS THE STEP AGAIN, and
+    /// Record that an unfinished step never took effect and no longer can. The next attempt CALLS THE STEP AGAIN, and
     /// runs the rest of the handler.
     ///
     /// The new call sends the same key. If the gateway has stored an error for that key, or has declined or reversed
@@ -105,14 +105,14 @@ pub(crate) enum Command {
     RetractStep(Step),
     /// Resume an interrupted request without changing any of its steps.
     ///
-    /// If the key has a recovery function, its next recovery skips the backoff. If no step is unresolved, one more
+    /// If the key has a recovery function, its next recovery skips the backoff. If no step is unfinished, one more
     /// attempt may run even if the service blocks retries. That attempt repeats whatever the handler does outside of
     /// steps and commits.
     Resume(Abandoned),
     /// Reconcile many keys from a file of findings: lines of `list --half-done --json`, each with an added "action".
     ///
     /// The action is "settle-step" with a "result", "retract-step", or "resume". Add "step" unless the key has exactly
-    /// one unresolved step. A line needs only "scope", "key" and "attempt_id" from the list, and may be up to 4 MiB
+    /// one unfinished step. A line needs only "scope", "key" and "attempt_id" from the list, and may be up to 4 MiB
     /// long.
     ///
     /// Each line is reported as applied, skipped (nothing was left to do), rejected, invalid, or failed (a store
@@ -167,7 +167,7 @@ pub(crate) struct Listing {
     pub(crate) selection: Selection,
 
     /// List only partially completed work: abandoned records with a step or a commit. Also print the names of the steps
-    /// and, for each unresolved step, its start time and the key that it sent to the gateway.
+    /// and, for each unfinished step, its start time and the key that it sent to the gateway.
     #[arg(long, conflicts_with = "status")]
     pub(crate) half_done: bool,
 
