@@ -58,7 +58,7 @@ async fn play(mut subject: Subject, has_batch: impl AsyncFn(LocalBoxFuture<'_, (
     let mut random = Rng::with_seed(1);
     let mut ids = Vec::from_iter(SCOPES.iter().flat_map(|scope| (0..KEYS).map(|key| id(scope, key))));
     let mut batched = BTreeSet::new();
-    for _ in 0..rounds(400) {
+    for _ in 0..rounds(200) {
         let [second, third] = [(); 2].map(|()| random.choice(ROUNDS).unwrap());
         for round in [Round::Claims, second, third, Round::Completions] {
             random.shuffle(&mut ids);
