@@ -3,7 +3,11 @@
 use actix_web::{App, HttpResponse, middleware::Condition, test};
 use tower_idempotency::RunToEndLayer;
 use tracing::{Dispatch, Instrument, Span, info_span, instrument::WithSubscriber};
-use tracing_subscriber::{Registry, registry::LookupSpan};
+use tracing_subscriber::{
+    Registry,
+    layer::{Identity, SubscriberExt},
+    registry::LookupSpan,
+};
 
 use crate::support::*;
 
@@ -43,7 +47,8 @@ async fn a_dropped_request_closes_the_spans_of_its_scoped_subscriber() {
         let app = App::new().app_data(gate.clone()).default_service(web::to(name_of_span));
         let app = test::init_service(app.wrap(layer.clone()).wrap(Condition::new(runs_to_end, RunToEndLayer))).await;
         let request = test::TestRequest::post().insert_header(("idempotency-key", "k")).to_request();
-        let subscriber = Dispatch::new(Registry::default());
+        // A registry without a layer never removes a closed span.
+        let subscriber = Dispatch::new(Registry::default().with(Identity::new()));
         let disconnect = async {
             let connection = info_span!("connection");
             tokio::select! {
