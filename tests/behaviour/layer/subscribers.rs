@@ -5,7 +5,7 @@ use std::{env, process::Command};
 use support::prelude::*;
 use tokio::runtime::Builder;
 use tower_idempotency::Once;
-use tracing::{Event, Instrument, Level, Span, Subscriber, info_span, instrument::WithSubscriber, span::Id};
+use tracing::{Dispatch, Event, Instrument, Level, Span, Subscriber, info_span, instrument::WithSubscriber, span::Id};
 use tracing_subscriber::{filter::Targets, layer::Context, prelude::*, registry::LookupSpan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -132,14 +132,23 @@ fn work_that_leaves_a_scoped_subscriber_closes_the_spans_of_that_subscriber_and_
 /// Any scoped subscriber in the process would hide the current span from a layer, so this needs its own process.
 #[test]
 fn a_global_subscriber_still_finds_the_current_span_in_its_callbacks() {
-    let arguments = ["--ignored", "--exact", "layer::subscribers::with_only_a_global_subscriber"];
+    run_in_own_process("with_only_a_global_subscriber");
+}
+
+#[test]
+fn work_that_is_spawned_without_a_subscriber_closes_its_callers_global_spans() {
+    run_in_own_process("with_a_silenced_task");
+}
+
+fn run_in_own_process(test: &str) {
+    let arguments = ["--ignored", "--exact", &format!("layer::subscribers::{test}")];
     let output = Command::new(env::current_exe().unwrap()).args(arguments).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(printed.contains("ok. 1 passed"), "{printed}");
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a process of the test above"]
+#[ignore = "a process of a test above"]
 async fn with_only_a_global_subscriber() {
     let counts = Counts::default();
     tracing::subscriber::set_global_default(counts.subscriber(Level::WARN)).unwrap();
@@ -148,4 +157,14 @@ async fn with_only_a_global_subscriber() {
     sleep(9 * SECOND).await;
     assert_eq!((counts.traced.total(), counts.closed.total()), (1, 1));
     assert_eq!(counts.entered.total() - entered, 2, "the span is entered once for each poll");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "a process of a test above"]
+async fn with_a_silenced_task() {
+    let counts = Counts::default();
+    tracing::subscriber::set_global_default(counts.subscriber(Level::INFO)).unwrap();
+    let job = info_span!("connection").in_scope(|| info_span!("http").in_scope(job));
+    tokio::spawn(job.with_subscriber(Dispatch::none())).await.unwrap();
+    assert_eq!(counts.closed.total(), 2);
 }
