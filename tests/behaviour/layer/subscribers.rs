@@ -1,7 +1,8 @@
 //! Work that changes its task closes its caller's spans in time, under their own subscriber, and disturbs no other.
 
-use std::{env, process::Command};
+use std::{env, process::Command, sync::Mutex};
 
+use futures_util::future::BoxFuture;
 use support::prelude::*;
 use tokio::runtime::Builder;
 use tower_idempotency::Once;
@@ -65,6 +66,35 @@ async fn a_spawned_job_keeps_its_callers_span_open_only_if_it_runs_in_that_span(
         sleep(SECOND).await;
         let is_open = counts.closed.total() == 0;
         assert_eq!((running.await.unwrap(), counts.closed.total()), (is_open, 1), "{level}");
+    }
+}
+
+/// Polls a job once when the first span closes, as a layer that exports finished spans may do.
+struct StartsJob(Mutex<Option<BoxFuture<'static, ()>>>);
+
+impl<S: Subscriber> tracing_subscriber::Layer<S> for StartsJob {
+    fn on_close(&self, _: Id, _: Context<'_, S>) {
+        let Some(mut job) = self.0.lock().unwrap().take() else { return };
+        assert!((&mut job).now_or_never().is_none());
+        tokio::spawn(job);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_can_start_a_job_when_the_span_of_a_spawned_job_closes() {
+    let _log = support::log::Log::start();
+    for level in [Level::WARN, Level::INFO] {
+        for has_other_span in [false, true] {
+            let exports = Runs::default();
+            let finished = exports.clone();
+            let export = job().map(move |_| _ = finished.count()).boxed();
+            let subscriber = Counts::default().subscriber(level).with(StartsJob(Mutex::new(Some(export))));
+            let _guard = tracing::subscriber::set_default(subscriber);
+            let other_span = if has_other_span { info_span!("worker") } else { Span::none() };
+            tokio::spawn(info_span!("http").in_scope(job).instrument(other_span));
+            sleep(9 * SECOND).await;
+            assert_eq!(exports.total(), 1, "at {level}, in another span: {has_other_span}");
+        }
     }
 }
 
