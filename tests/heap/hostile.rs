@@ -103,7 +103,7 @@ impl Shop {
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_never_end_hold_up_nobody_take_little_and_leave_nothing() {
     const SLOW: usize = 500;
-    let _alone = alone().await;
+    alone();
     let shop = Shop::open(MemoryStore::new(), |layer| layer).await;
     let http = Http::new(Version::Http1);
     shop.quick(&http, "first").await;
@@ -137,7 +137,7 @@ async fn bodies_that_never_end_hold_up_nobody_take_little_and_leave_nothing() {
 /// The layer waits for a body as long as the server lets it: this is how to limit that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_outside_of_the_layer_ends_a_body_that_is_too_slow_and_nothing_is_claimed() {
-    let _alone = alone().await;
+    alone();
     let limited = TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, Duration::from_millis(100));
     let shop = Shop::with(MemoryStore::new(), |layer| layer, |app| app.layer(limited)).await;
     let head =
@@ -152,7 +152,7 @@ async fn a_timeout_outside_of_the_layer_ends_a_body_that_is_too_slow_and_nothing
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_open_requests_are_bounded_and_each_gets_a_response() {
     const OPEN: usize = 2000;
-    let _alone = alone().await;
+    alone();
     let shop = Shop::open(MemoryStore::new(), |layer| layer).await;
     let answers = shop.open_at_once((0..OPEN).map(|number| format!("k-{number}")).collect(), OPEN).await;
     assert!(answers.iter().all(|answer| answer.status == StatusCode::CREATED));
@@ -161,7 +161,7 @@ async fn thousands_of_open_requests_are_bounded_and_each_gets_a_response() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_requests_with_one_key_are_one_run() {
-    let _alone = alone().await;
+    alone();
     let shop = Shop::open(MemoryStore::new(), |layer| layer.wait(PATIENCE)).await;
     let answers = shop.open_at_once(vec!["k".to_owned(); 2000], 1).await;
     assert!(answers.iter().all(|answer| (answer.status, answer.text()) == (StatusCode::CREATED, "2")));
@@ -173,7 +173,7 @@ async fn thousands_of_requests_with_one_key_are_one_run() {
 async fn uploads_of_a_gibibyte_are_refused_at_the_limit_and_never_held() {
     const UPLOADS: usize = 8;
     const LIMIT: usize = 256 * 1024;
-    let _alone = alone().await;
+    alone();
     let shop = Shop::open(MemoryStore::new(), |layer| layer.request_limit(LIMIT)).await;
     let before = held();
     let most = Arc::<AtomicUsize>::default();
@@ -219,7 +219,7 @@ async fn uploads_of_a_gibibyte_are_refused_at_the_limit_and_never_held() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_of_keys_on_a_full_store_is_refused_and_what_is_there_stays() {
     const ROOM: usize = 500;
-    let _alone = alone().await;
+    alone();
     let shop = Shop::open(MemoryStore::new().max_records(ROOM), |layer| layer).await;
     let http = Http::new(Version::Http1);
     let flood = async |from: usize| {
@@ -252,7 +252,7 @@ async fn a_flood_of_keys_on_a_full_store_is_refused_and_what_is_there_stays() {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_that_are_opened_and_reset_by_the_thousand_run_each_key_once_and_leave_nothing() {
     const STREAMS: usize = 3000;
-    let _alone = alone().await;
+    alone();
     let shop = Shop::open(MemoryStore::new(), |layer| layer).await;
     shop.charges.let_go(10 * STREAMS);
     shop.quick(&Http::new(Version::Http2), "first").await;

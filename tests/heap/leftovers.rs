@@ -38,7 +38,7 @@ async fn forget(once: &Once, key: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn runs_and_their_waiting_duplicates_leave_nothing() {
-    let _alone = alone().await;
+    alone();
     let once = Once::new(MemoryStore::new()).wait(10 * SECOND).retention(SECOND);
     assert_leaves_nothing(async |key| {
         let run = || once.key("jobs", key.to_string()).run(succeed);
@@ -49,7 +49,7 @@ async fn runs_and_their_waiting_duplicates_leave_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn recovered_keys_leave_nothing() {
-    let _alone = alone().await;
+    alone();
     let once = Once::new(MemoryStore::new()).recover_after(SECOND);
     let once = once.recover("jobs", async |attempt| Ok(attempt.step_result::<()>("charge").await?));
     let fail = async |attempt: Attempt| {
@@ -71,7 +71,7 @@ async fn recovered_keys_leave_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn clones_with_other_options_and_work_around_a_nested_run_leave_nothing() {
-    let _alone = alone().await;
+    alone();
     let lasting = Once::new(MemoryStore::new()).recommended();
     assert_leaves_nothing(async |_| {
         let nested = lasting.clone().max_steps(7).key("jobs", "nested");
@@ -84,7 +84,7 @@ async fn clones_with_other_options_and_work_around_a_nested_run_leave_nothing() 
 
 #[tokio::test]
 async fn runtimes_that_have_ended_leave_nothing() {
-    let _alone = alone().await;
+    alone();
     let once = Once::new(MemoryStore::new()).recommended();
     let on_a_new_runtime = || {
         Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
@@ -98,7 +98,7 @@ async fn runtimes_that_have_ended_leave_nothing() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn stores_that_were_dropped_leave_nothing() {
-    let _alone = alone().await;
+    alone();
     // The pools stay, so that each has an address of its own.
     let options = sqlx::postgres::PgConnectOptions::new();
     let pools = Vec::from_iter((0..4096).map(|_| sqlx::PgPool::connect_lazy_with(options.clone())));

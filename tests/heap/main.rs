@@ -7,10 +7,12 @@ mod leftovers;
 mod records;
 mod requests;
 
-use std::alloc::System;
+use std::{
+    alloc::System,
+    sync::{Mutex, MutexGuard},
+};
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-use tokio::sync::{Mutex, MutexGuard};
 
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -21,8 +23,12 @@ fn held() -> usize {
     stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)
 }
 
-/// Each test holds this, since the heap is one.
-async fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::const_new(());
-    ALONE.lock().await
+/// Waits until no other test uses the heap, and keeps other tests out until this thread ends.
+///
+/// A test's runtime frees its tasks only after the test's body has returned. A guard in that body would let the next
+/// test measure while the heap is still shrinking.
+fn alone() {
+    static ALONE: Mutex<()> = Mutex::new(());
+    thread_local!(static GUARD: MutexGuard<'static, ()> = ALONE.lock().unwrap());
+    GUARD.with(|_| ());
 }

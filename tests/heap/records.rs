@@ -29,7 +29,7 @@ async fn settle(store: &MemoryStore, id: &RecordId) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_record_takes_at_most_256_bytes_of_overhead_and_gives_them_back() {
-    let _alone = alone().await;
+    alone();
     let scope = Scope::new("tenant");
     for own_scopes in [false, true] {
         let store = MemoryStore::new();
@@ -72,7 +72,7 @@ async fn a_record_takes_at_most_256_bytes_of_overhead_and_gives_them_back() {
 
 #[tokio::test(start_paused = true)]
 async fn forgotten_records_hold_no_memory_until_they_would_have_expired() {
-    let _alone = alone().await;
+    alone();
     let scope = Scope::new("tenant");
     let store = MemoryStore::new();
     let before = held();

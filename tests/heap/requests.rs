@@ -63,7 +63,7 @@ where
 #[test]
 fn only_a_guarded_request_allocates_and_not_more_than_is_documented() {
     const MANY: usize = 1000;
-    let _alone = futures_executor::block_on(alone());
+    alone();
     let many = |method: Method, key: Option<&str>| {
         let key = key.map(str::to_owned);
         move |_| (0..MANY).map(|_| request(method.clone(), key.clone())).collect()
@@ -98,7 +98,7 @@ fn only_a_guarded_request_allocates_and_not_more_than_is_documented() {
 /// Counts allocated bytes, because they show repeated copying and do not depend on the load of the machine.
 #[tokio::test]
 async fn the_cost_of_a_semantic_fingerprint_is_linear() {
-    let _alone = alone().await;
+    alone();
     type Shape = fn(usize) -> String;
     let shapes: [(&str, Shape); 5] = [
         ("json", |n| format!("{{{}\"\":0}}", String::from_iter((0..n).rev().map(|n| format!("\"{n:05}\":1,"))))),
