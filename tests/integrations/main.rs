@@ -9,6 +9,7 @@ mod ecosystem {
     mod grpc;
     mod openapi;
     mod other_layers;
+    mod resets;
     mod routers;
 }
 
