@@ -34,6 +34,15 @@ async fn a_large_or_broken_upload_runs_nothing_and_leaves_the_key_free() {
     assert_eq!(server.post("/", KEY, "1234").await.body, "run 1");
 }
 
+/// Before actix-http 3.18.9, such a line counted as the last chunk.
+#[actix_web::test]
+async fn an_empty_line_in_place_of_a_chunk_size_runs_nothing_and_leaves_the_key_free() {
+    let server = guarded(&layer(), async |body: String| body);
+    let broken = server.begin("/", &format!("{KEY}{CHUNKED}"), "2\r\n12\r\n\r\n\r\n").await;
+    assert_eq!(broken.response().await.status, 400);
+    assert_eq!(server.post("/", KEY, "1234").await.body, "1234");
+}
+
 #[actix_web::test]
 async fn a_response_over_the_limit_arrives_whole_and_does_not_run_again() {
     let server = guarded(&layer().response_limit(16), async || {
