@@ -46,6 +46,10 @@ const MARK: &str = "Idempotency:\n";
 /// another document is not changed. If the document already has a schema named `IdempotencyProblem`, that schema is
 /// used. Calling `modify` twice is harmless, because each operation is documented only once.
 ///
+/// In OpenAPI, an explicit status overrides `4XX`, `5XX` and `default`. So each status that the layer adds also gets
+/// the other media types of your range or default. Your own `application/problem+json` schema and the content of another
+/// document are not copied, so list a status explicitly if it needs those.
+///
 /// An OpenAPI document does not show which router serves an operation. If the layer guards only some routers, modify
 /// the documents of those routers before you merge or nest them.
 ///
@@ -263,7 +267,12 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
 fn add_rejections(operation: &mut Operation, rejections: &BTreeMap<String, Response>, components: &Components) {
     for (status, rejection) in rejections {
         let Some(own) = operation.responses.responses.get(status) else {
-            operation.responses.responses.insert(status.clone(), RefOr::T(rejection.clone()));
+            let mut added = rejection.clone();
+            // An explicit status overrides its range and `default`, which describe the application's own errors.
+            if let Some(general) = general_response(operation, status, components) {
+                add_content(&mut added, general);
+            }
+            operation.responses.responses.insert(status.clone(), RefOr::T(added));
             continue;
         };
         // A response in another document cannot be changed.
@@ -274,10 +283,22 @@ fn add_rejections(operation: &mut Operation, rejections: &BTreeMap<String, Respo
                 add_header(&mut own, name.clone(), header);
             }
         }
-        for (media_type, content) in &rejection.content {
-            own.content.entry(media_type.clone()).or_insert_with(|| content.clone());
-        }
+        add_content(&mut own, rejection);
         operation.responses.responses.insert(status.clone(), RefOr::T(own));
+    }
+}
+
+/// Returns the response that describes a status which the operation does not list: that of its range, or the default.
+fn general_response<'a>(operation: &'a Operation, status: &str, components: &'a Components) -> Option<&'a Response> {
+    let responses = &operation.responses.responses;
+    let range = format!("{}XX", &status[..1]);
+    resolved(responses.get(&range).or_else(|| responses.get("default"))?, &components.responses)
+}
+
+/// Adds the media types of another response, except those that this response already has.
+fn add_content(response: &mut Response, other: &Response) {
+    for (media_type, content) in &other.content {
+        response.content.entry(media_type.clone()).or_insert_with(|| content.clone());
     }
 }
 
@@ -288,16 +309,16 @@ fn add_header(own: &mut Response, name: String, header: &Header) {
     }
 }
 
-/// Follows a reference to a component. Returns `None` if it leads to another document or to nothing.
-fn resolved<'a, T>(item: &'a RefOr<T>, components: &'a BTreeMap<String, RefOr<T>>) -> Option<&'a T> {
-    let reference = match item {
-        RefOr::T(item) => return Some(item),
-        RefOr::Ref(reference) => reference.ref_location.strip_prefix("#/components/")?,
-    };
-    match components.get(reference.split_once('/')?.1)? {
-        RefOr::T(item) => Some(item),
-        RefOr::Ref(_) => None,
+/// Follows references to components. Returns `None` if they lead to another document, to nothing, or around a loop.
+fn resolved<'a, T>(mut item: &'a RefOr<T>, components: &'a BTreeMap<String, RefOr<T>>) -> Option<&'a T> {
+    for _ in 0..=components.len() {
+        let reference = match item {
+            RefOr::T(item) => return Some(item),
+            RefOr::Ref(reference) => reference.ref_location.strip_prefix("#/components/")?,
+        };
+        item = components.get(reference.split_once('/')?.1)?;
     }
+    None
 }
 
 /// Writes a header name in its usual form, such as `Idempotency-Key`.

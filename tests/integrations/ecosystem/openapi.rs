@@ -13,7 +13,7 @@ use roas::{
     v3_1::spec::Spec,
     validation::{Options, Validate},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use support::{
     charges::Charges,
     failing_store::FailingStore,
@@ -267,7 +267,55 @@ fn the_schema_of_the_key_follows_the_key_syntax() {
         document["paths"]["/pay"]["post"]["parameters"][0]["schema"].clone()
     };
     let any = tower_idempotency::KeySyntax::new();
-    assert_eq!(schema(any.max_length(1024)), serde_json::json!({ "type": "string", "maxLength": 1024 }));
+    assert_eq!(schema(any.max_length(1024)), json!({ "type": "string", "maxLength": 1024 }));
     assert_eq!(schema(any.quoted_only())["pattern"], "^\".+\"$");
     assert!(schema(any.uuid_only())["pattern"].as_str().unwrap().starts_with("^([0-9A-Fa-f]{8}"));
+}
+
+/// Returns the responses of an operation that has these, once the layer is documented.
+fn responses_with(own: Value) -> Value {
+    let components = json!({ "responses": {
+        "Error": { "description": "Ours", "content": { "application/json": {} } },
+        "Alias": { "$ref": "#/components/responses/Error" },
+        "Loop": { "$ref": "#/components/responses/Loop" },
+    } });
+    let paths = json!({ "/pay": { "post": { "responses": own } } });
+    let info = json!({ "title": "Shop", "version": "1" });
+    let api = json!({ "openapi": "3.1.0", "info": info, "paths": paths, "components": components });
+    let mut api: utoipa::openapi::OpenApi = serde_json::from_str(&api.to_string()).unwrap();
+    IdempotencyLayer::new(MemoryStore::new()).modify(&mut api);
+    let api = serde_json::to_value(api).unwrap();
+    assert_eq!(api["components"]["responses"], components["responses"], "others may refer to them");
+    api["paths"]["/pay"]["post"]["responses"].clone()
+}
+
+#[test]
+fn a_status_that_the_layer_adds_keeps_the_media_types_of_its_range_or_of_the_default() {
+    let error = |media_type: &str| {
+        let content = json!({ media_type: {}, "application/problem+json": { "schema": { "type": "string" } } });
+        json!({ "description": "Ours", "headers": { "X-Id": { "schema": { "type": "string" } } }, "content": content })
+    };
+    let refer = |to: &str| json!({ "$ref": to });
+    // The operation's own responses, and the media type that its 4xx and its 5xx statuses have.
+    let cases = [
+        (json!({ "4XX": error("text/html"), "5XX": error("text/plain") }), [Some("text/html"), Some("text/plain")]),
+        (json!({ "4XX": error("text/html"), "default": error("text/plain") }), [Some("text/html"), Some("text/plain")]),
+        (json!({ "5XX": error("text/plain"), "2XX": error("text/csv") }), [None, Some("text/plain")]),
+        (json!({ "default": refer("#/components/responses/Error") }), [Some("application/json"); 2]),
+        (json!({ "default": refer("#/components/responses/Alias") }), [Some("application/json"); 2]),
+        (json!({ "default": refer("#/components/responses/Loop") }), [None; 2]),
+        (json!({ "4XX": refer("errors.json#/Error"), "default": error("text/plain") }), [None, Some("text/plain")]),
+    ];
+    let rejections = responses_with(json!({}));
+    assert_eq!(Vec::from_iter(rejections.as_object().unwrap().keys()), ["400", "409", "413", "500", "503"]);
+    for (own, media_types) in cases {
+        let responses = responses_with(own.clone());
+        for (status, rejection) in rejections.as_object().unwrap() {
+            let mut expected = rejection.clone();
+            if let Some(media_type) = media_types[usize::from(status.starts_with('5'))] {
+                expected["content"][media_type] = json!({});
+            }
+            assert_eq!(responses[status], expected, "{status} beside {own}");
+        }
+    }
 }
