@@ -285,6 +285,20 @@ async fn an_exporter_that_panics_costs_no_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_exporter_that_panics_hides_nothing_from_the_log_or_from_the_other_exporter() {
+    let _exporter = metrics::set_default_local_recorder(&Panicking);
+    let older = Older::default();
+    let _older = metrics_0_24::set_default_local_recorder(&older);
+    let (log, _subscriber) = Log::start();
+    let (store, layer) = faulty();
+    store.fail_all(Operation::Claim, Fault::BeforeEffect);
+    assert_eq!(charge(&layer, "k", &Charges::free()).await.problem(), "store-unavailable");
+    assert!(!log.events("store_call_failed", &["claim"]).is_empty(), "{}", log.text());
+    let outcomes = older.outcomes();
+    assert_eq!((outcomes.get("store-unavailable"), outcomes.get("completed")), (Some(&1), Some(&0)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_subscriber_that_panics_costs_no_key() {
     for unwell in Unwell::EACH {
         let _guard = tracing::subscriber::set_default(unwell);
