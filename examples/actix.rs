@@ -148,18 +148,24 @@ impl FromRequest for User {
         let request = request.clone();
         async move {
             // The layer runs this extractor first, so the handler can reuse the cached user.
-            if let Some(user) = request.extensions().get() {
-                return Ok(*user);
-            }
-            let pool = Data::<PgPool>::extract(&request).await?;
-            let value = request.headers().get(header::AUTHORIZATION);
-            let token = value.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-            let find = query_scalar("select user_id from tokens where token = $1 and expires > now()").bind(token);
-            let id = find.fetch_optional(&**pool).await.map_err(|_| ErrorServiceUnavailable("try again"))?;
-            let user = Self { id: id.ok_or_else(|| ErrorUnauthorized("unknown token"))? };
+            let cached = request.extensions().get::<Self>().copied();
+            let user = match cached {
+                Some(user) => user,
+                None => authenticate(&request).await?,
+            };
             request.extensions_mut().insert(user);
+            // Check permissions here, because a replay skips the handler.
             Ok(user)
         }
         .boxed_local()
     }
+}
+
+async fn authenticate(request: &HttpRequest) -> Result<User, Error> {
+    let pool = Data::<PgPool>::extract(request).await?;
+    let value = request.headers().get(header::AUTHORIZATION);
+    let token = value.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let find = query_scalar("select user_id from tokens where token = $1 and expires > now()").bind(token);
+    let id = find.fetch_optional(&**pool).await.map_err(|_| ErrorServiceUnavailable("try again"))?;
+    Ok(User { id: id.ok_or_else(|| ErrorUnauthorized("unknown token"))? })
 }

@@ -69,18 +69,24 @@ struct User {
 impl<State: Sync> FromRequestParts<State> for User {
     type Rejection = StatusCode;
 
-    /// A real service would look up the token, or verify its signature.
     async fn from_request_parts(head: &mut Parts, _: &State) -> Result<Self, StatusCode> {
         // The layer runs this extractor first, so the handler can reuse the cached user.
-        if let Some(user) = head.extensions.get() {
-            return Ok(*user);
-        }
-        let name = match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
-            Some(b"Bearer anna") => "Anna",
-            Some(b"Bearer bert") => "Bert",
-            _ => return Err(StatusCode::UNAUTHORIZED),
+        let user = match head.extensions.get::<Self>() {
+            Some(user) => *user,
+            None => authenticate(head)?,
         };
-        Ok(*head.extensions.get_or_insert(Self { name }))
+        head.extensions.insert(user);
+        // Check permissions here, because a replay skips the handler.
+        Ok(user)
+    }
+}
+
+/// A real service would look up the token, or verify its signature.
+fn authenticate(head: &Parts) -> Result<User, StatusCode> {
+    match head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes) {
+        Some(b"Bearer anna") => Ok(User { name: "Anna" }),
+        Some(b"Bearer bert") => Ok(User { name: "Bert" }),
+        _ => Err(StatusCode::UNAUTHORIZED),
     }
 }
 
