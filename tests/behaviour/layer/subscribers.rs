@@ -1,13 +1,18 @@
 //! Work that changes its task closes its caller's spans in time, under their own subscriber, and disturbs no other.
 
-use std::{env, process::Command, sync::Mutex};
+use std::{env, process::Command, sync::Mutex, thread};
 
 use futures_util::future::BoxFuture;
 use support::prelude::*;
 use tokio::runtime::Builder;
 use tower_idempotency::Once;
 use tracing::{Dispatch, Event, Instrument, Level, Span, Subscriber, info_span, instrument::WithSubscriber, span::Id};
-use tracing_subscriber::{filter::Targets, layer::Context, prelude::*, registry::LookupSpan};
+use tracing_subscriber::{
+    filter::{Targets, filter_fn},
+    layer::Context,
+    prelude::*,
+    registry::LookupSpan,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -22,7 +27,7 @@ struct Counts {
 
 impl Counts {
     /// With the feature `tracing`, only the level `info` adds the crate's own span.
-    fn subscriber(&self, level: Level) -> impl Subscriber + Send + Sync + use<> {
+    fn subscriber(&self, level: Level) -> impl Subscriber + for<'a> LookupSpan<'a> + Send + Sync + use<> {
         let filter = Targets::new().with_default(Level::INFO).with_target("tower_idempotency", level);
         tracing_subscriber::registry().with(filter).with(self.clone())
     }
@@ -109,6 +114,11 @@ enum Departure {
     Streamed,
 }
 
+const DEPARTURES: [Departure; 6] = {
+    use Departure::*;
+    [TimedOut, Spawned, SpawnedInAnotherSpan, SpawnedWhileRunning, Aborted, Streamed]
+};
+
 async fn depart(departure: Departure, other_span: Span) {
     match departure {
         Departure::TimedOut => assert!(timeout(SECOND, job()).await.is_err()),
@@ -148,9 +158,8 @@ fn closed_spans(departure: Departure, levels: [Level; 2], until_shutdown: Durati
 
 #[test]
 fn work_that_leaves_a_scoped_subscriber_closes_the_spans_of_that_subscriber_and_no_others() {
-    use Departure::*;
     let mut wrong = Vec::new();
-    for departure in [TimedOut, Spawned, SpawnedInAnotherSpan, SpawnedWhileRunning, Aborted, Streamed] {
+    for departure in DEPARTURES {
         for levels in [[Level::WARN; 2], [Level::INFO; 2], [Level::WARN, Level::INFO], [Level::INFO, Level::WARN]] {
             let closed = [SECOND, 9 * SECOND].map(|until_shutdown| closed_spans(departure, levels, until_shutdown));
             wrong.extend((closed != [[2, 0]; 2]).then(|| format!("{departure:?} at {levels:?}: {closed:?}")));
@@ -168,6 +177,16 @@ fn a_global_subscriber_still_finds_the_current_span_in_its_callbacks() {
 #[test]
 fn work_that_is_spawned_without_a_subscriber_closes_its_callers_global_spans() {
     run_in_own_process("with_a_silenced_task");
+}
+
+#[test]
+fn another_thread_still_finds_its_span_while_work_enters_or_closes_a_global_span() {
+    run_in_own_process("with_a_bystander");
+}
+
+#[test]
+fn a_job_that_times_out_in_its_own_span_under_a_scoped_subscriber_runs_once() {
+    run_in_own_process("with_a_job_in_its_own_span");
 }
 
 fn run_in_own_process(test: &str) {
@@ -197,4 +216,70 @@ async fn with_a_silenced_task() {
     let job = info_span!("connection").in_scope(|| info_span!("http").in_scope(job));
     tokio::spawn(job.with_subscriber(Dispatch::none())).await.unwrap();
     assert_eq!(counts.closed.total(), 2);
+}
+
+/// Has another thread log a line whenever the application's span is entered, left or closed, and waits for that thread.
+/// If the crate switched subscribers around one of these calls, the line would be logged at exactly that time.
+struct Bystander(Runs);
+
+impl Bystander {
+    fn log<S: Subscriber + for<'a> LookupSpan<'a>>(&self, id: &Id, context: &Context<'_, S>) {
+        if context.span(id).unwrap().name() == "http" {
+            self.0.count();
+            thread::spawn(|| info_span!("other").in_scope(|| tracing::info!(target: "bystander", ""))).join().unwrap();
+        }
+    }
+}
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> tracing_subscriber::Layer<S> for Bystander {
+    fn on_enter(&self, id: &Id, context: Context<'_, S>) {
+        self.log(id, &context);
+    }
+
+    fn on_exit(&self, id: &Id, context: Context<'_, S>) {
+        self.log(id, &context);
+    }
+
+    fn on_close(&self, id: Id, context: Context<'_, S>) {
+        self.log(&id, &context);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "a process of a test above"]
+async fn with_a_bystander() {
+    let counts = Counts::default();
+    let lines = Runs::default();
+    let no_other_lines = filter_fn(|metadata| metadata.is_span() || metadata.target() == "bystander");
+    let subscriber = counts.subscriber(Level::WARN).with(no_other_lines).with(Bystander(lines.clone()));
+    tracing::subscriber::set_global_default(subscriber).unwrap();
+    for departure in DEPARTURES {
+        let before = lines.total();
+        depart(departure, Span::none()).instrument(info_span!("http")).await;
+        sleep(9 * SECOND).await;
+        assert!(lines.total() > before, "{departure:?}");
+        assert_eq!(counts.traced.total(), lines.total(), "{departure:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "a process of a test above"]
+async fn with_a_job_in_its_own_span() {
+    let [worker, others] = <[Counts; 2]>::default();
+    tracing::subscriber::set_global_default(others.subscriber(Level::WARN)).unwrap();
+    let once = Once::new(MemoryStore::new());
+    let runs = Runs::default();
+    let job = || {
+        let runs = runs.clone();
+        once.key("jobs", "k").run(async move |_| {
+            let run = runs.count();
+            sleep(2 * SECOND).instrument(info_span!("work")).await;
+            Ok::<_, ()>(run)
+        })
+    };
+    let message = async { timeout(SECOND, job()).await.unwrap_err() };
+    async { message.instrument(info_span!("message")).await }.with_subscriber(worker.subscriber(Level::WARN)).await;
+    sleep(9 * SECOND).await;
+    assert_eq!(job().await.unwrap().into_result(), 1, "the redelivery gets the first run's result");
+    assert_eq!((worker.closed.total(), others.closed.total()), (2, 0));
 }
