@@ -1,7 +1,12 @@
 //! Above read committed, the commit guard on PostgreSQL works with sqlx's savepoints, whatever their names are.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{Arc, Mutex},
+};
 
+use futures_util::future::select;
 use sqlx::{PgPool, postgres::PgPoolOptions};
 use support::{postgres, sockets::PATIENCE, sql::SqlPool};
 use tokio::{
@@ -10,6 +15,7 @@ use tokio::{
         TcpListener, TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
+    sync::Notify,
 };
 use tower_idempotency::{Attempt, Isolation, PostgresStore};
 
@@ -88,4 +94,25 @@ async fn each_ending_keeps_the_connection_and_a_correct_closure_causes_no_error_
         assert_eq!(shop.book_anew(script).await, 422);
     }
     assert_eq!(pool.text("select pg_backend_pid()::text").await, session);
+}
+
+/// A dropped call cannot wait, so it relies on sqlx sending a statement in the first poll.
+#[tokio::test]
+async fn a_dropped_call_keeps_the_connection_and_causes_no_error_on_the_server() {
+    let (shop, pool, replies) = shop_with(OF_SQLX).await;
+    let session = pool.text("select pg_backend_pid()::text").await;
+    let own = pool.clone();
+    let handler = async move |_, attempt: Attempt| {
+        let has_written = Notify::new();
+        let call = attempt.commit("book", &own, async |tx| {
+            sqlx::raw_sql("insert into writes values ('seat')").execute(tx).await?;
+            has_written.notify_one();
+            pending::<sqlx::Result<()>>().await
+        });
+        select(pin!(call), pin!(has_written.notified())).await;
+    };
+    shop.post("k", handler).await;
+    assert_eq!(shop.take_rows().await, [""; 0]);
+    assert_eq!(pool.text("select pg_backend_pid()::text").await, session);
+    assert!(!replies.lock().unwrap().contains("ERROR"), "{replies:?}");
 }
