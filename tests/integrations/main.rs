@@ -8,6 +8,7 @@ mod ecosystem {
     mod forms;
     mod grpc;
     mod openapi;
+    mod openapi_options;
     mod other_layers;
     mod resets;
     mod routers;
