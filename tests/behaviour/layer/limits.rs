@@ -177,6 +177,22 @@ async fn a_refused_body_is_read_only_within_bounds() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_rejected_body_that_never_makes_the_layer_wait_is_read_for_ten_seconds() {
+    let pieces = Runs::default();
+    let counted = pieces.clone();
+    let body = StreamBody::new(stream::iter(0..60).map(move |_| {
+        // The clock moves at the first poll, so a second passes while the body is always ready.
+        tokio::time::advance(Duration::from_secs(1)).now_or_never();
+        counted.count();
+        Ok::<_, Infallible>(Frame::data(Bytes::from("a")))
+    }));
+    let request = Request::post("/").header("idempotency-key", "k k").body(axum::body::Body::new(body)).unwrap();
+    let app = Router::new().layer(IdempotencyLayer::new(MemoryStore::new()));
+    assert_eq!(app.oneshot(request).await.unwrap().status(), 400);
+    assert_eq!(pieces.total(), 10);
+}
+
 #[test]
 fn nonsense_in_the_configuration_is_refused_when_it_is_built() {
     type Options = fn(IdempotencyLayer<MemoryStore>) -> IdempotencyLayer<MemoryStore>;

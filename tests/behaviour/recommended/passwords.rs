@@ -91,6 +91,7 @@ async fn values_flags_and_similar_names_are_not_passwords() {
         (JSON, r#"{"title":"password","tags":["password","pwd"]}"#),
         (JSON, r#"{"text":"send \"password\": \"x\""}"#),
         (JSON, r#"{"passwordless":true,"show_password": false}"#),
+        (JSON, r#"{"password":true,"change_password": false}"#),
         (JSON, r#"{"passenger":"a","boarding_pass":"b","passport":"c","upward":"d"}"#),
         (JSON, r#"{"broken":"password\"#),
         (JSON, ""),

@@ -122,3 +122,11 @@ async fn a_form_from_plain_http_without_its_cookie_is_blamed_on_the_site() {
         assert_eq!(log.events("form_without_https", &["WARN"]).len(), usize::from(is_plain));
     }
 }
+
+#[tokio::test]
+async fn a_form_from_plain_http_that_is_rejected_for_another_reason_is_not_blamed_on_the_site() {
+    let (log, _guard) = Log::start();
+    let (app, _) = shop(form(), Duration::ZERO);
+    assert_eq!(submit(&app, &[("origin", "http://shop.example")], "", "item=tea").await.0, 400);
+    assert_eq!(log.events("form_without_https", &[]).len(), 0);
+}

@@ -1,7 +1,7 @@
 //! Semantic fingerprints: retries that have the same meaning but different bytes.
 
 use support::calls::id;
-use tower_idempotency::{Fingerprinter, KeySource, Outcome};
+use tower_idempotency::{Fingerprint, Fingerprinter, KeySource, Outcome};
 
 use super::*;
 
@@ -86,10 +86,32 @@ async fn a_request_with_another_meaning_is_refused() {
         [JSON.1, "application/merge-patch+json"].map(typed),
         [JSON.1, "application/json; charset=latin1"].map(typed),
         ["application/json; v=a", "application/json; v=A"].map(typed),
+        // A malformed type is compared byte by byte.
+        ["application/", "Application/"].map(typed),
+        ["/json", "/JSON"].map(typed),
     ];
     check(Fingerprinter::new().semantic(), &[&bodies[..], &heads].concat(), false).await;
     check(Fingerprinter::new().semantic_body(), &bodies, false).await;
     check(Fingerprinter::new().semantic_body(), &heads, true).await;
+}
+
+#[tokio::test]
+async fn a_fingerprinter_overrides_a_preset_unless_it_sets_only_semantic() {
+    let semantic = || Fingerprinter::new().semantic();
+    let of_length = Fingerprinter::custom(|_, body| Fingerprint::from_bytes([body.len().try_into().unwrap(); 32]));
+    let webhook = || layer().webhook("tenant", KeySource::header(KEY.0.parse().unwrap()), |_, _| true);
+    for (layer, retry, is_replay) in [
+        (webhook().fingerprint(semantic()), "[1]", true),
+        (webhook().fingerprint(semantic().header("api-version".parse().unwrap())), "[1]", false),
+        (webhook().fingerprint(of_length.semantic()), "[1]", false),
+        (webhook().fingerprint(Fingerprinter::new()), "{ }", false),
+        (webhook().fingerprint(Fingerprinter::new()).fingerprint(semantic()), "{ }", true),
+    ] {
+        let shop = Shop::open(layer).await;
+        assert_eq!(post(&shop, "k", document("{}")).await.status, 201);
+        assert_eq!(post(&shop, "k", document(retry)).await.is_replay(), is_replay);
+        assert_eq!(shop.runs.total(), 1);
+    }
 }
 
 #[tokio::test]

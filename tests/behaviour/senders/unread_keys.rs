@@ -138,3 +138,11 @@ async fn a_key_in_a_header_that_is_not_read_is_logged_once() {
         assert!(!log.text().contains("secret"));
     }
 }
+
+#[tokio::test]
+async fn with_guard_keyless_a_key_in_an_unread_header_is_not_logged_as_missing() {
+    let (log, _guard) = Log::start();
+    let layer = layer().recommended().scope(caller).guard_keyless().key_headers(["x-request-id".parse().unwrap()]);
+    assert_eq!(Shop::open(layer).await.post(&[KEY], "").await.status, 201);
+    assert_eq!(["key_header_unread", "key_missing"].map(|code| log.events(code, &[]).len()), [1, 0]);
+}
