@@ -56,6 +56,7 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
 ) -> Guarded<X> {
     let info = RequestInfo::of(&shared.rules, &head.method, &head.headers);
     if shared.defers_to_outer_layer(&head) {
+        observe::set_outcome(observe::Outcome::Nested);
         return pass(&shared, exchange.as_mut(), Request::from_parts(head, None), info, OuterClaim::Unknown).await;
     }
 

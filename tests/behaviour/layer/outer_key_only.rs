@@ -54,3 +54,9 @@ async fn outcomes(inner: Layer) -> Vec<String> {
 async fn an_inner_layer_that_adds_no_rule_does_not_count_the_request() {
     assert_eq!(outcomes(inner()).await, ["completed"]);
 }
+
+#[cfg(feature = "full")]
+#[tokio::test(start_paused = true)]
+async fn an_inner_layer_that_only_adds_its_rules_counts_the_request_as_nested() {
+    assert_eq!(outcomes(inner().resumable()).await, ["nested", "completed"]);
+}
