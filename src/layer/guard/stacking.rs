@@ -39,9 +39,12 @@ impl Shared {
     }
 
     /// Returns whether a request in which this layer finds no key still needs its rules, because an outer layer has
-    /// one.
+    /// one. Also logs the options that cannot apply to it.
     pub(crate) fn tightens_without_key(&self, method: &str, path: &str, outer: &Attempt) -> bool {
         let is_guarded = self.rules.methods.iter().any(|guarded| guarded == method) && !self.rules.exempts(path);
+        if is_guarded {
+            self.warn_of_ignored_options(outer, OuterClaim::Unknown);
+        }
         is_guarded && OuterRun::weaker_than(&self.engine, outer).is_some()
     }
 

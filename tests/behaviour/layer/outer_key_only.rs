@@ -40,6 +40,17 @@ async fn a_resumable_inner_layer_adds_its_rules_only_to_the_methods_and_paths_th
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_ignored_options_of_an_inner_layer_are_reported_in_every_mode() {
+    for inner in [inner().resumable(), inner().recommended(), inner()] {
+        for (method, expected) in [(Method::PUT, 0), (Method::POST, 1)] {
+            let (log, _guard) = Log::start();
+            assert_eq!(send(succeeding(), inner.clone().max_steps(7), method, "/").await, 200);
+            assert_eq!(log.events("inner_options_ignored", &["max_steps"]).len(), expected);
+        }
+    }
+}
+
 /// Returns the outcome with which each layer has counted a request, from the inside out.
 #[cfg(feature = "full")]
 async fn outcomes(inner: Layer) -> Vec<String> {
