@@ -7,6 +7,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use support::{prelude::*, wire::Wire};
 use tokio::net::TcpStream;
+use tower_idempotency::KeySource;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_without_a_key_runs_each_time_or_is_refused_where_keys_are_required() {
@@ -178,19 +179,21 @@ async fn a_refused_body_is_read_only_within_bounds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejected_body_that_never_makes_the_layer_wait_is_read_for_ten_seconds() {
-    let pieces = Runs::default();
-    let counted = pieces.clone();
-    let body = StreamBody::new(stream::iter(0..60).map(move |_| {
-        // The clock moves at the first poll, so a second passes while the body is always ready.
-        tokio::time::advance(Duration::from_secs(1)).now_or_never();
-        counted.count();
-        Ok::<_, Infallible>(Frame::data(Bytes::from("a")))
-    }));
-    let request = Request::post("/").header("idempotency-key", "k k").body(axum::body::Body::new(body)).unwrap();
-    let app = Router::new().layer(IdempotencyLayer::new(MemoryStore::new()));
-    assert_eq!(app.oneshot(request).await.unwrap().status(), 400);
-    assert_eq!(pieces.total(), 10);
+async fn a_rejected_body_that_never_makes_the_layer_wait_is_read_for_ten_seconds_or_8_mib_beyond_the_limit() {
+    for (size, seconds, expected) in [(1, 1, 10), (1 << 20, 0, 9)] {
+        let pieces = Runs::default();
+        let counted = pieces.clone();
+        let body = StreamBody::new(stream::iter(0..60).map(move |_| {
+            // The clock moves at the first poll, so time passes while the body is always ready.
+            tokio::time::advance(Duration::from_secs(seconds)).now_or_never();
+            counted.count();
+            Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; size])))
+        }));
+        let request = Request::post("/").header("idempotency-key", "k k").body(axum::body::Body::new(body)).unwrap();
+        let app = Router::new().layer(IdempotencyLayer::new(MemoryStore::new()).request_limit(1 << 20));
+        assert_eq!(app.oneshot(request).await.unwrap().status(), 400);
+        assert_eq!(pieces.total(), expected);
+    }
 }
 
 #[test]
@@ -201,12 +204,14 @@ fn nonsense_in_the_configuration_is_refused_when_it_is_built() {
     const RETENTION: Duration = Duration::from_secs(1);
     let layer = || IdempotencyLayer::new(MemoryStore::new());
     let _ = layer().lease(LEASE).retention(RETENTION);
-    let nonsense: [(Options, &str); 12] = [
+    let nonsense: [(Options, &str); 14] = [
         (|layer| layer.response_time(Duration::ZERO), "response time"),
         (|layer| layer.lease(LEASE - JUST), "100 ms"),
         (|layer| layer.retention(RETENTION - JUST), "1 s"),
         (|layer| layer.lease(Duration::MAX), "lease"),
         (|layer| layer.key_headers([http::header::CONTENT_TYPE]), "content-type"),
+        (|layer| layer.key_source(KeySource::header(http::header::AUTHORIZATION)), "authorization"),
+        (|layer| layer.webhook("bank", KeySource::header(http::header::CONTENT_TYPE), |_, _| true), "content-type"),
         (|layer| layer.key_headers([]), "header"),
         (|layer| layer.methods([]), "method"),
         (|layer| layer.max_runs(0), "run"),

@@ -51,6 +51,13 @@ async fn the_ignored_options_of_an_inner_layer_are_reported_in_every_mode() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_inner_layer_that_only_adds_its_rules_does_not_authenticate_the_request() {
+    let rejecting = inner().resumable().scope_async(async |_| Err(reply(Response::builder().status(403), "")));
+    assert_eq!(send(succeeding(), rejecting.clone(), Method::POST, "/").await, 200);
+    assert_eq!(send(succeeding(), rejecting.require_key(), Method::POST, "/").await, 403);
+}
+
 /// Returns the outcome with which each layer has counted a request, from the inside out.
 #[cfg(feature = "full")]
 async fn outcomes(inner: Layer) -> Vec<String> {

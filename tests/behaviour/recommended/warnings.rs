@@ -87,6 +87,25 @@ async fn a_scope_function_that_a_webhook_has_replaced_is_logged_once() {
 }
 
 #[tokio::test]
+async fn a_preset_without_a_scope_is_not_logged_as_replacing_one() {
+    let (log, _guard) = Log::start();
+    for layer in [plain(), plain().grpc(), plain().form("key")] {
+        pay(&responding(layer, false), "201").await;
+    }
+    assert_eq!(log.events("scope_replaced", &[]).len(), 0);
+}
+
+#[tokio::test]
+async fn only_a_webhook_logs_its_rejections() {
+    let webhook = IdempotencyLayer::new(MemoryStore::new()).webhook("bank", KeySource::json("/id"), |_, _| true);
+    for (layer, expected) in [(plain().key_source(KeySource::json("/id")), 0), (webhook, 1)] {
+        let (log, _guard) = Log::start();
+        assert_eq!(order(&responding(layer, false), "201", "anna.1", "no JSON").await, (400, false));
+        assert_eq!(log.events("webhook_rejected", &[]).len(), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_list_that_replays_cookies_is_logged_once() {
     use http::header::{ETAG, SET_COOKIE};
 

@@ -86,6 +86,7 @@ async fn a_request_with_another_meaning_is_refused() {
         [JSON.1, "application/merge-patch+json"].map(typed),
         [JSON.1, "application/json; charset=latin1"].map(typed),
         ["application/json; v=a", "application/json; v=A"].map(typed),
+        ["{}", "{ }"].map(|body| ("/pay", "application/json; charset=latin1", body)),
         // A malformed type is compared byte by byte.
         ["application/", "Application/"].map(typed),
         ["/json", "/JSON"].map(typed),
@@ -130,6 +131,21 @@ async fn keys_that_were_stored_before_are_replayed_to_their_caller_alone() {
                 assert_eq!(shop.post(&stranger, body).await.problem(), "key-reused");
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_layer_that_compares_bytes_or_has_a_custom_function_accepts_no_match_under_other_rules() {
+    let custom = Fingerprinter::custom(|_, _| Fingerprint::from_bytes([0; 32]));
+    for (before, after, retry) in [
+        (Fingerprinter::new().canonical_json(), Fingerprinter::new(), "{ }"),
+        (Fingerprinter::new(), custom.semantic(), "{}"),
+    ] {
+        let layer = layer();
+        let old = Shop::open(layer.clone().fingerprint(before)).await;
+        let new = Shop::open(layer.fingerprint(after)).await;
+        assert_eq!(post(&old, "k", document("{}")).await.status, 201);
+        assert_eq!(post(&new, "k", document(retry)).await.problem(), "key-reused");
     }
 }
 

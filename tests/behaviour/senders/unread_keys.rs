@@ -128,6 +128,8 @@ async fn a_key_in_a_header_that_is_not_read_is_logged_once() {
         (own(), "x_request_id", 1),
         (own(), "x-request-id", 0),
         (layer(), "x-request-id", 0),
+        // The missing ID of a delivery has its own warning.
+        (layer().webhook("hook", KeySource::header("webhook-id".parse().unwrap()), |_, _| true), KEY.0, 0),
     ] {
         let (log, _guard) = Log::start();
         let shop = Shop::open(layer).await;
@@ -145,4 +147,29 @@ async fn with_guard_keyless_a_key_in_an_unread_header_is_not_logged_as_missing()
     let layer = layer().recommended().scope(caller).guard_keyless().key_headers(["x-request-id".parse().unwrap()]);
     assert_eq!(Shop::open(layer).await.post(&[KEY], "").await.status, 201);
     assert_eq!(["key_header_unread", "key_missing"].map(|code| log.events(code, &[]).len()), [1, 0]);
+}
+
+#[tokio::test]
+async fn a_header_that_an_outer_layer_has_read_is_not_logged_as_unread() {
+    let (log, _guard) = Log::start();
+    let shop = Shop::with(|routes| routes.layer(layer().key_source(KeySource::json("/id"))).layer(layer())).await;
+    assert_eq!(json(&shop.post(&[KEY], "{}").await)["key"], KEY.1);
+    assert_eq!(log.events("key_header_unread", &[]).len(), 0);
+}
+
+#[tokio::test]
+async fn spaces_in_a_quoted_key_in_a_header_are_not_logged() {
+    let (log, _guard) = Log::start();
+    assert_eq!(json(&Shop::open(layer()).await.post(&[(KEY.0, "\" k1 \"")], "").await)["key"], " k1 ");
+    assert_eq!(log.events("key_has_spaces", &[]).len(), 0);
+}
+
+#[tokio::test]
+async fn a_grpc_health_check_is_not_logged_for_its_missing_key() {
+    let (log, _guard) = Log::start();
+    let shop = Shop::open(layer().recommended().scope(caller).grpc()).await;
+    for (path, expected) in [("/grpc.health.v1.Health/Check", 0), ("/shop.Shop/Pay", 1)] {
+        assert_eq!(shop.send("POST", path, &[], "").await.status, 201);
+        assert_eq!(log.events("key_missing", &[]).len(), expected, "{path}");
+    }
 }
