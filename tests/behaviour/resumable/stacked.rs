@@ -11,7 +11,7 @@ use axum::{
 use http::header::{ETAG, SET_COOKIE};
 use support::{calls::until, prelude::fresh_store};
 use tokio::time::timeout;
-use tower_idempotency::{Fingerprinter, KeySource, OnAbandoned, Verdict};
+use tower_idempotency::{Fingerprinter, KeySource, OnAbandoned, Settled, Verdict};
 
 use super::app::*;
 
@@ -207,10 +207,67 @@ async fn an_unresolved_step_is_repeated_only_with_the_consent_that_the_inner_lay
         assert_eq!([pay(&app).await, pay(&app).await, pay(&app).await], [500, expected, expected]);
         assert_eq!(charges.total(), calls);
         if expected == 500 {
-            assert_eq!(layer.retract_step(&id("k"), "charge").await.unwrap(), tower_idempotency::Settled::Done);
+            assert_eq!(layer.retract_step(&id("k"), "charge").await.unwrap(), Settled::Done);
             assert_eq!((pay(&app).await, charges.total()), (201, 2));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stricter_options_of_the_inner_layer_apply_although_both_layers_are_resumable() {
+    let cases: [(Change, u16); 4] = [
+        (SAME, 201),
+        (|layer| layer.on_abandoned(OnAbandoned::Refuse), 500),
+        (|layer| layer.repeat_steps_for(HOUR), 500),
+        (|layer| layer.repeat_steps_for(3 * HOUR), 201),
+    ];
+    for (number, (inner, expected)) in cases.into_iter().enumerate() {
+        let layer = plain().resumable();
+        let charges = Runs::default();
+        let app = stack(&layer, inner(layer.clone()), buy(&charges, 500));
+        assert_eq!(pay(&app).await, 500);
+        advance(2 * HOUR).await;
+        assert_eq!((pay(&app).await, charges.total()), (expected, 1 + usize::from(expected == 201)), "case {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn behind_two_equal_layers_a_blocked_retry_does_not_outdate_an_operators_lookup() {
+    for policy in [OnAbandoned::Rerun, OnAbandoned::ask(async |_| Verdict::Rerun)] {
+        let store = Arc::new(MemoryStore::new());
+        let layer = on(store.clone()).resumable().on_abandoned(policy);
+        let app = stack(&layer, layer.clone(), buy(&Runs::default(), 500));
+        assert_eq!(pay(&app).await, 500);
+        advance(24 * HOUR).await;
+        let seen = store.lookup(&id("k")).await.unwrap().unwrap();
+        assert_eq!(pay(&app).await, 500);
+        assert_eq!(layer.as_of(&seen).release(&id("k")).await.unwrap(), Settled::Done);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_inner_layer_never_finishes_a_request_whose_key_the_outer_layer_has_generated() {
+    let layer = plain();
+    let charges = Runs::default();
+    let app = stack(&layer.clone().guard_keyless(), recovering(layer, &charges), buy(&charges, 500));
+    assert_eq!(request(&app, "/", None).await, 500);
+    sleep(HOUR).await;
+    assert_eq!(charges.total(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn middleware_between_the_layers_cannot_end_a_retry_over_a_nested_once() {
+    let between = |attempt: Attempt, request, next: Next| async move {
+        if attempt.number() == 2 { status(403).into_response() } else { next.run(request).await }
+    };
+    let layer = plain();
+    let once = Once::new(MemoryStore::new());
+    let handler = async move |attempt: Attempt| {
+        once.key("payouts", "anna").run(async |_| Ok::<_, ()>(())).await.unwrap();
+        if attempt.is_rerun() { CREATED } else { FAILED }
+    };
+    let app = stack_around(&layer, between, layer.clone().resumable(), post_boxed(handler));
+    assert_eq!([pay(&app).await, pay(&app).await, pay(&app).await], [500, 503, 201]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,50 @@
+//! Which steps a recovery function may omit.
+
+use super::script::*;
+
+#[tokio::test(start_paused = true)]
+async fn recover_may_omit_only_the_finished_steps_before_one_that_it_has_read() {
+    const REFUND: &str = "read reserve; step refund; respond 410";
+    for (mode, first, recovery, is_stored) in [
+        (RESUMABLE, "step charge; step reserve; fail", REFUND, true),
+        (RECOMMENDED, "step charge; step reserve; fail", REFUND, true),
+        (RESUMABLE, "step reserve; step charge; fail", REFUND, false),
+        (RECOMMENDED, "step reserve; step charge; fail", REFUND, false),
+        (RECOMMENDED, "try { step charge { fail } }; step reserve; fail", REFUND, false),
+    ] {
+        let shop = Shop::new(mode).recover(recovery);
+        assert_eq!(shop.send(first).await, 502);
+        assert_eq!(shop.is_recovered().await, is_stored, "{first}, {recovery}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_stores_no_response_of_resumable_work_over_its_own_failed_step() {
+    let shop = Shop::new(RESUMABLE).recover("read charge; try { step refund { fail } }; respond 410");
+    assert_eq!(shop.send("step charge; fail").await, 502);
+    assert_eq!((shop.is_recovered().await, &*shop.take_calls()), (false, "charge refund"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_from_stores_no_response_over_a_failed_item_before_its_decision() {
+    for (first, is_stored) in [
+        ("try { item a { fail } }; item b; decide order; step charge { fail }", false),
+        ("item a; item b; decide order; step charge { fail }", true),
+        ("try { step mail { fail } }; step b; decide order; step charge { fail }", true),
+    ] {
+        let shop = Shop::new(RECOMMENDED).recover_from("step charge");
+        assert_eq!(shop.send(first).await, 502);
+        assert_eq!(shop.is_recovered().await, is_stored, "{first}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_layer_with_both_functions_only_a_new_step_of_recover_blocks_retries() {
+    for (first, expected) in [("step charge; fail", (409, "")), ("decide order; step charge; fail", (201, "ship"))] {
+        let shop = Shop::new(RESUMABLE).recover("read charge; step refund; fail");
+        let shop = shop.recover_from("step charge; step ship { fail }");
+        assert_eq!((shop.send(first).await, shop.is_recovered().await), (502, false));
+        shop.take_calls();
+        assert_eq!((shop.send("decide order; step charge; step ship").await, &*shop.take_calls()), expected);
+    }
+}
