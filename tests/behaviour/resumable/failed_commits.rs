@@ -19,10 +19,37 @@ async fn a_step_inside_a_failed_commit_is_no_reaction_to_its_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_plain_mode_no_final_error_is_sent_while_a_commit_may_have_happened() {
+async fn a_failed_commit_is_repeated_unless_a_later_call_may_have_replaced_it() {
+    let in_loop = "join { item a { sleep 3 }; do { sleep 1; try { commit book { fail } } } }; item b; fail";
+    let repeated = "try { commit book { fail } }; item mail; commit book; step ship; fail";
     let cases: &[(&[_], _, _)] = &[
-        (&["try { commit book { outage } }; decline"], 503, "book"),
-        (&["try { commit book { fail } }; decline"], 409, ""),
+        (&["try { commit book { fail } }; item refund; fail", "commit book"], 500, ""),
+        (&["try { commit book { fail } }; step refund { retract refund; fail }", "commit book"], 201, "book"),
+        (&["try { commit book { fail } }; step refund; fail", "commit book { fail }"], 502, ""),
+        (&[in_loop, "commit book; item a; item b"], 201, "book"),
+        (&[repeated, "timeout 0.5 { commit book; item label }; step ship"], 201, "label"),
     ];
-    check(PLAIN, cases).await;
+    check(RECOMMENDED, cases).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unfinished_commit_of_a_join_waits_only_for_the_steps_that_started_before_it() {
+    let cases: &[(&[_], _, _)] = &[
+        (
+            &["join { commit book { sleep 2; fail }; do { sleep 1; step label } }", "commit book; step label"],
+            201,
+            "book",
+        ),
+        (&["join { step charge { sleep 2 }; do { sleep 1; commit book { fail } } }", "commit book"], 500, ""),
+        (&["step charge; commit book; fail", "commit book; step charge"], 201, ""),
+    ];
+    check(RESUMABLE, cases).await;
+    check(RECOMMENDED, cases).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_in_an_item_waits_for_an_earlier_step_except_in_plain_mode() {
+    let scripts = ["step charge; fail", "item line { commit book }; step charge"];
+    check(PLAIN, &[(&scripts, 201, "line book")]).await;
+    check(RECOMMENDED, &[(&scripts, 500, "line")]).await;
 }

@@ -1,6 +1,8 @@
 //! Which steps a recovery function may omit.
 
-use super::script::*;
+use tower_idempotency::Settled;
+
+use super::{app::*, script::*};
 
 #[tokio::test(start_paused = true)]
 async fn recover_may_omit_only_the_finished_steps_before_one_that_it_has_read() {
@@ -11,6 +13,14 @@ async fn recover_may_omit_only_the_finished_steps_before_one_that_it_has_read() 
         (RESUMABLE, "step reserve; step charge; fail", REFUND, false),
         (RECOMMENDED, "step reserve; step charge; fail", REFUND, false),
         (RECOMMENDED, "try { step charge { fail } }; step reserve; fail", REFUND, false),
+        (RESUMABLE, "join { step charge { sleep 1 }; step reserve { sleep 2 } }; fail", REFUND, false),
+        (RESUMABLE, "step charge; step reserve; fail", "read reserve", true),
+        (RESUMABLE, "step charge; step reserve; fail", "read reserve; respond 410", false),
+        (RESUMABLE, "step reserve; step charge; fail", "read reserve", false),
+        (RESUMABLE, "step reserve; step charge; fail", "step reserve", false),
+        (RECOMMENDED, "step charge { fail }", "list; respond 410", true),
+        // A function that depends on no step has not taken another path either.
+        (RESUMABLE, "step charge; fail", "", true),
     ] {
         let shop = Shop::new(mode).recover(recovery);
         assert_eq!(shop.send(first).await, 502);
@@ -47,4 +57,34 @@ async fn on_a_layer_with_both_functions_only_a_new_step_of_recover_blocks_retrie
         shop.take_calls();
         assert_eq!((shop.send("decide order; step charge; step ship").await, &*shop.take_calls()), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_may_drop_a_step_that_an_operator_has_retracted() {
+    let shop = Shop::new(RESUMABLE).recover("respond 410");
+    assert_eq!(shop.send("step charge { fail }").await, 502);
+    assert_eq!(shop.layer.retract_step(&id("k"), "charge").await.unwrap(), Settled::Done);
+    assert!(shop.is_recovered().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_from_may_succeed_without_a_finished_step_only_if_it_replays_a_later_one() {
+    const BOTH: &str = "decide order; step charge; step ship; fail";
+    for (first, recovery, is_stored) in [
+        (BOTH, "step ship", true),
+        (BOTH, "step ship; respond 404", false),
+        (BOTH, "step charge", false),
+        ("decide order; join { step charge { sleep 2; fail }; step ship { sleep 1 } }", "step ship", false),
+    ] {
+        let shop = Shop::new(RESUMABLE).recover_from(recovery);
+        assert_eq!(shop.send(first).await, 502);
+        assert_eq!(shop.is_recovered().await, is_stored, "{first}, {recovery}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_from_blocks_retries_once_it_has_skipped_an_unresolved_step_and_started_a_new_one() {
+    let shop = Shop::new(RESUMABLE).recover_from("skip charge; step refund; fail");
+    assert_eq!((shop.send("decide order; step charge { fail }").await, shop.is_recovered().await), (502, false));
+    assert_eq!((shop.send("decide order; step charge").await, &*shop.take_calls()), (409, "charge refund"));
 }

@@ -14,19 +14,10 @@ async fn an_error_is_stored_over_a_finished_item_only_if_the_retry_has_entered_t
         (&["item a; fail", "respond 404"], 503, ""),
         (&["item a; fail", "item b; respond 404"], 404, "b"),
         (&["item a; fail", ""], 201, ""),
+        (&["step charge; fail", "item a; respond 404"], 503, "a"),
     ];
     check(RESUMABLE, cases).await;
     check(RECOMMENDED, cases).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_omitted_item_is_logged_only_if_it_may_have_replaced_a_failed_one() {
-    for (first, warnings) in [(SECOND_CARD_PAYS, 1), ("item amex; item visa { fail }", 0)] {
-        let (log, _guard) = Log::start();
-        let shop = Shop::new(RESUMABLE);
-        assert_eq!([shop.send(first).await, shop.send("item visa").await], [502, 201]);
-        assert_eq!(log.events("step_left_out", &["amex"]).len(), warnings, "{first}");
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,14 +44,19 @@ async fn a_step_that_finishes_without_replaying_its_inner_step_does_not_hide_it_
         (&[first, "step pay; fail", "step pay"], 503, ""),
         (&[first, "step pay; fail", "step pay; step debit"], 500, ""),
         (&[first, "step pay { step charge }; fail", "step pay; step ship"], 201, "ship"),
+        (&[first, "step pay { step charge }; fail", "step pay; respond 404"], 404, ""),
     ];
     check(RESUMABLE, cases).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_is_stored_over_a_step_that_an_operator_has_retracted_only_if_the_retry_skips_it() {
-    for (retry, expected) in [("respond 402", 503), ("skip charge; respond 402", 402)] {
-        let shop = Shop::new(RESUMABLE);
+async fn resumable_work_stores_an_error_over_a_step_that_an_operator_has_retracted_only_if_it_skips_that_step() {
+    for (mode, retry, expected) in [
+        (RESUMABLE, "respond 402", 503),
+        (RESUMABLE, "skip charge; respond 402", 402),
+        (RECOMMENDED, "respond 402", 402),
+    ] {
+        let shop = Shop::new(mode);
         assert_eq!(shop.send("step charge { fail }").await, 502);
         assert_eq!(shop.layer.retract_step(&id("k"), "charge").await.unwrap(), Settled::Done);
         assert_eq!(shop.send(retry).await, expected, "{retry}");
@@ -68,39 +64,51 @@ async fn an_error_is_stored_over_a_step_that_an_operator_has_retracted_only_if_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_error_is_stored_while_an_optional_call_is_still_running() {
+async fn an_error_is_stored_over_a_step_whose_result_the_retry_has_seen() {
     let cases: &[(&[_], _, _)] = &[
-        (&["step charge; spawn { step mail { sleep 9 } }; sleep 1; skip mail; respond 402"], 503, "charge mail"),
-        (&["step charge; timeout 1 { step mail { sleep 9 } }; skip mail; respond 402"], 402, "charge mail"),
+        (&["step charge; fail", "read charge; respond 404"], 404, ""),
+        (&["step charge; fail", "list; respond 404"], 503, ""),
+        (&["step charge { fail }", "read charge; respond 404"], 503, ""),
+        (&["decide order { step charge }; step ship; fail", "step ship; respond 404"], 503, ""),
     ];
     check(RESUMABLE, cases).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_call_that_an_earlier_attempt_has_skipped_does_not_hold_up_another_branch() {
-    let first = "try { step mail { retract mail; fail } }; skip mail; step charge { fail }";
-    let retry = "join { step label; do { sleep 1; try { step mail }; skip mail; step charge } }";
-    check(RESUMABLE, &[(&[first, retry], 201, "charge label")]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_step_after_an_error_of_the_layer_is_logged_unless_the_work_has_dealt_with_that_error() {
-    for (script, warnings) in [
-        ("try { step unstorable }; step refund", 1),
-        ("try { step unstorable }; skip unstorable; step refund", 0),
-        ("step notify { try { step unstorable } }; step refund", 0),
-    ] {
-        let (log, _guard) = Log::start();
-        let shop = Shop::new(RESUMABLE);
-        shop.send(script).await;
-        assert!(shop.take_calls().ends_with("refund"));
-        assert_eq!(log.events("step_overtaken", &["unstorable"]).len(), warnings, "{script}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_run_whose_lease_has_ended_sends_no_final_error_if_it_cannot_read_the_steps_of_other_runs() {
-    let cases: &[(&[_], _, _)] = &[(&["outage; sleep 40; decline"], 503, ""), (&["outage; sleep 9; decline"], 409, "")];
-    check(RESUMABLE, cases).await;
     check(RECOMMENDED, cases).await;
+    check(RECOMMENDED, &[(&["step charge { fail }", "step charge { respond 402 }"], 402, "charge")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_has_finished_late_does_not_hide_the_steps_since_its_first_failure() {
+    let scripts = ["try { step mail { fail } }; step charge; fail", "step mail; fail", "step mail; step debit"];
+    check(RECOMMENDED, &[(&scripts, 500, "")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect() {
+    const LEFT_OUT: &str = "step_left_out";
+    const OVERTAKEN: &str = "step_overtaken";
+    const STORED_OVER: &str = "stored_over_unresolved_step";
+    let cases: &[(Mode, &[_], _, _)] = &[
+        (RESUMABLE, &[SECOND_CARD_PAYS, "item visa"], LEFT_OUT, 1),
+        (RESUMABLE, &["item amex; item visa { fail }", "item visa"], LEFT_OUT, 0),
+        (PLAIN, &["step a; fail", "item b"], LEFT_OUT, 1),
+        (PLAIN, &["item a; fail", "item b"], LEFT_OUT, 0),
+        (RESUMABLE, &["try { step unstorable }; step refund"], OVERTAKEN, 1),
+        (RESUMABLE, &["try { step unstorable }; skip unstorable; step refund"], OVERTAKEN, 0),
+        (RESUMABLE, &["step notify { try { step unstorable } }; step refund"], OVERTAKEN, 0),
+        (RESUMABLE, &["step charge; fail", "item a; sleep 70; item b; step charge"], OVERTAKEN, 1),
+        (RECOMMENDED, &["item a { fail }", "step debit"], OVERTAKEN, 1),
+        (RECOMMENDED, &["step charge { retract charge; fail }", "step debit"], OVERTAKEN, 0),
+        (RECOMMENDED, &["timeout 1 { step charge { sleep 9 } }"], STORED_OVER, 1),
+        (RECOMMENDED, &["step charge { respond 402 }"], STORED_OVER, 0),
+        (RECOMMENDED, &["step charge { fail }", "step charge { respond 402 }"], STORED_OVER, 1),
+        (RECOMMENDED, &["step charge; step ship { fail }", "skip ship"], STORED_OVER, 0),
+    ];
+    for &(mode, scripts, code, warnings) in cases {
+        let (log, _guard) = Log::start();
+        let shop = Shop::new(mode);
+        for script in scripts {
+            shop.send(script).await;
+        }
+        assert_eq!(log.events(code, &["WARN"]).len(), warnings, "{scripts:?}");
+    }
 }

@@ -8,15 +8,16 @@
 //! | `step a`, `item a`, `commit a`, `decide a` | that call, whose closure runs an optional body: `step a { fail }` |
 //! | `once a` | a nested run with the key `a`, and an optional body |
 //! | `skip a`, `retract a`, `read a`, `list` | `skip_step`, `retract_step`, `step_result` and `steps` |
-//! | `fail`, `respond 404` | stops with 502, or with that status |
-//! | `decline` | stops with 409 and `Outcome::NothingDone` |
+//! | `fail` | stops with 502 and `Outcome::Interrupted` |
+//! | `respond 404`, `respond 404 Done` | stops with that status, and optionally that `Outcome` |
 //! | `try { }`, `do { }` | runs the body, and ignores its error or passes it on |
 //! | `join { }` | runs the statements of the body concurrently, and waits for all of them |
 //! | `spawn { }` | runs the body in a task, and does not wait for it |
 //! | `sleep 2`, `timeout 2 { }` | waits for so many seconds, or cancels the body after them |
-//! | `outage`, `stall` | the store's renewals and lookups fail from now on, or its next renewal hangs |
+//! | `outage`, `stall` | the store fails from now on, or its next renewal hangs |
 //!
-//! The result of a step with the name `unstorable` cannot be saved.
+//! The result of a step with the name `unstorable` cannot be saved. A commit records a 409 of its body as a business
+//! error, and the script continues.
 
 use std::sync::Mutex;
 
@@ -39,6 +40,8 @@ pub(super) const PLAIN: Mode = |layer| layer;
 pub(super) const RECOMMENDED: Mode = Layer::recommended;
 pub(super) const RESUMABLE: Mode = Layer::resumable;
 
+const REJECTED: Stop = Stop(500, Some(Outcome::Interrupted));
+
 #[derive(Clone)]
 pub(super) struct Shop {
     pub(super) layer: Layer,
@@ -53,6 +56,10 @@ pub(super) struct State {
     pub(super) once: Once,
     calls: Arc<Mutex<Vec<String>>>,
 }
+
+/// The response with which a script ends early.
+#[derive(Debug)]
+struct Stop(u16, Option<Outcome>);
 
 /// A memory store with the receipts of one key.
 #[derive(Debug)]
@@ -69,6 +76,12 @@ impl Shop {
         let store = Database::new(Duration::ZERO);
         let layer = mode(IdempotencyLayer::new(store.clone()).scope(|_| Some("tenant".into())));
         Self { layer, state: State { store, once: Once::new(MemoryStore::new()), calls: Arc::default() } }
+    }
+
+    /// Returns another process on the same stores.
+    pub(super) fn other_instance(&self, mode: Mode) -> Self {
+        let layer = IdempotencyLayer::new(self.state.store.clone()).scope(|_| Some("tenant".into()));
+        Self { layer: mode(layer), state: self.state.clone() }
     }
 
     /// Adds a `recover` function.
@@ -127,10 +140,7 @@ impl State {
         Box::pin(async move {
             match self.run(&attempt, script).await {
                 Ok(()) => status(201).into_response(),
-                Err(Stop::Decline) => (status(409), Outcome::NothingDone, ()).into_response(),
-                Err(Stop::Status(code)) => {
-                    (status(code), (code >= 500).then_some(Outcome::Interrupted), ()).into_response()
-                }
+                Err(Stop(code, outcome)) => (status(code), outcome, ()).into_response(),
             }
         })
     }
@@ -147,17 +157,20 @@ impl State {
     async fn execute(&self, attempt: &Attempt, statement: &'static str) -> Result<(), Stop> {
         let (head, body) = statement.strip_suffix('}').and_then(|rest| rest.split_once('{')).unwrap_or((statement, ""));
         let (verb, name) = head.trim().split_once(' ').unwrap_or((head.trim(), ""));
-        let seconds = || Duration::from_secs(name.parse().unwrap());
+        let seconds = || Duration::from_secs_f64(name.parse().unwrap());
         let call = |_| {
             self.note(name);
             self.run(attempt, body).map(|ended| ended.map(|()| if name == "unstorable" { f64::NAN } else { 0.0 }))
         };
-        let commit = async |receipt: Receipt<f64>| {
-            self.run(attempt, body).await?;
-            let index: usize = receipt.statement(&0.0).parameter.parse().map_err(|_| Stop::Status(500))?;
+        let commit = async |receipt: Receipt<Result<(), ()>>| {
+            match self.run(attempt, body).await {
+                Err(Stop(409, _)) => return Ok(Err(())),
+                ended => ended?,
+            }
+            let index: usize = receipt.statement(&Ok(())).parameter.parse().map_err(|_| REJECTED)?;
             self.store.receipts.lock().unwrap()[index].1 = true;
             self.note(name);
-            Ok(0.0)
+            Ok(Ok(()))
         };
         match verb {
             "step" => _ = attempt.step(name, call).await?,
@@ -169,9 +182,12 @@ impl State {
             "retract" => attempt.retract_step(name),
             "read" => _ = attempt.step_result::<f64>(name).await.unwrap(),
             "list" => _ = attempt.steps().await.unwrap(),
-            "fail" => return Err(Stop::Status(502)),
-            "respond" => return Err(Stop::Status(name.parse().unwrap())),
-            "decline" => return Err(Stop::Decline),
+            "fail" => return Err(Stop(502, Some(Outcome::Interrupted))),
+            "respond" => {
+                let (code, outcome) = name.split_once(' ').unwrap_or((name, ""));
+                let outcomes = [Outcome::Done, Outcome::NothingDone, Outcome::Interrupted];
+                return Err(Stop(code.parse().unwrap(), outcomes.into_iter().find(|it| format!("{it:?}") == outcome)));
+            }
             "try" => _ = self.run(attempt, body).await,
             "do" => self.run(attempt, body).await?,
             "join" => {
@@ -182,8 +198,9 @@ impl State {
             "sleep" => sleep(seconds()).await,
             "timeout" => _ = timeout(seconds(), self.run(attempt, body)).await,
             "outage" => {
-                self.store.records.fail_all(Operation::Renew, Fault::BeforeEffect);
-                self.store.records.fail_all(Operation::Lookup, Fault::BeforeEffect);
+                for operation in [Operation::Renew, Operation::Complete, Operation::Release, Operation::Lookup] {
+                    self.store.records.fail_all(operation, Fault::BeforeEffect);
+                }
             }
             "stall" => self.store.records.fail_next(Operation::Renew, Fault::HangBefore),
             _ => panic!("unknown statement {statement:?}"),
@@ -200,7 +217,7 @@ impl State {
         match self.once.key("nested", key).run(work).await {
             Ok(_) => Ok(()),
             Err(OnceError::Failed(stop)) => Err(stop),
-            Err(_) => Err(Stop::Status(500)),
+            Err(_) => Err(REJECTED),
         }
     }
 
@@ -209,15 +226,9 @@ impl State {
     }
 }
 
-#[derive(Debug)]
-enum Stop {
-    Status(u16),
-    Decline,
-}
-
 impl From<StepError<Self>> for Stop {
     fn from(error: StepError<Self>) -> Self {
-        if let StepError::Failed(stop) = error { stop } else { Self::Status(500) }
+        if let StepError::Failed(stop) = error { stop } else { REJECTED }
     }
 }
 

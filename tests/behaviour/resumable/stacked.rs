@@ -214,6 +214,29 @@ async fn an_unresolved_step_is_repeated_only_with_the_consent_that_the_inner_lay
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_inner_layer_asks_only_about_an_earlier_attempts_unfinished_step_that_the_outer_layer_has_not_cleared() {
+    let consenting: Change = |layer| layer.on_abandoned(OnAbandoned::ask(async |_| Verdict::Rerun));
+    for (outer, is_finished, expected) in [(SAME, false, 200), (SAME, true, 201), (consenting, false, 201)] {
+        let layer = plain().recommended();
+        let between = |attempt: Attempt, request, next: Next| async move {
+            let _ = attempt.item("audit", async |_| attempt.is_rerun().then_some(()).ok_or(())).await;
+            attempt.skip_step("audit");
+            next.run(request).await
+        };
+        let handler = async move |attempt: Attempt| {
+            attempt
+                .step("charge", async |_| (is_finished || attempt.is_rerun()).then_some(()).ok_or(status(500)))
+                .await?;
+            if attempt.is_rerun() { CREATED } else { FAILED }
+        };
+        let respond = OnAbandoned::ask(async |_| Verdict::Respond(http::Response::default()));
+        let app =
+            stack_around(&outer(layer.clone()), between, layer.resumable().on_abandoned(respond), post_boxed(handler));
+        assert_eq!([pay(&app).await, pay(&app).await], [500, expected], "{is_finished}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_stricter_options_of_the_inner_layer_apply_although_both_layers_are_resumable() {
     let cases: [(Change, u16); 4] = [
         (SAME, 201),
