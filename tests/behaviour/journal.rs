@@ -1,0 +1,10 @@
+//! What a run records about its calls, and what later attempts make of it. The handlers are scripts.
+
+mod app;
+mod store;
+
+mod commits_in_doubt;
+mod failures;
+mod lookups;
+mod names;
+mod step_lists;
