@@ -58,7 +58,9 @@ impl Journal {
 
     /// Records that a transaction may commit from now on.
     pub(in crate::run) fn expect_commit(&mut self, name: &str) {
-        self.step(name).commit = Commit::InDoubt;
+        let step = self.step(name);
+        step.commit = Commit::InDoubt;
+        step.statements += 1;
     }
 
     /// Records that the work of a receipt has returned.
@@ -89,17 +91,19 @@ impl Journal {
         self.steps.iter().any(|step| step.commit != Commit::None && !step.work.is_running())
     }
 
-    /// Returns the positions of the commits in doubt whose work has ended, and so can create no further statement.
-    pub(in crate::run) fn commits_in_doubt(&self) -> Vec<usize> {
+    /// Returns the position and the number of statements of each commit in doubt whose work has ended.
+    pub(in crate::run) fn commits_in_doubt(&self) -> Vec<(usize, usize)> {
         let is_in_doubt = |step: &Step| step.commit == Commit::InDoubt && !step.work.is_running();
-        (0..self.steps.len()).filter(|index| is_in_doubt(&self.steps[*index])).collect()
+        let in_doubt = self.steps.iter().enumerate().filter(|(_, step)| is_in_doubt(step));
+        in_doubt.map(|(index, step)| (index, step.statements)).collect()
     }
 
     /// Records that these transactions can no longer commit, and that all receipts are merged.
-    pub(in crate::run) fn rule_out(&mut self, commits: &[usize]) {
-        for index in commits {
-            let step = &mut self.steps[*index];
-            if !step.stored.is_finished() && !step.work.is_running() {
+    pub(in crate::run) fn rule_out(&mut self, commits: &[(usize, usize)]) {
+        for &(index, statements) in commits {
+            let step = &mut self.steps[index];
+            // A repeat may have created a statement since then. It can have the new fencing token, and still commit.
+            if !step.stored.is_finished() && step.statements == statements {
                 step.commit = Commit::Declined;
             }
         }

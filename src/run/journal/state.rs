@@ -30,6 +30,8 @@ pub(super) struct Step {
     pub(super) is_turn: bool,
     pub(super) saved: Saved,
     pub(super) commit: Commit,
+    /// How many statements this attempt has created for the step's receipt.
+    pub(super) statements: usize,
     name_hash: OnceCell<String>,
 }
 
@@ -147,6 +149,7 @@ impl Step {
             is_turn: false,
             saved: Saved::InList,
             commit: Commit::None,
+            statements: 0,
             name_hash: OnceCell::new(),
         }
     }

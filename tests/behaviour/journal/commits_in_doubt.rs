@@ -38,6 +38,12 @@ async fn a_commit_whose_repeat_outlasts_the_read_of_the_receipts_stays_in_doubt(
     check(Resumable, &[(script, "a a next +a 503"), (&[Commit("a", OK), Step("next", OK)], "201")]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_fails_again_during_the_read_of_the_receipts_stays_in_doubt() {
+    let script = &[LOST_A, Try(&[Join(RULES_OUT, &[Sleep(2000), LOST_A])]), Arrive("a"), Fail(410)];
+    check(Resumable, &[(script, "a a next:store +a 503"), (&[Commit("a", OK)], "201")]).await;
+}
+
 /// The store returns all receipts after each commit, so the commit `b` reveals that `a` has arrived.
 #[tokio::test(start_paused = true)]
 async fn no_step_starts_over_a_failed_commit_that_is_found_to_have_arrived_unless_it_was_skipped() {
