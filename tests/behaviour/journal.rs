@@ -7,4 +7,5 @@ mod commits_in_doubt;
 mod failures;
 mod lookups;
 mod names;
+mod receipts;
 mod step_lists;

@@ -47,6 +47,7 @@ mod transactions {
     mod postgres;
     #[cfg(feature = "postgres")]
     mod postgres_commits;
+    mod rolled_back_steps;
     mod sql;
     #[cfg(feature = "sqlite")]
     mod sqlite;

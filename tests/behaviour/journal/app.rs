@@ -40,7 +40,7 @@ pub(super) enum Action {
     Commit(Name, Script),
     Skip(Name),
     Retract(Name),
-    /// Runs a nested `Once`.
+    /// Runs a nested, resumable `Once`.
     Nested(Script),
     /// Creates a nested run, which is still waiting for its first poll when the attempt ends.
     Queue,
@@ -73,6 +73,8 @@ pub(super) enum Action {
 pub(super) enum SetUp {
     Plain,
     Recommended,
+    /// Plain, with `recover`.
+    Recovering,
     Resumable,
     /// A resumable layer within a plain one.
     Stacked,
@@ -176,14 +178,17 @@ impl Instance {
         let route = post_boxed(work.clone());
         let plain = IdempotencyLayer::new(self.store.clone() as Arc<dyn Store>).scope(|_| Some("tenant".into()));
         let route = if self.set_up == Stacked { route.route_layer(plain.clone().resumable()) } else { route };
-        let layer = match self.set_up {
+        let base = match self.set_up {
             // Like the other modes, it stores no 5xx.
-            Plain | Stacked => plain
+            Plain | Recovering | Stacked => plain
                 .outcome(|head| if head.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(head) }),
             Recommended => plain.recommended(),
-            Resumable => plain.resumable(),
-            Completing => plain.resumable().recover_from("order", move |attempt, _: String| work(attempt)),
-            Compensating => plain.resumable().recover("orders", move |attempt| {
+            Resumable | Completing | Compensating => plain.resumable(),
+        };
+        let layer = match self.set_up {
+            Plain | Recommended | Resumable | Stacked => base,
+            Completing => base.recover_from("order", move |attempt, _: String| work(attempt)),
+            Recovering | Compensating => base.recover("orders", move |attempt| {
                 work(attempt).map(|status| if status == 201 { Ok(Response::default()) } else { Err("failed".into()) })
             }),
         };
@@ -203,7 +208,7 @@ impl Context {
 
     async fn act(&self, action: Action) -> Result<(), u16> {
         let Self { instance: Instance { shop, set_up, store }, attempt, commit } = self;
-        let nested = || Once::new(MemoryStore::new()).key("nested", "k");
+        let nested = || Once::new(MemoryStore::new()).resumable().key("nested", "k");
         match action {
             Step(name, script) => self.end(name, attempt.step(name, |_| self.work(name, script)).await)?,
             Item(name, script) => self.end(name, attempt.item(name, |_| self.work(name, script)).await)?,

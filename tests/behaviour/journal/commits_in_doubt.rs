@@ -51,6 +51,8 @@ async fn no_step_starts_over_a_failed_commit_that_is_found_to_have_arrived_unles
     const REFUND: Action = Step("refund", OK);
     check(Recommended, &[(&[LOST_A, Arrive("a"), B, REFUND], "a +a b +b refund:changed 500")]).await;
     check(Recommended, &[(&[LOST_A, Skip("a"), Arrive("a"), B, REFUND], "a +a b +b refund 503")]).await;
+    // Without recorded intents, only the response is withheld.
+    check(Plain, &[(&[LOST_A, Arrive("a"), B, REFUND], "a +a b +b refund 503")]).await;
 }
 
 #[tokio::test(start_paused = true)]

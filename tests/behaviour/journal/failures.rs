@@ -49,25 +49,43 @@ async fn an_error_is_stored_after_a_cancelled_call_only_if_a_repeat_has_finished
     for (script, first, retry) in rows {
         check(Plain, &[(script, first), (OK, retry)]).await;
     }
+    check(Resumable, &[(rows[1].0, "a a 402"), (OK, "402")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn retries_wait_for_a_recovery_only_if_it_starts_a_new_step_in_place_of_an_unresolved_one() {
     const ORDER: Action = Decide("order", OK);
-    const HOLD: Action = Step("hold", OK);
-    const LOST: Script = &[ORDER, HOLD, Step("a", FAILS)];
-    const SKIPS: Script = &[HOLD, Skip("a"), Step("b", FAILS)];
+    const MAIL: Action = Try(&[Skip("mail"), Step("mail", FAILS)]);
+    const LOST: Script = &[ORDER, MAIL, Step("a", FAILS)];
+    const SKIPS: Script = &[Skip("mail"), Skip("a"), Step("b", FAILS)];
     let rows: [(Script, Script, _, _); 6] = [
         (LOST, SKIPS, "b", "409"),
-        (LOST, &[HOLD, Step("a", OK), Step("b", FAILS)], "a b", "500"),
-        (LOST, &[HOLD, Try(&[Step("a", FAILS)]), Skip("a"), Step("b", FAILS)], "a b", "500"),
-        (&[ORDER, HOLD, Step("a", OK), Fail(500)], SKIPS, "b", "500"),
-        (&[ORDER, HOLD, Step("a", &[Retract("a"), Fail(500)])], SKIPS, "b", "500"),
-        (&[ORDER, HOLD, Skip("a"), Step("a", FAILS)], SKIPS, "b", "500"),
+        (LOST, &[Skip("mail"), Skip("a"), Commit("b", OK), Crash], "b +b", "409"),
+        (LOST, &[Skip("mail"), Step("a", OK), Step("b", FAILS)], "a b", "500"),
+        (LOST, &[Try(&[Step("a", FAILS)]), Try(SKIPS), Fail(500)], "a b", "500"),
+        (&[ORDER, MAIL, Step("a", OK), Fail(500)], SKIPS, "b", "500"),
+        (&[ORDER, MAIL, Step("a", &[Retract("a"), Fail(500)])], SKIPS, "b", "500"),
     ];
     for (first, recovery, calls, retry) in rows {
-        let shop = check(Completing, &[(first, "order hold a 500")]).await;
+        let shop = check(Completing, &[(first, "order mail a 500")]).await;
         assert_eq!(shop.recover(Completing, recovery).await, calls, "{first:?} {recovery:?}");
         assert_eq!(shop.attempt(Completing, FAILS).await, retry, "{first:?} {recovery:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_run_without_a_side_effect_releases_the_key_only_if_no_other_has_run() {
+    const DECLINED: Action = Try(&[Nested(FAILS)]);
+    check(Resumable, &[(&[DECLINED, Fail(402)], "nested 402"), (OK, "201")]).await;
+    check(Resumable, &[(&[Nested(OK), DECLINED, Fail(402)], "nested nested 402"), (OK, "402")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_that_is_stored_after_a_step_is_logged_but_not_one_after_a_decision() {
+    let rows: [(Script, _); 2] = [(&[Step("a", OK), Fail(404)], 1), (&[Decide("a", OK), Fail(404)], 0)];
+    for (script, warnings) in rows {
+        let (log, _guard) = Log::start();
+        check(Plain, &[(script, "a 404")]).await;
+        assert_eq!(log.events("error_stored_over_steps", &[]).len(), warnings, "{script:?}");
     }
 }

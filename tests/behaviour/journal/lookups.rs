@@ -1,6 +1,6 @@
 //! An operator's lookup stays valid until an attempt may have had a side effect that the lookup has missed.
 
-use tower_idempotency::store::StoreError;
+use tower_idempotency::{listing, store::StoreError};
 
 use super::app::*;
 
@@ -68,5 +68,45 @@ async fn a_result_warns_of_replacing_a_retraction_only_if_the_lookup_may_have_mi
         let operator = if is_listed_again { older.as_of(&shop.record().await) } else { older };
         assert!(is_accepted(operator.settle_step(&id("k"), "a", &()).await));
         assert_eq!(log.events("finding_replaced", &[]).len(), warnings);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_result_replaces_no_retraction_once_the_step_has_been_called_again() {
+    let (log, _guard) = Log::start();
+    let shop = check(Resumable, &[LOST]).await;
+    assert!(is_accepted(shop.operator().retract_step(&id("k"), "a").await));
+    assert_eq!(shop.attempt(Resumable, LOST.0).await, "a 500");
+    let operator = shop.operator().as_of(&shop.record().await);
+    assert!(is_accepted(operator.resume(&id("k")).await));
+    assert!(is_accepted(operator.settle_step(&id("k"), "a", &()).await));
+    assert_eq!(log.events("finding_replaced", &[]), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_settled_step_can_be_retracted_only_after_a_lookup_that_shows_its_result() {
+    let shop = check(Resumable, &[LOST]).await;
+    let older = shop.operator().as_of(&shop.record().await);
+    assert!(is_accepted(older.settle_step(&id("k"), "a", &()).await));
+    assert!(!is_accepted(older.retract_step(&id("k"), "a").await));
+    assert!(is_accepted(older.as_of(&shop.record().await).retract_step(&id("k"), "a").await));
+    assert_eq!(shop.attempt(Resumable, LOST.0).await, "a 500");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_that_calls_every_unfinished_step_adds_nothing_to_the_record() {
+    let shop = check(Resumable, &[LOST]).await;
+    let before = shop.record().await.steps;
+    assert_eq!(shop.attempt(Resumable, LOST.0).await, "a 500");
+    assert_eq!(shop.record().await.steps, before);
+}
+
+/// Without a start time, the CLI warns that the record may lack a step.
+#[tokio::test(start_paused = true)]
+async fn a_listed_step_has_a_start_time_only_if_the_layer_records_intents() {
+    for (set_up, has_time) in [(Plain, false), (Recommended, true)] {
+        let shop = check(set_up, &[LOST]).await;
+        let entries = listing::entries(&id("k"), &shop.record().await, &[]).unwrap();
+        assert_eq!((&*entries[2].name, entries[2].began.is_some()), ("a", has_time));
     }
 }

@@ -64,3 +64,10 @@ async fn a_name_keeps_its_place_if_a_release_that_stores_no_places_finishes_the_
     ];
     check(Plain, &[(slow, "one book [book 500] mail two book:changed 500")]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_run_does_not_get_the_result_that_a_retry_has_saved_in_another_place() {
+    const BOOK: Action = Step("book", OK);
+    let slow = &[Try(&[Step("book", FAILS)]), Retry(&[Item("two", &[BOOK]), Fail(500)]), Item("mail", OK), BOOK];
+    check(Plain, &[(slow, "book [two book 500] mail book:changed 500")]).await;
+}

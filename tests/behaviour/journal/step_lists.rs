@@ -51,3 +51,37 @@ async fn an_unsent_step_that_an_earlier_release_has_sent_since_is_unresolved() {
         assert_eq!(shop.attempt(Resumable, &[Fail(404)]).await, retry, "{notes}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_result_is_returned_that_a_write_which_has_timed_out_could_still_erase() {
+    const LATE: Script = &[Step("b", &[Sleep(6000)])];
+    check(Plain, &[(&[FailNext(Operation::Renew, Fault::HangBefore), Join(LATE, &[A])], "b a a:store b:store 500")])
+        .await;
+    check(Plain, &[(&[FailNext(Operation::Renew, Fault::BeforeEffect), Join(LATE, &[A])], "b a 201")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unfinished_step_is_repeated_without_a_write_unless_it_has_a_new_decision() {
+    const LOST: (Script, &str) = (&[Step("a", FAILS)], "a 500");
+    const PRICE: Action = Decide("price", OK);
+    check(Resumable, &[LOST, (&[FailWrites, Step("a", &[Heal])], "a 201")]).await;
+    check(Resumable, &[LOST, (&[FailWrites, PRICE, A], "price a:store 500")]).await;
+    check(Resumable, &[LOST, (&[PRICE, Step("a", &[Crash])], "price a 500"), (&[PRICE, A], "a 201")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_has_sent_nothing_never_gets_too_old() {
+    let rows: [(Script, _); 2] =
+        [(&[B, Step("a", &[Retract("a"), Fail(500)])], "a 201"), (&[B, Step("a", FAILS)], "a:changed 500")];
+    for (first, retry) in rows {
+        let shop = check(Resumable, &[(first, "b a 500")]).await;
+        tokio::time::advance(24 * 3600 * SECOND).await;
+        assert_eq!(shop.attempt(Resumable, &[B, A]).await, retry);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_could_not_start_is_not_taken_for_a_step_later() {
+    let first = &[FailWrites, Try(&[Commit("a", OK)]), Heal, Fail(500)];
+    check(Stacked, &[(first, "a:store 500"), (&[Commit("a", FAILS)], "a 500"), (&[Fail(404)], "404")]).await;
+}
