@@ -26,7 +26,9 @@ impl Journal {
             StoredStep { is_item, within: within.clone(), flags, begun_at, ..StoredStep::begun(name) }
         };
         let own = StoredStep { order: Some(self.steps.next_order()), result, ..begun(index) };
-        let named = Vec::from_iter(self.steps.unnamed.range(..index).map(|earlier| begun(*earlier)).chain([own]));
+        // The step list already has an earlier attempt's unsent step. In a receipt, that step would look sent.
+        let earlier = self.steps.unnamed.range(..index).filter(|earlier| !self.steps[**earlier].is_unsent());
+        let named = Vec::from_iter(earlier.map(|earlier| begun(*earlier)).chain([own]));
         let decisions = self.unsaved_decisions().map(|decision| &self.steps[decision].stored);
         encode(named.iter().chain(decisions), self.owner.as_ref())
     }

@@ -60,3 +60,18 @@ async fn a_call_that_a_receipt_names_is_unresolved_until_an_operator_retracts_it
     assert_eq!(shop.operator().retract_step(&id("k"), "a").await.unwrap(), Settled::Done);
     assert_eq!(shop.attempt(Recovering, SOLD_OUT).await, "404");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retracted_call_stays_unsent_if_a_later_attempt_commits_without_it() {
+    const HOLD: Action = Step("hold", OK);
+    const SHIP: Action = Step("ship", OK);
+    const RETRACTED: (Script, &str) = (&[HOLD, UNSENT], "hold a 500");
+    for set_up in [Resumable, Recommended] {
+        let shop = check(set_up, &[RETRACTED, (&[HOLD, BOOK, SHIP, Fail(500)], "book +book ship 500")]).await;
+        assert_eq!(shop.operator().resume(&id("k")).await.unwrap(), Settled::Done);
+        assert_eq!(shop.attempt(set_up, &[HOLD, BOOK, SHIP]).await, "201", "{set_up:?}");
+        // If the attempt does make the call afterwards, the record shows it.
+        let sent = &[HOLD, BOOK, Step("a", &[Crash])];
+        check(set_up, &[RETRACTED, (sent, "book +book a 500"), (&[HOLD, BOOK, Fail(404)], "503")]).await;
+    }
+}
