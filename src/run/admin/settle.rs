@@ -191,6 +191,10 @@ impl Coordinator {
         let Some(record) = self.look_up(id).await?.filter(|record| record.token == claim.token) else {
             return Ok(Settled::InFlight);
         };
+        // The record was released or has expired since it was read, so the claim has created a new one.
+        if record.attempt == 1 {
+            return self.write(id, claim, &FinalWrite::Release, None).await.map(|_| Settled::Absent);
+        }
         let Some(steps) = self.changed_steps(id, &record, change).await? else { return Ok(Settled::InFlight) };
         let steps = calls.write(steps, claim.token, record.attempt);
         self.write(id, claim, &FinalWrite::Abandon, Some(steps)).await.map(Settled::from)
