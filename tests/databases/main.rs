@@ -30,6 +30,8 @@ mod commits {
     #[cfg(feature = "postgres")]
     mod savepoints;
     #[cfg(feature = "postgres")]
+    mod spawned;
+    #[cfg(feature = "postgres")]
     mod statistics;
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod switchover;
@@ -75,6 +77,7 @@ mod receipts {
     mod privileges;
     mod recovery;
     mod resumable;
+    mod run_transaction;
     mod sessions;
     mod setup;
     #[cfg(any(feature = "mysql", feature = "postgres"))]

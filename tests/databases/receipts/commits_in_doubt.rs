@@ -71,6 +71,24 @@ async fn a_key_is_freed_only_once_the_commit_can_no_longer_happen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_business_error_is_returned_only_once_an_earlier_statement_can_no_longer_commit() {
+    for shop in Shop::each().await {
+        let handler = async |shop: Shop, attempt: Attempt| {
+            let mut late = None;
+            let book = attempt.commit_once("book", async |receipt| {
+                // The first try loses its connection during the commit, and the second one finds no seat.
+                late = Some(receipt.statement(&Ok(())));
+                Ok::<_, ()>(Err("sold out".to_owned()))
+            });
+            book.await.unwrap().unwrap_err();
+            commit_late(&shop, "k", late.unwrap()).await.unwrap_err();
+            StatusCode::CONFLICT
+        };
+        assert_eq!((shop.post("k", handler).await, shop.charges().await.len()), (409, 0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_failure_the_retry_finds_the_late_commit() {
     for shop in Shop::each().await {
         for (key, outcome) in [("500", None), ("503", Some(Outcome::NothingDone))] {

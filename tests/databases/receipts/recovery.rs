@@ -2,9 +2,13 @@
 
 use std::{future::pending, time::Duration};
 
-use support::{calls::until, log::Log, sql::Kind};
+use support::{
+    calls::{all_records, until},
+    log::Log,
+    sql::Kind,
+};
 use tokio::sync::oneshot;
-use tower_idempotency::{Attempt, KeyStatus, Once};
+use tower_idempotency::{Attempt, KeyStatus, Once, listing};
 
 use super::app::{PATIENCE, Shop};
 
@@ -89,4 +93,30 @@ async fn the_warning_speaks_of_a_charge_only_if_there_is_a_step_besides_receipts
         assert_eq!(log.events("steps_overdue", &[]).is_empty(), !has_step, "{}", log.text());
         assert_eq!(warning.contains("charge"), has_step, "{warning}");
     }
+}
+
+#[tokio::test]
+async fn the_warning_is_repeated_at_once_if_a_retry_adds_a_step_to_overdue_commits() {
+    let shop = Shop::any().await;
+    let (log, _guard) = Log::start();
+    let once = Once::new(shop.store.clone()).recommended().store_timeout(PATIENCE);
+    let once = once.recover_after(Duration::from_millis(100));
+    let own = shop.clone();
+    let work = async move |attempt: Attempt| {
+        attempt.commit_once("debit", |receipt| own.charge("anna", receipt)).await.unwrap();
+        if attempt.is_rerun() {
+            attempt.step("charge", async |_| Ok::<_, ()>(())).await.unwrap();
+        }
+        Err::<(), _>("the mail server is down")
+    };
+    once.key("orders", "k").run(work.clone()).await.unwrap_err();
+    until("it warns", || async { log.events("commits_overdue", &[]).pop() }).await;
+    once.key("orders", "k").run(work).await.unwrap_err();
+    // The retry has removed the mark of the stuck key, and the scan restores it when it examines the record.
+    let is_examined = || async { listing::stuck(&all_records(&*shop.store).await[0]) };
+    until("the scan has examined the record again", is_examined).await;
+    let counts = || log.events("half_done_counted", &[]).len();
+    let before = counts();
+    until("the scan has reported its findings", || async { (counts() > before).then_some(()) }).await;
+    assert_eq!(log.events("steps_overdue", &["WARN"]).len(), 1);
 }

@@ -1,14 +1,17 @@
 //! Configuration mistakes cause errors, and receipts work through store wrappers.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use support::{
     calls::{id, told},
     sql::{KINDS, Kind},
 };
 use tower_idempotency::{
-    CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, OnOutage, Once, OnceError, Receipt, StepError, Store,
+    Attempt, CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, OnOutage, Once, OnceError, Receipt, StepError,
+    Store, StoredResponse,
+    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, StoreError, Token},
     testing::{Fault, Faulty, Operation},
 };
 
@@ -51,6 +54,66 @@ async fn without_a_table_for_receipts_nothing_runs_until_the_migration() {
         shop.store.check().await.unwrap();
         assert_eq!(pay(shop.store.clone(), &shop).await, "paid");
         assert_eq!(shop.charges().await, ["paid"]);
+    }
+}
+
+/// A custom store that fails when it is asked whether it keeps receipts.
+#[derive(Debug)]
+struct Unsure(MemoryStore, fn(&'static str) -> StoreError);
+
+#[async_trait]
+impl Store for Unsure {
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        self.0.claim(id, claim).await
+    }
+
+    async fn renew(
+        &self,
+        id: &RecordId,
+        token: Token,
+        lease: Lease,
+        steps: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        self.0.renew(id, token, lease, steps).await
+    }
+
+    async fn complete(
+        &self,
+        id: &RecordId,
+        token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.0.complete(id, token, response, retention).await
+    }
+
+    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.0.release(id, token).await
+    }
+
+    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        self.0.lookup(id).await
+    }
+
+    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
+        self.0.purge(limit).await
+    }
+
+    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
+        Err(self.1("the table of receipts cannot be used"))
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_rejects_receipts_is_a_configuration_error_and_an_outage_is_not() {
+    for (error, is_mistake) in [(StoreError::rejected as fn(_) -> _, true), (StoreError::unavailable, false)] {
+        let store: Arc<dyn Store> = Arc::new(Unsure(MemoryStore::new(), error));
+        let work = async |attempt: Attempt| attempt.commit_once("charge", async |_| Ok::<_, ()>(())).await;
+        match Once::from(layer(store)).key("tenant", "k").run(work).await {
+            Err(OnceError::Failed(StepError::NoReceipt(_))) if is_mistake => {}
+            Err(OnceError::Failed(StepError::Store(_))) if !is_mistake => {}
+            other => panic!("{other:?}"),
+        }
     }
 }
 
