@@ -25,6 +25,8 @@ pub(super) struct Paged<S> {
     pub(super) fails: fn(usize) -> bool,
     /// Whether the record with this key cannot be read.
     pub(super) is_unavailable: fn(&str) -> bool,
+    /// Whether the store implements `keep_abandoned`, which a custom store need not do.
+    pub(super) can_keep: bool,
     pub(super) pages: AtomicUsize,
     /// How many pages were not the last of their list.
     pub(super) full_pages: AtomicUsize,
@@ -47,6 +49,7 @@ impl<S> Paged<S> {
             days_later: 0,
             fails: |_| false,
             is_unavailable: |_| false,
+            can_keep: true,
             pages,
             full_pages,
             most_full_pages,
@@ -144,6 +147,6 @@ impl<S: Inspect> Inspect for Paged<S> {
         token: Token,
         unsettled: Duration,
     ) -> Option<BoxFuture<'a, Result<Fenced, StoreError>>> {
-        self.inner.keep_abandoned(id, token, unsettled)
+        self.inner.keep_abandoned(id, token, unsettled).filter(|_| self.can_keep)
     }
 }

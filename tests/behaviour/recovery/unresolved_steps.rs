@@ -10,7 +10,7 @@ use tower_idempotency::{
     store::{Claim, Filter, Inspect, Lease, Token},
 };
 
-use super::app::*;
+use super::{app::*, paged::Paged};
 
 fn respond(status: u16) -> Result<Response<Bytes>, BoxError> {
     Ok(Response::builder().status(status).body(Bytes::new())?)
@@ -150,12 +150,16 @@ async fn a_half_done_record_outlasts_a_long_outage_and_a_new_name() {
 
 #[tokio::test(start_paused = true)]
 async fn a_half_done_record_that_was_kept_for_seven_days_is_kept_for_good() {
-    let store = Arc::new(MemoryStore::new());
-    pay(&layer(store.clone()).retention(7 * DAY), "k").await;
-    let searching = layer(store).recommended();
-    let _service = tower::Layer::layer(&searching, ());
-    fast_forward(9 * DAY).await;
-    assert!(matches!(searching.status(&id("k")).await.unwrap(), KeyStatus::Interrupted));
+    for can_keep in [true, false] {
+        let store = Arc::new(MemoryStore::new());
+        pay(&layer(store.clone()).retention(7 * DAY), "k").await;
+        let mut store = Paged::new(store, 1000);
+        store.can_keep = can_keep;
+        let searching = layer(store).recommended();
+        let _service = tower::Layer::layer(&searching, ());
+        fast_forward(9 * DAY).await;
+        assert!(matches!(searching.status(&id("k")).await.unwrap(), KeyStatus::Interrupted), "{can_keep}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

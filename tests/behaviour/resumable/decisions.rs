@@ -32,6 +32,24 @@ async fn a_decision_is_in_the_record_before_a_step_begins_in_every_set_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_decision_within_a_decision_is_saved_immediately_only_inside_a_step() {
+    for is_in_step in [true, false] {
+        let store = Arc::new(MemoryStore::new());
+        let layer = resumable(store.clone());
+        let handler = async move |attempt: Attempt| {
+            let order = attempt.decide("order", async || {
+                attempt.decide("price", async || Ok::<_, ()>(5)).await.unwrap();
+                let is_saved = stored_steps(&store).await.iter().any(|step| step.result() == Some("5"));
+                Ok::<_, ()>(is_saved)
+            });
+            let is_saved = if is_in_step { attempt.step("pay", |_| order).await.ok() } else { order.await.ok() };
+            assert_eq!(is_saved, Some(is_in_step));
+        };
+        assert_eq!(send(&layer, handler).await, [200]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_retry_charges_the_first_price() {
     let reads = Runs::default();
     let own = reads.clone();

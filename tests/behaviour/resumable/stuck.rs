@@ -111,6 +111,20 @@ async fn a_recovery_that_can_do_without_an_old_step_keeps_trying() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recover_function_that_needs_an_old_step_runs_once_and_leaves_the_key_stuck() {
+    let (log, _guard) = Log::start();
+    let store = Arc::new(MemoryStore::new());
+    let layer = resumable(store.clone()).repeat_steps_for(MINUTE).recover("refunds", async |attempt| {
+        attempt.step("payout", async |_| Ok::<_, String>(())).await?;
+        Ok(http::Response::default())
+    });
+    send::<1, _>(&layer, order).await;
+    sleep(HOUR).await;
+    let key = listed(&store).await;
+    assert_eq!((key.attempt, listing::stuck(&key), reports(&log, "step-too-old")), (2, Some("step-too-old"), 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn under_ask_a_key_is_stuck_while_the_callback_blocks_its_recovery() {
     for (policy, reason) in [(undecided(), Some("blocked")), (OnAbandoned::ask(async |_| Verdict::Rerun), None)] {
         let ((log, _guard), store) = (Log::start(), Arc::new(MemoryStore::new()));

@@ -1,0 +1,92 @@
+//! A step starts only while its run holds the lease, and returns only when its result cannot be lost.
+
+use futures_util::future::join;
+use tokio::{sync::mpsc::unbounded_channel, time::timeout};
+use tower_idempotency::testing::{Fault, Faulty, Operation};
+
+use super::app::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn faulty() -> Arc<Faulty<MemoryStore>> {
+    Arc::new(Faulty::new(MemoryStore::new()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_waits_for_its_lease_for_at_most_the_store_timeout() {
+    for (is_slow_for, expected) in [(9 * SECOND / 2, (201, 1)), (MINUTE, (503, 0))] {
+        let store = faulty();
+        let layer = resumable(store.clone()).lease(SECOND).store_timeout(5 * SECOND);
+        // Each reply arrives after the lease that it confirms has ended.
+        store.fail_all(Operation::Renew, Fault::DelayAfter(2 * SECOND));
+        tokio::spawn(async move {
+            sleep(is_slow_for).await;
+            store.heal();
+        });
+        let charges = Runs::default();
+        let own = charges.clone();
+        let [status] = send(&layer, async move |attempt| step(&attempt, "charge", &own).await.and(CREATED)).await;
+        assert_eq!((status, charges.total()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spawned_step_does_not_start_if_the_run_ends_while_its_intent_is_written() {
+    let store = faulty();
+    store.fail_next(Operation::Renew, Fault::DelayAfter(2 * SECOND));
+    let (results, mut result) = unbounded_channel();
+    let charges = Runs::default();
+    let own = charges.clone();
+    let handler = async move |attempt: Attempt| {
+        tokio::spawn(async move { results.send(step(&attempt, "charge", &own).await) });
+        sleep(SECOND).await;
+        FAILED
+    };
+    assert_eq!(send(&resumable(store), handler).await, [500]);
+    let result = timeout(MINUTE, result.recv()).await.unwrap();
+    assert!(matches!(result, Some(Err(StepError::Lost))), "{result:?}");
+    assert_eq!(charges.total(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_has_reclaimed_its_record_replays_the_step_that_a_retry_has_finished() {
+    let store = Arc::new(MemoryStore::new());
+    let plain = |store| IdempotencyLayer::new(store).scope(|_| Some("tenant".into())).lease(MINUTE);
+    let layer = plain(store.clone());
+    let charges = Runs::default();
+    let own = charges.clone();
+    let slow = async move |attempt: Attempt| {
+        end_lease_of(&store, &id("k")).await;
+        let other = own.clone();
+        let retry = async move |attempt| step(&attempt, "charge", &other).await.map(|_| (Outcome::Interrupted, FAILED));
+        assert_eq!(send(&plain(store.clone()), retry).await, [500]);
+        // The lease renewals reclaim the record in the meantime.
+        sleep(MINUTE).await;
+        assert!(matches!(plain(store).status(&id("k")).await.unwrap(), KeyStatus::Running));
+        step(&attempt, "charge", &own).await.and(CREATED)
+    };
+    assert_eq!((send(&layer, slow).await, charges.total()), ([201], 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_fails_if_an_earlier_write_that_has_timed_out_could_still_erase_its_result() {
+    for (fault, is_safe) in [(Fault::BeforeEffect, true), (Fault::HangBefore, false)] {
+        let store = faulty();
+        let layer = resumable(store.clone());
+        let handler = async move |attempt: Attempt| {
+            let hotel = attempt.step("hotel", async |_| {
+                sleep(SECOND).await;
+                store.fail_next(Operation::Renew, fault);
+                Ok::<_, StatusCode>(())
+            });
+            let flight = attempt.step("flight", async |_| {
+                sleep(2 * SECOND).await;
+                Ok(())
+            });
+            let (_, flight) = join(hotel, flight).await;
+            assert_eq!(matches!(flight, Err(StepError::Store(_))), !is_safe, "{flight:?}");
+            flight.and(CREATED)
+        };
+        assert_eq!(send(&layer, handler).await, [if is_safe { 201 } else { 503 }]);
+    }
+}
