@@ -88,6 +88,26 @@ async fn more_half_done_records_than_fit_on_a_page_are_all_found() {
     .await;
 }
 
+#[cfg(feature = "sql")]
+#[tokio::test(start_paused = true)]
+async fn a_sql_store_is_read_quickly_for_marked_records_and_slowly_for_all_others() {
+    for kind in sql_kinds() {
+        let store = super::timed::Timed::new(Fresh::of(kind));
+        let serving = layer(store.clone()).recommended().without_search();
+        for key in 0..10 {
+            pay(&serving, &key.to_string()).await;
+            browse(&serving, &format!("done-{key}")).await;
+        }
+        let mut paged = Paged::new(store, 2);
+        paged.most_full_pages = 30;
+        let paged = Arc::new(paged);
+        let _service = layer(paged.clone()).recommended().layer(());
+        sleep(MINUTE / 2).await;
+        assert_eq!(HashSet::<String>::from_iter(paged.listed.lock().unwrap().clone()).len(), 10, "{kind}");
+        assert!(paged.full_pages.load(SeqCst) < 14, "{kind} has read {:?} pages", paged.full_pages);
+    }
+}
+
 #[tokio::test]
 async fn instances_that_end_before_their_search_does_reach_every_record_in_time() {
     // Each store has the number of pages that an instance reads before it ends.

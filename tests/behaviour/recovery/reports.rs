@@ -1,7 +1,10 @@
 //! Partially completed records are kept and reported, even without a recovery function.
 
 use support::{log::Log, map_store::MapStore};
-use tower_idempotency::store::{Filter, Inspect};
+use tower_idempotency::{
+    Settled,
+    store::{Filter, Inspect},
+};
 
 use super::app::*;
 
@@ -40,6 +43,39 @@ async fn a_warning_follows_when_no_retry_comes_and_is_repeated_each_hour() {
     assert_eq!(pay(&layer, "secret-key").await.0, 201);
     sleep(180 * MINUTE).await;
     assert!(warnings() == 2 && !log.text().contains("secret-key"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_released_and_used_again_between_two_scans_waits_for_its_retry_anew() {
+    let (log, _guard) = Log::start();
+    let layer = layer(MemoryStore::new()).recommended();
+    pay(&layer, "k").await;
+    sleep(3 * MINUTE + MINUTE / 2).await;
+    assert_eq!(layer.release(&id("k")).await.unwrap(), Settled::Done);
+    pay(&layer, "k").await;
+    for (minutes, warnings) in [(4, 0), (2, 1)] {
+        sleep(minutes * MINUTE).await;
+        assert_eq!(log.events("steps_overdue", &[]).len(), warnings);
+    }
+    assert_eq!(log.events("commits_overdue", &[]), [""; 0]);
+}
+
+/// This runs on its own thread, because a scan that spins would keep a timeout on its runtime from firing.
+#[test]
+fn the_scan_sleeps_while_its_layer_is_being_changed() {
+    let scenario = async {
+        let (layer, refunds) = refunding(layer(MemoryStore::new()), "payments");
+        pay(&layer, "k").await;
+        sleep(MINUTE - MINUTE / 6).await;
+        // The changed layer joins the scan only after a lease, so the scan's next round finds no layer.
+        let _changed = layer.lease(MINUTE);
+        sleep(10 * MINUTE).await;
+        refunds.total()
+    };
+    let (results, refunds) = std::sync::mpsc::channel();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    std::thread::spawn(move || results.send(runtime.block_on(scenario)));
+    assert_eq!(refunds.recv_timeout(PATIENCE), Ok(1));
 }
 
 #[tokio::test(start_paused = true)]

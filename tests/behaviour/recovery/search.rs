@@ -4,9 +4,14 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use support::log::Log;
 use tower::Layer;
-use tower_idempotency::StepError;
+use tower_idempotency::{
+    Settled, StepError,
+    testing::{Faulty, Operation},
+};
 
 use super::{app::*, paged::Paged};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a store with half-done records from ten minutes ago, whose keys are the numbers up to `records`.
 async fn after_a_crash(records: usize) -> Arc<MemoryStore> {
@@ -108,6 +113,21 @@ async fn the_search_continues_at_the_page_that_failed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_pass_jumps_so_a_complete_pass_follows_at_once_even_if_the_jump_keeps_failing() {
+    let fails_after_first_page: fn(usize) -> bool = |call| (1..=3).contains(&call);
+    for (fails, time, passes) in [(fails_after_first_page, 3 * MINUTE, 1), (|_| false, Duration::ZERO, 2)] {
+        let mut store = Paged::new(after_a_crash(3).await, 1);
+        store.fails = fails;
+        let store = Arc::new(store);
+        let _service = layer(store.clone()).recommended().layer(());
+        sleep(time + SECOND).await;
+        let failures = (0..10).filter(|call| fails(*call)).count();
+        let last_pages = store.pages.load(SeqCst) - store.full_pages.load(SeqCst) - failures;
+        assert_eq!(last_pages, passes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_that_cannot_be_read_hide_no_others() {
     let mut store = Paged::new(after_a_crash(20).await, 1000);
     store.is_unavailable = |key| key.len() == 1;
@@ -143,4 +163,53 @@ async fn a_record_that_is_found_early_is_recovered_when_it_is_due_however_long_t
     let early = store.listed.lock().unwrap().pop().unwrap();
     sleep(5 * MINUTE).await;
     assert!(is_completed(&layer, &early).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_is_recovered_without_pauses_while_its_recoveries_succeed() {
+    let (layer, refunds) = refunding(layer(after_a_crash(100).await), "payments");
+    let _service = layer.layer(());
+    sleep(SECOND).await;
+    assert_eq!(refunds.total(), 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn during_an_outage_the_scan_tries_three_records_a_minute_and_reports_none_as_unreadable() {
+    let mut store = Paged::new(after_a_crash(20).await, 1000);
+    store.is_unavailable = |_| true;
+    let store = Arc::new(Faulty::new(store));
+    let (log, _guard) = Log::start();
+    let _service = layer(store.clone()).recommended().layer(());
+    sleep(5 * MINUTE - SECOND).await;
+    assert_eq!((store.calls(Operation::Lookup), warnings(&log)), (15, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_waits_for_a_free_slot_is_reported_only_after_a_minute() {
+    let (log, _guard) = Log::start();
+    let layer = layer(after_a_crash(17).await).recover("payments", async |_| std::future::pending().await);
+    pay(&layer, "idle").await;
+    sleep(MINUTE / 2).await;
+    // This command makes the scan examine all records again.
+    assert_eq!(layer.resume(&id("idle")).await.unwrap(), Settled::Done);
+    sleep(SECOND).await;
+    assert_eq!(warnings(&log), 0);
+    sleep(MINUTE).await;
+    assert_eq!(warnings(&log), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_recovery_is_repeated_when_its_backoff_ends_and_not_with_the_next_scan() {
+    let calls = Runs::default();
+    let own = calls.clone();
+    let layer = layer(after_a_crash(1).await).recover("payments", async move |_| {
+        own.count();
+        sleep(20 * SECOND).await;
+        Err("the gateway is down".into())
+    });
+    let _service = layer.layer(());
+    sleep(10 * MINUTE + 19 * SECOND).await;
+    assert_eq!(calls.total(), 1);
+    sleep(2 * SECOND).await;
+    assert_eq!(calls.total(), 2);
 }

@@ -47,8 +47,16 @@ impl Store for Timed {
         self.call(async move |store| store.claim(&id, &claim).await).await
     }
 
-    async fn renew(&self, _: &RecordId, _: Token, _: Lease, _: Option<&StoredResponse>) -> Result<Fenced, StoreError> {
-        unreachable!("no run has a step or takes any time")
+    async fn renew(
+        &self,
+        id: &RecordId,
+        token: Token,
+        lease: Lease,
+        steps: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        let id = id.clone();
+        let steps = steps.cloned();
+        self.call(async move |store| store.renew(&id, token, lease, steps.as_ref()).await).await
     }
 
     async fn complete(

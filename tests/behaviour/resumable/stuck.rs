@@ -76,6 +76,22 @@ async fn a_settled_result_of_the_wrong_type_is_stuck_until_it_is_corrected() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn step_result_rejects_a_settled_result_of_the_wrong_type_and_makes_a_correct_one_permanent() {
+    let store = Arc::new(MemoryStore::new());
+    let layer = resumable(store.clone()).recover("refunds", async |attempt| {
+        attempt.step_result::<u32>("payout").await?;
+        Err("the mail server is down".into())
+    });
+    send::<1, _>(&layer, order).await;
+    assert_eq!(layer.settle_step(&id("k"), "payout", "no number").await.unwrap(), Settled::Done);
+    sleep(2 * MINUTE).await;
+    assert_eq!(listing::stuck(&listed(&store).await), Some("wrong-result"));
+    assert_eq!(layer.settle_step(&id("k"), "payout", &7).await.unwrap(), Settled::Done);
+    sleep(2 * MINUTE).await;
+    assert!(layer.settle_step(&id("k"), "payout", &8).await.unwrap_err().is_rejected());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_longer_repeat_steps_for_restarts_the_recovery() {
     let store = Arc::new(MemoryStore::new());
     let layer = resumable(store.clone()).repeat_steps_for(MINUTE).recover_from("order", fulfil);
@@ -111,7 +127,7 @@ async fn a_recovery_that_can_do_without_an_old_step_keeps_trying() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recover_function_that_needs_an_old_step_runs_once_and_leaves_the_key_stuck() {
+async fn a_recover_function_that_needs_an_old_step_runs_once_and_then_once_for_each_command() {
     let (log, _guard) = Log::start();
     let store = Arc::new(MemoryStore::new());
     let layer = resumable(store.clone()).repeat_steps_for(MINUTE).recover("refunds", async |attempt| {
@@ -122,6 +138,75 @@ async fn a_recover_function_that_needs_an_old_step_runs_once_and_leaves_the_key_
     sleep(HOUR).await;
     let key = listed(&store).await;
     assert_eq!((key.attempt, listing::stuck(&key), reports(&log, "step-too-old")), (2, Some("step-too-old"), 1));
+    assert_eq!(layer.resume(&id("k")).await.unwrap(), Settled::Done);
+    sleep(HOUR).await;
+    let key = listed(&store).await;
+    assert_eq!((key.attempt, listing::stuck(&key)), (4, Some("step-too-old")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_refuse_a_finished_or_optional_step_does_not_make_a_failing_recovery_stuck() {
+    let fulfil = async |attempt: Attempt, ()| {
+        failing(&attempt, "mail", 502).await.unwrap_or_else(|_| attempt.skip_step("mail"));
+        step(&attempt, "payout", &Runs::default()).await.and(FAILED)
+    };
+    let (log, _guard) = Log::start();
+    let layer = in_memory().on_abandoned(OnAbandoned::Refuse).recover_from("order", fulfil);
+    let handler =
+        async move |attempt: Attempt| fulfil(attempt.clone(), attempt.decide("order", async || Ok(())).await?).await;
+    assert_eq!(send(&layer, handler).await, [500]);
+    sleep(HOUR).await;
+    assert_eq!((log.events("key_stuck", &[]).len(), fate(&layer).await), (0, "interrupted"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_is_no_longer_reported_as_blocked_after_a_deployment_that_allows_reruns() {
+    for has_step in [true, false] {
+        let store = Arc::new(MemoryStore::new());
+        let layer = resumable(store.clone()).on_abandoned(OnAbandoned::Refuse).recover_from("order", fulfil);
+        if has_step {
+            send::<1, _>(&layer, order).await
+        } else {
+            send(&layer, interrupted).await
+        };
+        sleep(10 * MINUTE).await;
+        assert_eq!(listing::stuck(&listed(&store).await), Some("blocked"));
+        drop(layer);
+        let (log, _guard) = Log::start();
+        let _deployed = resumable(store).recover_from("order", fulfil);
+        sleep(HOUR).await;
+        assert_eq!(reports(&log, "blocked"), 0, "{has_step}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_recovery_the_reason_says_whether_the_keys_own_layer_blocks_its_retries() {
+    for (policy, reason) in [(OnAbandoned::Refuse, "blocked"), (OnAbandoned::Rerun, "no-recovery")] {
+        let store = Arc::new(MemoryStore::new());
+        let layer = resumable(store.clone()).on_abandoned(policy);
+        // This clone shares the scan.
+        let _other = tower::Layer::layer(&layer.clone().on_abandoned(OnAbandoned::Refuse), ());
+        send::<1, _>(&layer, order).await;
+        sleep(20 * MINUTE + MINUTE / 2).await;
+        assert_eq!(listing::stuck(&listed(&store).await), Some(reason));
+        let _scan_that_blocks_nothing = tower::Layer::layer(&resumable(store.clone()), ());
+        sleep(MINUTE / 4).await;
+        assert_eq!(listing::stuck(&listed(&store).await), Some(reason));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_function_that_this_process_lacks_gets_an_hour_from_the_time_when_its_recovery_was_due() {
+    for (minutes, mark) in [(64, None), (65, Some("no-recovery"))] {
+        let store = Arc::new(MemoryStore::new());
+        // No other test may use this name, because the scans of a process know each other's functions.
+        let elsewhere = resumable(store.clone()).without_search().recover("elsewhere", async |_| Err("unused".into()));
+        send::<1, _>(&elsewhere, order).await;
+        advance(minutes * MINUTE).await;
+        let _service = tower::Layer::layer(&resumable(store.clone()), ());
+        sleep(MINUTE / 2).await;
+        assert_eq!(listing::stuck(&listed(&store).await), mark, "{minutes}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,4 +293,24 @@ async fn a_nested_key_is_stuck_only_if_the_work_around_it_cannot_finish_it() {
         let is_logged = !log.events("key_stuck", &[&hash]).is_empty();
         assert_eq!((listing::stuck(&listed(&store).await), is_logged), (mark, mark.is_some()), "{repeats_for:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_key_with_a_settled_step_is_stuck_only_after_an_attempt_has_rejected_the_result() {
+    let store = Arc::new(MemoryStore::new());
+    let once = Once::new(store.clone()).resumable();
+    let payout = once.key("payouts", "anna");
+    let nested = payout.id().unwrap();
+    let handler = async move |_| {
+        let paid = payout.run(async |attempt| failing(&attempt, "payout", 502).await).await;
+        status(if paid.is_ok() { 201 } else { 502 })
+    };
+    let layer = in_memory();
+    assert_eq!(send(&layer, handler.clone()).await, [502]);
+    assert_eq!(once.settle_step(&nested, "payout", "no unit").await.unwrap(), Settled::Done);
+    sleep(10 * MINUTE).await;
+    assert_eq!(listing::stuck(&listed(&store).await), None);
+    assert_eq!(send(&layer, handler).await, [502]);
+    sleep(10 * MINUTE).await;
+    assert_eq!(listing::stuck(&listed(&store).await), Some("no-recovery"));
 }
