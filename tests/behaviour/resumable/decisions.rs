@@ -37,6 +37,7 @@ async fn a_decision_within_a_decision_is_saved_immediately_only_inside_a_step() 
         let store = Arc::new(MemoryStore::new());
         let layer = resumable(store.clone());
         let handler = async move |attempt: Attempt| {
+            step(&attempt, "customer", &Runs::default()).await.unwrap();
             let order = attempt.decide("order", async || {
                 attempt.decide("price", async || Ok::<_, ()>(5)).await.unwrap();
                 let is_saved = stored_steps(&store).await.iter().any(|step| step.result() == Some("5"));
@@ -100,6 +101,18 @@ async fn a_decision_alone_leaves_nothing_half_done_and_is_made_anew() {
     for code in ["steps_overdue", "commits_overdue"] {
         assert_eq!(log.events(code, &[]), [""; 0]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_decision_of_a_recovery_is_saved_without_a_later_step_if_an_earlier_step_has_run() {
+    let layer = in_memory().recover_from("order", async |_, code: u16| status(code));
+    let handler = async |attempt: Attempt| {
+        step(&attempt, "customer", &Runs::default()).await?;
+        attempt.decide("order", async || Ok(201)).await.and(FAILED)
+    };
+    assert_eq!(send(&layer, handler).await, [500]);
+    sleep(7 * MINUTE).await;
+    assert_eq!(send(&layer, handler).await, [201]);
 }
 
 #[tokio::test(start_paused = true)]

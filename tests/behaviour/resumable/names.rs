@@ -7,6 +7,7 @@ use super::app::*;
 #[tokio::test(start_paused = true)]
 async fn a_name_has_1_to_255_bytes() {
     for (length, is_valid) in [(0, false), (1, true), (255, true), (256, false)] {
+        let (log, _guard) = Log::start();
         let handler = async move |attempt: Attempt| {
             let charges = Runs::default();
             let charged = step(&attempt, &"n".repeat(length), &charges).await;
@@ -14,6 +15,7 @@ async fn a_name_has_1_to_255_bytes() {
             charged.and(CREATED)
         };
         assert_eq!(send(&in_memory(), handler).await == [201], is_valid, "{length}");
+        assert_eq!(log.events("step_rejected", &[]).is_empty(), is_valid);
     }
 }
 

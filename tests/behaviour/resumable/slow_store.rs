@@ -90,3 +90,39 @@ async fn a_step_fails_if_an_earlier_write_that_has_timed_out_could_still_erase_i
         assert_eq!(send(&layer, handler).await, [if is_safe { 201 } else { 503 }]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_step_starts_after_a_write_of_the_steps_has_timed_out() {
+    for (fault, expected) in [(Fault::BeforeEffect, 1), (Fault::HangBefore, 0)] {
+        let store = faulty();
+        let layer = resumable(store.clone());
+        let charges = Runs::default();
+        let own = charges.clone();
+        let handler = async move |attempt: Attempt| {
+            let mail = async |_| {
+                store.fail_next(Operation::Renew, fault);
+                Ok::<_, ()>(())
+            };
+            attempt.skip_step("mail");
+            drop(attempt.step("mail", mail).await);
+            step(&attempt, "charge", &own).await.and(CREATED)
+        };
+        assert_eq!((send(&layer, handler).await == [201], charges.total()), (expected == 1, expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_steps_share_the_write_of_their_intents() {
+    let store = faulty();
+    let layer = resumable(store.clone());
+    let handler = async move |attempt: Attempt| {
+        let call = async |_| {
+            sleep(SECOND).await;
+            Err::<(), _>(store.calls(Operation::Renew))
+        };
+        let (hotel, flight) = join(attempt.step("hotel", call), attempt.step("flight", call)).await;
+        assert!(matches!((hotel, flight), (Err(StepError::Failed(1)), Err(StepError::Failed(1)))));
+        FAILED
+    };
+    assert_eq!(send(&layer, handler).await, [500]);
+}

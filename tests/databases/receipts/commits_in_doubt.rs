@@ -89,6 +89,57 @@ async fn a_business_error_is_returned_only_once_an_earlier_statement_can_no_long
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_resumable_step_after_a_skipped_commit_starts_only_once_that_commit_is_ruled_out() {
+    let shop = Shop::any().await;
+    for (key, layer, has_committed, starts) in [
+        ("ruled-out", shop.layer().resumable(), false, true),
+        ("committed", shop.layer().resumable(), true, false),
+        ("another-item", shop.layer().resumable(), true, true),
+        ("plain-mode", shop.layer().recommended(), true, true),
+    ] {
+        let shop = shop.clone();
+        let handler = async move |attempt: Attempt| {
+            let late = if key == "another-item" {
+                let line = attempt.item("line 1", async |_| Err::<(), _>(lose_statement(&attempt).await)).await;
+                let Err(StepError::Failed(late)) = line else { panic!("{line:?}") };
+                late
+            } else {
+                attempt.skip_step("charge");
+                lose_statement(&attempt).await
+            };
+            if has_committed {
+                commit_late(&shop, key, late.clone()).await.unwrap();
+            }
+            let call = async |_| Ok::<_, ()>(commit_late(&shop, key, late).await.is_ok());
+            let next = if key == "another-item" {
+                attempt.item("line 2", call).await
+            } else {
+                attempt.step("refund", call).await
+            };
+            assert_eq!(next.ok(), starts.then_some(false), "{key}");
+            StatusCode::BAD_GATEWAY
+        };
+        assert_eq!(send(layer, key, handler).await, 502);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_commit_stays_valid_if_only_a_repeat_of_its_call_uses_the_transaction_of_the_run() {
+    let shop = Shop::any().await;
+    let own = shop.clone();
+    let handler = async move |attempt: Attempt| {
+        commit_late(&own, "k", lose_statement(&attempt).await).await.unwrap();
+        let mut extensions = Extensions::new();
+        extensions.insert(attempt.clone());
+        let misuse = async |_| own.pool.undo(&extensions).await.map(|()| String::new());
+        assert!(matches!(attempt.commit_once("charge", misuse).await, Err(StepError::NoReceipt(_))));
+    };
+    let layer = IdempotencyLayer::transactional(shop.store.clone()).scope(|_| Some("tenant".into()));
+    assert_eq!([send(layer.store_timeout(PATIENCE), "k", handler).await, shop.post("k", charge).await], [503, 200]);
+    assert_eq!(shop.charges().await, ["k"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_failure_the_retry_finds_the_late_commit() {
     for shop in Shop::each().await {
         for (key, outcome) in [("500", None), ("503", Some(Outcome::NothingDone))] {

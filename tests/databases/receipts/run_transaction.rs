@@ -80,6 +80,29 @@ async fn a_decision_inside_a_step_is_not_written_while_the_transaction_is_open()
 }
 
 #[tokio::test]
+async fn a_failed_step_counts_as_optional_only_if_the_transaction_begins_after_its_failure() {
+    let shop = Shop::any().await;
+    for (key, begins_first, retry) in [("before", true, 503), ("after", false, 200)] {
+        let own = shop.clone();
+        let handler = async move |attempt: Attempt| {
+            if attempt.is_rerun() {
+                write(&own, &attempt).await;
+                return StatusCode::OK;
+            }
+            if begins_first {
+                own.pool.undo(&extensions(&attempt)).await.unwrap();
+            }
+            attempt.step("charge", async |_| Err::<(), _>("timeout")).await.unwrap_err();
+            write(&own, &attempt).await;
+            StatusCode::BAD_GATEWAY
+        };
+        let layer = transactional(shop.store.clone()).recommended();
+        assert_eq!([send(layer.clone(), key, handler.clone()).await, send(layer, key, handler).await], [502, retry]);
+    }
+    assert_eq!(shop.charges().await, ["order"]);
+}
+
+#[tokio::test]
 async fn a_recovery_may_omit_an_earlier_step_that_finished_after_the_transaction_was_used() {
     let shop = Shop::any().await;
     let (log, _guard) = Log::start();

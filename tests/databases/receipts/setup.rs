@@ -15,7 +15,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::{Shop, layer};
+use super::app::{Shop, layer, send};
 
 /// Runs one transaction, and returns its result or the text of its error.
 async fn run<F>(store: impl Store, work: impl FnOnce(Receipt<String>) -> F + Send + 'static) -> String
@@ -55,6 +55,17 @@ async fn without_a_table_for_receipts_nothing_runs_until_the_migration() {
         assert_eq!(pay(shop.store.clone(), &shop).await, "paid");
         assert_eq!(shop.charges().await, ["paid"]);
     }
+}
+
+#[tokio::test]
+async fn resumable_work_needs_the_table_for_receipts_for_a_step_but_not_for_a_decision() {
+    let shop = Shop::without_receipts(*KINDS.last().unwrap()).await;
+    let handler = async |attempt: Attempt| {
+        attempt.decide("price", async || Ok::<_, ()>(5)).await.unwrap();
+        let charged = attempt.step("charge", async |_| Ok::<_, ()>(())).await;
+        assert!(matches!(charged, Err(StepError::NoReceipt(_))), "{charged:?}");
+    };
+    assert_eq!(send(shop.layer().resumable(), "k", handler).await, 503);
 }
 
 /// A custom store that fails when it is asked whether it keeps receipts.
