@@ -84,7 +84,8 @@ pub enum Operation {
     Complete,
     /// [`Store::release`] and [`Store::forget`].
     Release,
-    /// [`Store::lookup`], [`Store::receipts`], [`Store::find_receipt`] and [`Inspect::list`].
+    /// [`Store::lookup`], [`Store::receipts`], [`Store::find_receipt`] and [`Inspect::list`]. The recovery scan lists
+    /// the inner store directly, so its listings are neither counted nor affected.
     Lookup,
     /// [`Store::purge`].
     Purge,
