@@ -46,6 +46,14 @@ async fn an_empty_default_budget_slows_retries_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_empty_default_budget_ends_the_retries_of_requests_without_a_key() {
+    let policy = RetryPolicy::new();
+    let get = |_| play(policy.clone(), Request::new(Full::default()), &[Break, Answer(200, &[])]);
+    let played = join_all((0..500).map(get)).await;
+    assert_eq!(played.iter().filter(|(_, tries)| tries.len() > 1).count(), 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn by_default_the_last_attempt_begins_after_two_minutes() {
     for does in [IN_FLIGHT, Break, Answer(500, &[])] {
         let (_, tries) = play(RetryPolicy::new(), keyed(), &[does]).await;

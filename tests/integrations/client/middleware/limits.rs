@@ -94,3 +94,35 @@ async fn a_streamed_request_is_sent_once_with_a_key() {
     let response = request.body(reqwest::Body::wrap(Full::<Bytes>::from("100 EUR"))).send().await.unwrap();
     assert_eq!((response.status(), till.keys()), (StatusCode::SERVICE_UNAVAILABLE, vec![key.get().unwrap()]));
 }
+
+/// Turns an error status into an error.
+struct ErrorForStatus;
+
+#[async_trait::async_trait]
+impl reqwest_middleware::Middleware for ErrorForStatus {
+    async fn handle(
+        &self,
+        request: reqwest::Request,
+        extensions: &mut http::Extensions,
+        next: reqwest_middleware::Next<'_>,
+    ) -> reqwest_middleware::Result<reqwest::Response> {
+        Ok(next.run(request, extensions).await?.error_for_status()?)
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_error_and_the_status_error_of_other_middleware_are_not_retried() {
+    for status in [StatusCode::TEMPORARY_REDIRECT, StatusCode::PAYMENT_REQUIRED] {
+        let runs = Runs::default();
+        let counted = runs.clone();
+        let respond = async move || (status, [("location", "/")], counted.count().to_string());
+        let server = serve(Router::new().fallback(respond)).await;
+        let no_redirect = reqwest::redirect::Policy::custom(|redirect| redirect.error("it is not allowed"));
+        let http = reqwest::Client::builder().no_proxy().redirect(no_redirect).build().unwrap();
+        let middleware = ReqwestMiddleware::new().policy(RetryPolicy::new().max_attempts(2));
+        let client = ClientBuilder::new(http).with(middleware).with(ErrorForStatus).build();
+        let error = client.post(server.uri("/")).send().await.unwrap_err();
+        assert_eq!((error.is_redirect(), error.is_status()), (status.is_redirection(), status.is_client_error()));
+        assert_eq!(runs.total(), 1, "{status}");
+    }
+}
