@@ -51,6 +51,8 @@ mod stores {
         mod rows;
         mod tables;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
+        mod url_parameters;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod urls;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod visibility;

@@ -31,6 +31,31 @@ async fn log_plain_text(local: &str, off: &str) {
     }
 }
 
+#[tokio::test]
+async fn plain_text_over_a_unix_socket_is_not_logged() {
+    use support::sql::SqlPool;
+
+    let (log, _guard) = Log::start();
+    #[cfg(feature = "postgres")]
+    {
+        let database = support::postgres::Server::shared().database().await;
+        let folder = database.pool(1).await.text("show data_directory").await;
+        connect(&format!("{}?host={folder}", database.url().replace("127.0.0.1", "127.1"))).await.unwrap();
+        // `PGHOST` can name the socket's folder in place of a host.
+        let options = tower_idempotency::PostgresStore::options(database.url()).unwrap().host(&folder);
+        let store = sqlx::PgPool::connect_lazy_with(options).store();
+        store.migrate().await.unwrap();
+        store.check().await.unwrap();
+    }
+    #[cfg(feature = "mysql")]
+    {
+        let url = support::mysql::Server::shared().url();
+        let socket = sqlx::MySqlPool::connect(&url).await.unwrap().text("select @@socket").await;
+        connect(&format!("{}?socket={socket}", url.replace("127.0.0.1", "127.1"))).await.unwrap();
+    }
+    assert_eq!(log.events("store_configuration", &["`tls-rustls`"]), [""; 0]);
+}
+
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn check_warns_of_galera_and_of_a_server_that_is_not_supported() {

@@ -19,7 +19,7 @@ fn servers() -> Vec<String> {
 }
 
 /// Returns the mode of TLS that a URL leads to, or `None` if the feature of its store is off.
-fn tls_mode(url: &str) -> Option<String> {
+pub(super) fn tls_mode(url: &str) -> Option<String> {
     match url {
         #[cfg(feature = "postgres")]
         _ if url.contains("postgres") => {
@@ -133,6 +133,17 @@ fn each_spelling_verifies_what_its_driver_verifies_or_gets_a_warning() {
         ("postgres", "sslmode=prefer&sslrootcert=ca.pem", "Prefer", UNVERIFIED),
         ("postgres", "sslmode=verify-full&sslrootcert=ca.pem", "VerifyFull", None),
         ("mysql", "ssl-ca=ca.pem", "VerifyCa", ANY_CA),
+        ("postgres", "sslmode=allow", "Disable", None),
+        ("postgres", "sslmode=prefer", "Prefer", None),
+        ("postgres", "ssl=true&sslmode=require", "Require", None),
+        ("mysql", r#"ssl={"rejectUnauthorized":false}"#, "Required", None),
+        // With a key, `sslcert` is the client's certificate. Without one, it is the CA's, as in Prisma.
+        ("postgres", "sslcert=client.pem&sslkey=client.key", "Require", None),
+        ("postgres", "sslcert=ca.pem", "VerifyCa", ANY_CA),
+        ("jdbc:mariadb", "serverSslCert=classpath:ca.pem", "Required", Some("`serverSslCert`")),
+        ("jdbc:mysql", "trustCertificateKeyStoreUrl=file:ca.jks", "Required", Some("`trustCertificateKeyStoreUrl`")),
+        ("postgres", "channel_binding=prefer", "Prefer", None),
+        ("jdbc:postgresql", "tcpKeepAlive=true", "Prefer", Some("`tcpKeepAlive`")),
     ] {
         let ((log, _guard), url) = (Log::start(), format!("{scheme}://shop@127.0.0.1/shop?{query}"));
         let Some(found) = tls_mode(&url) else { continue };
