@@ -5,6 +5,7 @@ use support::{
     prelude::*,
     wire::{Wire, WireAnswer},
 };
+use tower_idempotency::KeyStatus;
 
 /// Headers that a handler may have copied from an upstream, around a body of six bytes.
 const COPIED: [&[(&str, &str)]; 8] = [
@@ -139,4 +140,45 @@ async fn a_response_found_for_an_abandoned_key_is_framed_by_its_body() {
     // With the body of the request that was interrupted.
     let (first, retry) = Wire::connect(&server).await.twice(support::wire::post("k", "{}")).await;
     assert_eq!((first.body, retry.body), (b"abcdef".to_vec(), b"abcdef".to_vec()));
+}
+
+/// The test has no socket, because a server would correct some of these headers.
+#[tokio::test]
+async fn a_length_is_kept_where_it_is_correct_or_cannot_be_checked() {
+    for (method, status, stated, body, length, sent) in [
+        (Method::POST, 200, Some("6"), "abcdef", Some("6"), "abcdef"),
+        (Method::POST, 200, Some("2"), "abcdef", None, "abcdef"),
+        (Method::POST, 204, Some("20"), "abcdef", None, ""),
+        (Method::POST, 205, None, "abcdef", None, ""),
+        (Method::POST, 304, Some("20"), "abcdef", Some("20"), ""),
+        (Method::HEAD, 200, Some("20"), "abcdef", Some("20"), ""),
+        (Method::HEAD, 200, None, "abcdef", Some("6"), ""),
+        // The length of what GET would return is unknown.
+        (Method::HEAD, 200, None, "", None, ""),
+    ] {
+        let layer = IdempotencyLayer::new(MemoryStore::new()).methods([method.clone()]);
+        let service = layer.layer(service_fn(move |_| {
+            let head = Response::builder().status(status);
+            let head = stated.into_iter().fold(head, |head, stated| head.header("content-length", stated));
+            std::future::ready(Ok::<_, Infallible>(reply(head, body)))
+        }));
+        for is_replay in [false, true] {
+            let request = Request::builder().method(&method).header("idempotency-key", "k").body(String::new());
+            let (head, body) = service.clone().oneshot(request.unwrap()).await.unwrap().into_parts();
+            let case = format!("{method}, {stated:?}: {head:?}");
+            assert_eq!(head.headers.contains_key("idempotent-replayed"), is_replay, "{case}");
+            assert_eq!(head.headers.get("content-length").map(|length| length.to_str().unwrap()), length, "{case}");
+            assert_eq!(body.collect().await.unwrap().to_bytes(), sent, "{case}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_settled_response_is_stored_without_the_headers_of_its_own_delivery() {
+    let layer = IdempotencyLayer::new(MemoryStore::new());
+    interrupt(&layer, "k").await;
+    let copied = Response::builder().header("idempotent-replayed", "true").header("date", "today").header("x-1", "1");
+    assert_eq!(layer.settle(&record("k"), &copied.body(Bytes::new()).unwrap()).await.unwrap(), Settled::Done);
+    let KeyStatus::Completed(stored) = layer.status(&record("k")).await.unwrap() else { panic!("it is not stored") };
+    assert_eq!(*stored.headers(), field("x-1", "1"));
 }
