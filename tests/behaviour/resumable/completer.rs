@@ -4,7 +4,7 @@ use axum::{body::Body, extract::Request, response::Response};
 use http::{HeaderMap, HeaderName};
 use http_body_util::BodyExt;
 use tower::ServiceExt;
-use tower_idempotency::{KeySource, OnAbandoned, Verdict};
+use tower_idempotency::{KeySource, OnAbandoned, Profile, Verdict};
 
 use super::app::*;
 
@@ -107,6 +107,20 @@ async fn under_refuse_a_retry_is_told_to_come_back_if_a_recovery_will_finish_the
         assert_eq!((wait.is_some(), number("grpc-status")), (is_finished, is_grpc.then_some(14)), "{refused:?}");
         sleep(Duration::from_secs(wait.unwrap_or(3600))).await;
         assert_eq!(request(&app, "/", Some("k")).await, if is_finished { 201 } else { 409 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stripe_client_is_told_to_retry_only_if_a_recovery_will_finish_the_work() {
+    for is_finished in [true, false] {
+        let layer = in_memory().on_abandoned(OnAbandoned::Refuse).profile(Profile::Stripe);
+        let app = shop(layer, async move |attempt| {
+            attempt.step("payout", async |_| is_finished.then_some(()).ok_or(StatusCode::BAD_GATEWAY)).await.and(FAILED)
+        });
+        response_of(&app).await;
+        let rejected = response_of(&app).await;
+        assert_eq!(rejected.status(), 409);
+        assert_eq!(rejected.headers()["stripe-should-retry"], is_finished.to_string());
     }
 }
 

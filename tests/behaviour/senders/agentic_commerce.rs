@@ -1,6 +1,9 @@
 //! The rules of the Agentic Commerce Protocol (`rfcs/rfc.agentic_checkout.md`, section 6), a test for each.
 
-use tower_idempotency::MemoryStore;
+use std::sync::atomic::Ordering;
+
+use support::prelude::{Gate, Watched};
+use tower_idempotency::{MemoryStore, Outcome, testing::Operation};
 
 use super::*;
 
@@ -162,5 +165,43 @@ async fn a13_a_415_for_a_wrong_content_type_leaves_the_key_free() {
             assert!(!corrected.is_replay() && json(&corrected)["attempt"] == 1, "{corrected:?}");
             assert!(shop.post(&[KEY, wrong, ("x-status", "415")], "{}").await.is_replay());
         }
+    }
+}
+
+#[tokio::test]
+async fn a_415_for_a_wrong_content_type_is_stored_after_a_step_or_if_the_application_says_so() {
+    const UNSUPPORTED: Line<'_> = ("x-status", "415");
+    let layer = || layer().agentic_commerce(caller);
+    for (layer, lines) in [
+        (layer(), &[KEY, UNSUPPORTED, ("x-gateway", "")][..]),
+        (layer().outcome(|_| Outcome::Done), &[KEY, UNSUPPORTED]),
+        (layer(), &[KEY, ("x-status", "400")]),
+    ] {
+        let shop = Shop::open(layer).await;
+        let first = shop.post(lines, "{}").await;
+        let retry = shop.post(&[KEY, JSON], "{}").await;
+        assert!(retry.is_replay() && retry.status == first.status, "{lines:?}: {retry:?}");
+    }
+}
+
+#[tokio::test]
+async fn before_its_first_step_a_resumable_handler_releases_the_key_only_with_a_5xx() {
+    for (status, is_stored) in [("400", true), ("422", true), ("500", false)] {
+        let shop = Shop::open(layer().agentic_commerce(caller).resumable()).await;
+        assert_eq!(shop.post(&[KEY, JSON, ("x-status", status)], "{}").await.status.as_str(), status);
+        let retry = shop.post(&[KEY, JSON], "{}").await;
+        assert_eq!((retry.is_replay(), json(&retry)["attempt"].as_u64()), (is_stored, Some(1)), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn a_failure_of_the_store_has_the_error_type_of_its_status() {
+    let damaged = Watched::new();
+    damaged.is_damaged.store(true, Ordering::SeqCst);
+    let down = Watched::new();
+    down.set(Operation::Claim, Gate::PanicBefore);
+    for (store, status, kind) in [(damaged, 500, "processing_error"), (down, 503, "service_unavailable")] {
+        let rejected = Shop::open(layer_on(&store).agentic_commerce(caller)).await.post(&[KEY, JSON], "{}").await;
+        assert_eq!((rejected.status.as_u16(), json(&rejected)["type"].as_str()), (status, Some(kind)));
     }
 }
