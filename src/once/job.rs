@@ -173,9 +173,11 @@ async fn perform(
         Some(keeper) => Box::pin(end_nested(&mut run, report, keeper)).await?,
         None => run.end(report).await?,
     };
+    // The caller reports a result to the outer work, even one that is unreadable. It must not be reported twice.
+    let has_failed = matches!(result, Err(OnceError::Failed(_)));
     match nested {
-        Some(nested) if ended == FinalState::Released && result.is_err() => nested.retract(),
-        Some(nested) if matches!(result, Err(OnceError::Failed(_))) => Box::pin(nested.fail(&run.attempt())).await,
+        Some(nested) if ended == FinalState::Released && has_failed => nested.retract(),
+        Some(nested) if has_failed => Box::pin(nested.fail(&run.attempt())).await,
         _ => {}
     }
     Ok(result.map(Ran::Now))

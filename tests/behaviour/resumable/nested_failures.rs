@@ -43,3 +43,25 @@ async fn after_nested_runs_that_have_released_their_keys_any_error_releases_the_
         assert_eq!((send(&layer, handler).await, fate(&layer).await), ([code], "free"), "{seats} seats");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_result_that_is_not_stored_neither_blocks_the_response_nor_hides_an_unresolved_step() {
+    // JSON cannot represent NaN, so the caller gets `Unreadable` in place of that result.
+    for (rate, has_payout) in [(1.5, false), (1.5, true), (f64::NAN, false), (f64::NAN, true)] {
+        let layer = in_memory();
+        let once = Once::new(MemoryStore::new()).resumable();
+        let handler = async move |_| {
+            if has_payout {
+                once.key("payouts", "anna").run(async |own| failing(&own, "pay", 504).await).await.unwrap_err();
+            }
+            // After a failed decision, a result releases its key.
+            let quote = once
+                .key("rates", "EUR")
+                .run(async move |own| own.decide("rate", async || Err::<f64, _>(())).await.or(Ok::<_, ()>(rate)));
+            assert_eq!(quote.await.is_ok(), rate.is_finite());
+            status(402)
+        };
+        let expected = if has_payout { ([503], "interrupted") } else { ([402], "stored") };
+        assert_eq!((send(&layer, handler).await, fate(&layer).await), expected, "{rate}, payout: {has_payout}");
+    }
+}
