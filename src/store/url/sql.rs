@@ -73,7 +73,8 @@ impl<O: UrlOptions> Address<O> {
             .filter(|pair| !pair.is_empty())
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
             .collect();
-        let has_key = pairs.iter().any(|(name, _)| plain(name) == "sslkey") || env::var_os("PGSSLKEY").is_some();
+        let has_key = pairs.iter().any(|(name, _)| plain(name) == "sslkey")
+            || usual == "postgres" && env::var_os("PGSSLKEY").is_some();
         let mut demands = Demands::new(url.starts_with("jdbc:").then_some(&*scheme));
         demands.has_ca = usual == "postgres" && env::var_os("PGSSLROOTCERT").is_some();
         let mut kept = Vec::new();

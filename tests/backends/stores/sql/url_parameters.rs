@@ -86,6 +86,7 @@ fn the_certificate_variables_of_libpq_apply_only_to_postgres() {
     for (url, mode, warnings) in [
         // With the key, this is the client's certificate. The warning says that the CA is unused.
         ("postgres://shop@127.0.0.1/shop?sslcert=client.pem", "Require", 1),
+        ("mysql://shop@127.0.0.1/shop?sslcert=ca.pem", "VerifyCa", 1),
         ("mysql://shop@127.0.0.1/shop?ssl-mode=required", "Required", 0),
     ] {
         let (log, _guard) = Log::start();
