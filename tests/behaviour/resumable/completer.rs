@@ -4,7 +4,7 @@ use axum::{body::Body, extract::Request, response::Response};
 use http::{HeaderMap, HeaderName};
 use http_body_util::BodyExt;
 use tower::ServiceExt;
-use tower_idempotency::{KeySource, OnAbandoned, Profile, Verdict};
+use tower_idempotency::{KeySource, OnAbandoned, Profile, Settled, Verdict};
 
 use super::app::*;
 
@@ -111,6 +111,30 @@ async fn under_refuse_a_retry_is_told_to_come_back_if_a_recovery_will_finish_the
 }
 
 #[tokio::test(start_paused = true)]
+async fn under_refuse_once_tells_how_long_to_wait_if_a_recovery_will_finish_the_work() {
+    for is_finished in [true, false] {
+        let work = async move |attempt: Attempt, ()| {
+            attempt.step("payout", async |_| is_finished.then_some(()).ok_or("timeout")).await?;
+            attempt.is_rerun().then_some(()).ok_or(StepError::Failed("down"))
+        };
+        let once = Once::new(MemoryStore::new()).resumable().on_abandoned(OnAbandoned::Refuse);
+        let key = once.recover_from("order", work).key("tenant", "k");
+        let run = || {
+            key.clone().run(async move |attempt| {
+                attempt.decide("order", async || Ok(())).await?;
+                work(attempt, ()).await
+            })
+        };
+        run().await.unwrap_err();
+        let rejected = run().detailed().await.unwrap_err();
+        assert!(matches!(rejected.error, OnceError::Refused(Rejection::OutcomeUnknown)), "{rejected:?}");
+        assert_eq!(rejected.retry_after.is_some(), is_finished);
+        sleep(rejected.retry_after.unwrap_or(HOUR)).await;
+        assert_eq!(run().await.is_ok(), is_finished);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stripe_client_is_told_to_retry_only_if_a_recovery_will_finish_the_work() {
     for is_finished in [true, false] {
         let layer = in_memory().on_abandoned(OnAbandoned::Refuse).profile(Profile::Stripe);
@@ -162,6 +186,44 @@ async fn its_response_is_judged_by_the_rules_of_the_layer_and_keeps_its_trailers
 }
 
 #[tokio::test(start_paused = true)]
+async fn its_success_is_stored_after_a_retracted_step_and_a_nested_business_error() {
+    let layer = in_memory();
+    let app = shop(layer.clone(), async |attempt| {
+        if attempt.number() == 1 {
+            failing(&attempt, "charge", 502).await?;
+        }
+        attempt.skip_step("charge");
+        let voucher = Once::new(MemoryStore::new()).key("vouchers", "7").run(async |_| Err::<(), _>("expired"));
+        voucher.await.unwrap_err();
+        Reply::Ok(StatusCode::ACCEPTED)
+    });
+    assert_eq!(request(&app, "/", Some("k")).await, 502);
+    assert_eq!(layer.retract_step(&id("k"), "charge").await.unwrap(), Settled::Done);
+    sleep(8 * MINUTE).await;
+    assert_eq!((fate(&layer).await, request(&app, "/", Some("k")).await), ("stored", 202));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_recovery_stores_a_retryable_response_even_in_plain_mode() {
+    for (code, expected) in [(500, "interrupted"), (429, "interrupted"), (401, "interrupted"), (410, "stored")] {
+        let respond = async move |attempt: Attempt| {
+            step(&attempt, "charge", &Runs::default()).await.unwrap();
+            status(if attempt.is_rerun() { code } else { 503 })
+        };
+        let plain = || IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into()));
+        let finishing = plain();
+        let app = shop(finishing.clone(), respond);
+        assert_eq!(request(&app, "/", Some("k")).await, 503);
+        let undoing = plain().recover("refunds", async move |attempt| {
+            Ok(http::Response::builder().status(respond(attempt).await).body("".into())?)
+        });
+        assert_eq!(send(&undoing, respond).await, [503]);
+        sleep(8 * MINUTE).await;
+        assert_eq!([fate(&finishing).await, fate(&undoing).await], [expected; 2], "{code}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_retry_goes_on_where_it_has_failed_in_a_new_step() {
     let app = shop(in_memory(), async |attempt| {
         step(&attempt, "charge", &Runs::default()).await?;
@@ -186,7 +248,9 @@ async fn a_retry_that_has_to_wait_for_recover_is_told_how_long() {
     let app = Router::new().route("/", post(async |attempt| failing(&attempt, "charge", 502).await)).route_layer(layer);
     assert_eq!(request(&app, "/", Some("k")).await, 502);
     sleep(8 * MINUTE).await;
+    let (log, _guard) = Log::start();
     let refused = response_of(&app).await;
+    assert_eq!(log.events("duplicate_rejected", &[]), [""; 0], "no `wait` would have helped");
     let wait = Duration::from_secs(refused.headers()["retry-after"].to_str().unwrap().parse().unwrap());
     assert!(refused.status() == 409 && wait <= 12 * MINUTE, "{refused:?}");
     sleep(wait).await;

@@ -1,5 +1,8 @@
-//! What a nested `Once` that releases its key or loses its store means for the outer work.
+//! Failures around a nested `Once`: of its work, of the outer work, and of either store.
 
+use std::future::pending;
+
+use tokio::time::timeout;
 use tower_idempotency::{
     OnOutage,
     testing::{Fault, Faulty, Operation},
@@ -8,25 +11,61 @@ use tower_idempotency::{
 use super::app::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_nested_run_that_fails_open_starts_only_after_the_outer_work_has_recorded_it() {
-    for (is_outer_store_down, expected, payouts_made) in [(false, "interrupted", 1), (true, "free", 0)] {
+async fn a_nested_run_starts_only_after_the_outer_work_has_recorded_it_even_if_it_fails_open() {
+    for (is_outer_down, is_nested_down) in [(false, true), (true, false), (true, true)] {
         let [outer, nested] = [(); 2].map(|()| Arc::new(Faulty::new(MemoryStore::new())));
-        nested.fail_all(Operation::Claim, Fault::BeforeEffect);
-        if is_outer_store_down {
+        if is_outer_down {
             outer.fail_all(Operation::Renew, Fault::BeforeEffect);
         }
+        if is_nested_down {
+            nested.fail_all(Operation::Claim, Fault::BeforeEffect);
+        }
         let layer = resumable(outer);
-        let payout = Once::new(nested).on_outage(OnOutage::Proceed).key("payouts", "anna");
+        let payout = Once::new(nested.clone()).on_outage(OnOutage::Proceed).key("payouts", "anna");
         let payouts = Runs::default();
         let own = payouts.clone();
         let handler = async move |_| {
             let ran = payout.run(async move |_| Ok::<_, ()>(own.count())).await;
-            assert_eq!(matches!(ran, Err(OnceError::Refused(Rejection::StoreUnavailable))), is_outer_store_down);
+            assert_eq!(matches!(ran, Err(OnceError::Refused(Rejection::StoreUnavailable))), is_outer_down);
             FAILED
         };
         assert_eq!(send(&layer, handler).await, [500]);
-        assert_eq!((fate(&layer).await, payouts.total()), (expected, payouts_made));
+        let expected = if is_outer_down { ("free", 0) } else { ("interrupted", 1) };
+        assert_eq!((fate(&layer).await, payouts.total()), expected);
+        assert_eq!(nested.inner().len(), 0, "the nested key is not blocked");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_nested_error_an_outcome_function_sees_a_5xx_as_an_interruption() {
+    for (code, expected) in [(409, Outcome::NothingDone), (504, Outcome::Interrupted)] {
+        let layer = in_memory().outcome(move |head| {
+            assert_eq!(Outcome::of(head), expected);
+            expected
+        });
+        let seat = Once::new(MemoryStore::new()).key("seats", "7");
+        let handler = async move |_| seat.run(async |_| Err::<(), _>("taken")).await.map(drop).or(Err(status(code)));
+        assert_eq!(send(&layer, handler).await, [code]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_result_that_follows_a_cancelled_step_outlasts_its_key_if_the_outer_work_fails() {
+    let layer = in_memory();
+    let payout = Once::new(MemoryStore::new()).key("payouts", "anna");
+    let payouts = Runs::default();
+    let own = payouts.clone();
+    let handler = async move |attempt: Attempt| {
+        let ran = payout.run(async move |nested| {
+            timeout(MINUTE, nested.step("notify", |_| pending::<Result<(), ()>>())).await.unwrap_err();
+            Ok::<_, ()>(own.count())
+        });
+        ran.await.unwrap();
+        if attempt.is_rerun() { CREATED } else { FAILED }
+    };
+    assert_eq!(send(&layer, handler.clone()).await, [500]);
+    advance(48 * 60 * MINUTE).await;
+    assert_eq!((send(&layer, handler).await, payouts.total()), ([201], 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -55,6 +55,19 @@ async fn a_refusal_frees_the_key_after_an_interruption_that_had_no_effect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_validation_error_is_stored_after_a_retry_has_skipped_the_steps_of_the_first_attempt() {
+    let layer = in_memory();
+    let handler = async |attempt: Attempt| {
+        if !attempt.is_rerun() {
+            failing(&attempt, "notify", 502).await?;
+        }
+        attempt.skip_step("notify");
+        Reply::Ok(StatusCode::UNPROCESSABLE_ENTITY)
+    };
+    assert_eq!((send(&layer, handler).await, fate(&layer).await), ([502, 422], "stored"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_retry_that_has_not_read_the_steps_frees_nothing() {
     use tower_idempotency::testing::{Fault, Faulty, Operation};
 
