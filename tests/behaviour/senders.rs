@@ -14,6 +14,7 @@ mod status;
 mod unread_keys;
 mod webhooks;
 
+mod form_scripts;
 #[rustfmt::skip]
 #[path = "../../checks/senders/recipes/lambda.rs"]
 mod lambda;

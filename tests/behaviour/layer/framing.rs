@@ -174,6 +174,13 @@ async fn a_length_is_kept_where_it_is_correct_or_cannot_be_checked() {
 }
 
 #[tokio::test]
+async fn a_complete_response_has_no_transfer_encoding() {
+    let chunked = async |_| Ok(Response::builder().header("transfer-encoding", "chunked").body("6".into()).unwrap());
+    let first = call(&IdempotencyLayer::new(MemoryStore::new()), "k", chunked).await.unwrap();
+    assert_eq!((first.headers.get("transfer-encoding"), first.text()), (None, "6"));
+}
+
+#[tokio::test]
 async fn a_settled_response_is_stored_without_the_headers_of_its_own_delivery() {
     let layer = IdempotencyLayer::new(MemoryStore::new());
     interrupt(&layer, "k").await;

@@ -1,4 +1,4 @@
-//! When the pieces of a stream reach its client: after a commit, around the record, and while the client is not reading.
+//! When the pieces of a stream reach its client: after a commit, around the record, and while the client stalls.
 
 use std::io;
 
@@ -70,6 +70,22 @@ async fn the_last_byte_of_a_known_length_waits_for_the_record() {
         let retry = retried(&layer).await;
         assert_eq!((retry.is_replay(), retry.text()), (true, "12"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_head_of_an_empty_body_waits_for_the_record() {
+    for head in [events(), Response::builder()] {
+        let layer = IdempotencyLayer::new(MemoryStore::new());
+        let ends_with_work = Body::empty().with_trailers(async { sleep(60 * SECOND).map(|()| None).await });
+        let _unread = open(&layer, head, Body::new(ends_with_work)).await;
+        assert!(retried(&layer).await.is_replay());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_grace_period_does_not_limit_a_stream_whose_client_is_connected() {
+    let layer = IdempotencyLayer::new(MemoryStore::new()).stream_grace_period(SECOND / 2);
+    assert_eq!(read(open(&layer, events(), pieces(&["1", "pause", "2"])).await).await, ("12".to_owned(), true));
 }
 
 #[tokio::test(start_paused = true)]
