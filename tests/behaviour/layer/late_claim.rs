@@ -128,6 +128,19 @@ async fn a_late_claim_that_cannot_be_confirmed_is_refused_and_runs_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_claim_whose_confirmations_are_all_late_is_refused_after_the_store_timeout() {
+    let charges = Charges::free();
+    let (store, layer) = faulty();
+    let layer = layer.lease(LEASE).store_timeout(2 * LEASE);
+    store.fail_next(Operation::Claim, Fault::DelayAfter(LEASE / 3));
+    store.fail_all(Operation::Renew, Fault::DelayAfter(LEASE / 3));
+
+    assert_eq!(charge(&layer, "k", &charges).await.problem(), "store-unavailable");
+    assert_eq!((charges.runs.total(), store.calls(Operation::Renew)), (0, 6));
+    assert_eq!(retry(|| charge(&layer, "k", &charges)).await.headers["x-attempt"], "1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_claim_that_is_carried_out_after_it_was_given_up_is_freed_whenever_the_store_lets_it() {
     for is_down in [false, true] {
         let (charges, store) = (Charges::free(), Arc::new(Faulty::new(Watched::default())));

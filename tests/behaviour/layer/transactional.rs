@@ -244,6 +244,17 @@ async fn a_commit_that_fails_leaves_no_write_behind_and_counts_as_an_interruptio
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_error_that_is_marked_as_done_is_not_stored_if_the_store_fails_to_commit_its_writes() {
+    let http = Http::new(Version::Http1);
+    let (ledger, _, _, server) = entries(|layer| layer).await;
+    ledger.plan(Trouble::FailBefore);
+
+    assert_eq!(http.post(&server, "/402?done", "k", "").await.problem(), "not-committed");
+    twice(|| http.post(&server, "/402?done", "k", "")).await;
+    assert_eq!(ledger.entries(), ["run 2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_response_is_lost_gives_the_client_the_real_response() {
     for http in Http::each() {
         for trouble in [Trouble::FailAfter, Trouble::HangAfter, Trouble::PanicAfter] {

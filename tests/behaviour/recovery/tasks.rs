@@ -32,6 +32,13 @@ fn refunding_once(store: impl Store) -> (Once, Runs) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_scan_starts_on_a_store_that_cannot_list_its_records() {
+    let _once = refunding_once(support::map_store::MapStore::new(None));
+    sleep(10 * MINUTE).await;
+    assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_recommended_layer_starts_no_task_until_it_is_applied() {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     let layer = layer(store.clone()).recommended();

@@ -1,0 +1,106 @@
+//! Steps on a store that rejects their list, cannot read it, or is down.
+
+use async_trait::async_trait;
+use tower_idempotency::store::{Record, RecordId, StoreError};
+
+use super::manual::*;
+
+/// A store that rejects step lists of more bytes.
+#[derive(Debug)]
+struct Limited(Shared, usize);
+
+#[async_trait]
+impl Store for Limited {
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        self.0.claim(id, claim).await
+    }
+
+    async fn renew(
+        &self,
+        id: &RecordId,
+        token: Token,
+        lease: Lease,
+        steps: Option<&StoredResponse>,
+    ) -> Result<Fenced, StoreError> {
+        if steps.is_some_and(|steps| steps.as_encoded().len() > self.1) {
+            // Lets paused time pass, so that endless retries would time out.
+            sleep(Duration::from_secs(1)).await;
+            return Err(StoreError::rejected("too long"));
+        }
+        self.0.renew(id, token, lease, steps).await
+    }
+
+    async fn complete(
+        &self,
+        id: &RecordId,
+        token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.0.complete(id, token, response, retention).await
+    }
+
+    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+        self.0.release(id, token).await
+    }
+
+    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        self.0.lookup(id).await
+    }
+
+    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
+        self.0.purge(limit).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_whose_result_the_store_rejects_stays_finished_without_that_result() {
+    let once = Once::new(Limited(shared(), 1000));
+    let reports = Runs::default();
+    for _ in 0..2 {
+        let run = Run::start(&once).await;
+        assert_eq!(run.step("charge").await.unwrap(), 1);
+        let report = async |_| Ok::<_, ()>(reports.count().to_string().repeat(1000));
+        let reported = run.attempt.step("report", report).await;
+        assert!(matches!(reported, Err(StepError::Changed(_) | StepError::BadResult(_))), "{reported:?}");
+        run.fail().await;
+    }
+    assert_eq!(reports.total(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_list_that_the_store_always_rejects_fails_the_step_but_costs_a_slow_run_no_result() {
+    let store = shared();
+    let slow = Run::start(&Once::new(Limited(Arc::clone(&store), 0))).await;
+    let charged = timeout(Duration::from_secs(3), slow.step("charge")).await.expect("it is not retried");
+    assert!(matches!(charged, Err(StepError::Store(error)) if error.is_rejected()));
+
+    // Unlike a write that has failed, a rejected write cannot arrive later.
+    Run::take_over(&store, &instance(&store)).await.fail().await;
+    assert_eq!(slow.succeed().await.unwrap(), Ran::Now(1));
+    assert_eq!(status(&store).await, KeyStatus::Completed(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumable_work_that_fails_open_runs_its_steps_if_the_store_keeps_no_receipts() {
+    let store = shared();
+    store.fail_next(Operation::Claim, Fault::BeforeEffect);
+    let run = Run::start(&instance(&store).resumable().on_outage(OnOutage::Proceed)).await;
+    assert!(!run.attempt.is_protected());
+    assert_eq!(run.step("charge").await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_415_after_an_interruption_can_be_corrected_only_if_the_record_is_known_to_have_no_steps() {
+    for is_readable in [false, true] {
+        let (store, layer) = faulty();
+        let layer = layer.agentic_commerce(|_| Some("tenant".into()));
+        interrupt(&layer, "k").await;
+        if !is_readable {
+            store.fail_all(Operation::Lookup, Fault::BeforeEffect);
+        }
+        let unsupported = async |_| Ok(Response::builder().status(415).body(Full::default()).unwrap());
+        assert_eq!(call(&layer, "k", unsupported).await.unwrap().status, 415);
+        assert_eq!(charge(&layer, "k", &Charges::free()).await.is_replay(), !is_readable);
+    }
+}

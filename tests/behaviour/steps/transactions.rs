@@ -1,0 +1,49 @@
+//! Which steps a write in the run's transaction belongs to, when steps and runs are nested.
+
+use std::sync::Mutex;
+
+use super::manual::*;
+
+async fn book(attempt: Attempt) -> Result<(), ()> {
+    attempt.transaction::<Pen>().unwrap().write(format!("booked in attempt {}", attempt.number()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_step_around_one_that_has_used_the_transaction_runs_again_after_a_rollback() {
+    let ledger = Ledger::new();
+    let once = Once::transactional(ledger.clone());
+    for number in 1..=2 {
+        let ordered = once.key("tenant", "k").run(async |attempt| {
+            attempt.step("order", |_| attempt.step("book", |_| book(attempt.clone()))).await.unwrap();
+            if attempt.is_rerun() { Ok(()) } else { Err("interrupted") }
+        });
+        assert_eq!(ordered.await.is_ok(), number == 2);
+    }
+    assert_eq!(ledger.entries(), ["booked in attempt 2"]);
+}
+
+#[tokio::test]
+async fn a_step_within_a_nested_run_fails_if_it_uses_the_outer_transaction() {
+    for is_outer_step in [false, true] {
+        let ledger = Ledger::new();
+        let nested = if is_outer_step { Once::transactional(Ledger::new()) } else { Once::new(MemoryStore::new()) };
+        let booked = Arc::new(Mutex::new(None));
+        let own = Arc::clone(&booked);
+        let ordered = Once::transactional(ledger.clone()).key("tenant", "k").run(async move |outer| {
+            let work = async move |inner: Attempt| {
+                let write = book(outer.clone());
+                let result = match is_outer_step {
+                    true => outer.step("book", |_| write).await,
+                    false => inner.step("book", async |_| tokio::spawn(write).await.unwrap()).await,
+                };
+                *own.lock().unwrap() = Some(result);
+                Ok::<_, ()>(())
+            };
+            Ok::<_, ()>(nested.key("tenant", "nested").run(work).await.is_ok())
+        });
+        assert!(matches!(ordered.await, Err(OnceError::Refused(Rejection::NotCommitted))));
+        assert!(matches!(*booked.lock().unwrap(), Some(Err(StepError::Changed(_)))), "{booked:?}");
+        assert!(ledger.entries().is_empty());
+    }
+}
