@@ -68,6 +68,7 @@ mod receipts {
     mod commits_in_doubt;
     mod crashes;
     mod fencing;
+    mod indirect_misuse;
     mod loops;
     mod nesting;
     mod operators;
