@@ -49,6 +49,8 @@ mod transactions {
     mod postgres;
     #[cfg(feature = "postgres")]
     mod postgres_commits;
+    #[cfg(feature = "postgres")]
+    mod recovery;
     mod rolled_back_steps;
     mod sql;
     #[cfg(feature = "sqlite")]
@@ -79,10 +81,12 @@ mod receipts {
     mod recovery;
     mod resumable;
     mod run_transaction;
+    mod scan_marks;
     mod sessions;
     mod setup;
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod snapshots;
+    mod token_replacement;
     mod tokens;
     mod unresolved_steps;
 }

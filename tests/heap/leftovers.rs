@@ -82,6 +82,20 @@ async fn clones_with_other_options_and_work_around_a_nested_run_leave_nothing() 
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn nested_runs_of_one_once_leave_nothing() {
+    alone();
+    let outer = Once::new(MemoryStore::new()).recommended();
+    let inner = Once::new(MemoryStore::new());
+    assert_leaves_nothing(async |_| {
+        let nested = inner.key("jobs", "nested");
+        outer.key("jobs", "k").run(async |_| nested.run(succeed).await.map(drop)).await.unwrap();
+        forget(&outer, "k").await;
+        sleep(SECOND).await;
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn runtimes_that_have_ended_leave_nothing() {
     alone();

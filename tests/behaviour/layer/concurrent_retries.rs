@@ -95,6 +95,20 @@ async fn waiters_in_the_same_process_ask_the_store_nothing_while_they_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiters_get_the_response_at_once_from_the_first_of_them_that_claims_again() {
+    let charges = Charges::held();
+    let (store, layer) = watched();
+    let first = charges.begin(charge(&layer, "k", &charges)).await;
+    let waiters = Vec::from_iter((0..WAITERS).map(|_| tokio::spawn(charge(&layer, "k", &charges))));
+    sleep(Duration::from_secs(1)).await;
+
+    let ended = Instant::now();
+    first.end().await;
+    assert!(join_all(waiters).await.into_iter().all(|answer| answer.unwrap().is_replay()));
+    assert_eq!((ended.elapsed(), store.calls(Operation::Claim)), (Duration::ZERO, 1 + WAITERS + 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiter_that_hears_of_a_claim_before_its_owner_stops_asking_when_the_owner_knows() {
     let (charges, (store, layer)) = (Charges::held(), watched());
     let layer = layer.lease(Duration::from_millis(100));

@@ -1,13 +1,15 @@
 //! The store loses the record of a live run, as in a failover, and a reclaim fails or comes too late.
 
-use support::prelude::*;
+use std::sync::atomic::Ordering;
+
+use support::{log::Log, prelude::*};
 
 const LEASE: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn forget(store: &Faulty<MemoryStore>) {
-    let token = store.inner().lookup(&record("k")).await.unwrap().unwrap().token;
-    assert_eq!(store.inner().release(&record("k"), token).await.unwrap(), Fenced::Applied);
+async fn forget(store: &MemoryStore) {
+    let token = store.lookup(&record("k")).await.unwrap().unwrap().token;
+    assert_eq!(store.release(&record("k"), token).await.unwrap(), Fenced::Applied);
 }
 
 #[tokio::test(start_paused = true)]
@@ -15,7 +17,7 @@ async fn a_retry_that_has_failed_to_return_the_record_to_a_live_run_tries_again_
     let charges = Charges::held();
     let (store, layer) = faulty();
     let first = charges.begin(charge(&layer, "k", &charges)).await;
-    forget(&store).await;
+    forget(store.inner()).await;
     // The retry's own claim succeeds, and the claim for the live run fails.
     store.fail_next(Operation::Claim, Fault::DelayBefore(Duration::ZERO));
     store.fail_next(Operation::Claim, Fault::BeforeEffect);
@@ -27,27 +29,50 @@ async fn a_retry_that_has_failed_to_return_the_record_to_a_live_run_tries_again_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_did_nothing_does_not_reclaim_its_record_only_to_release_it() {
+async fn a_run_that_did_nothing_neither_reclaims_its_record_nor_reports_an_overlap() {
+    let (log, _guard) = Log::start();
     let charges = Charges::held();
     let (store, layer) = faulty();
     let run = charges.begin(charge(&layer.outcome(|_| Outcome::NothingDone), "k", &charges)).await;
-    forget(&store).await;
+    forget(store.inner()).await;
 
     run.end().await;
     assert_eq!((store.calls(Operation::Claim), store.inner().len()), (1, 0));
+    assert!(log.events("lease_lost", &[]).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_reclaim_that_succeeds_after_its_run_has_ended_does_not_block_the_key() {
     let charges = Charges::held();
-    let (store, layer) = faulty();
-    let layer = layer.lease(LEASE);
+    let store = Watched::new();
+    let layer = IdempotencyLayer::new(Arc::clone(&store)).lease(LEASE);
     let run = charges.begin(charge(&layer.clone().outcome(|_| Outcome::NothingDone), "k", &charges)).await;
-    forget(&store).await;
-    store.fail_next(Operation::Claim, Fault::DelayBefore(2 * SECOND));
-    eventually(|| store.calls(Operation::Claim) == 2).await;
+    forget(&store.inner).await;
+    let reclaim = store.hold_next(Operation::Claim, Gate::BeforeEffect);
+    store.reach(Operation::Claim, 2).await;
     run.end().await;
+    for gate in [Gate::AfterEffect, Gate::Open] {
+        reclaim.send_replace(gate);
+        sleep(4 * SECOND).await;
+    }
 
-    sleep(3 * SECOND).await;
     assert_eq!(charge(&layer, "k", &Charges::free()).await.status, StatusCode::CREATED);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_stored_although_its_reclaim_fails_once_or_is_sent_twice() {
+    for fails in [false, true] {
+        let charges = Charges::held();
+        let store = Watched::new();
+        let layer = IdempotencyLayer::new(Arc::clone(&store));
+        let run = charges.begin(charge(&layer, "k", &charges)).await;
+        forget(&store.inner).await;
+        store.panic_next(Operation::Claim, Gate::PanicBefore, usize::from(fails));
+        store.claims_twice.store(!fails, Ordering::SeqCst);
+
+        assert_eq!(run.end().await.body, "charge 1");
+        assert_eq!(layer.drain(Duration::ZERO).await, usize::from(fails));
+        assert_eq!(layer.drain(PATIENCE).await, 0);
+        assert!(charge(&layer, "k", &Charges::free()).await.is_replay());
+    }
 }

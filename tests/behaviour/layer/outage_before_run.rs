@@ -163,6 +163,20 @@ async fn a_claim_that_stands_without_a_word_is_released_when_the_store_is_back()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_release_of_a_failed_claim_is_given_up_once_its_lease_has_ended() {
+    let (store, layer) = faulty();
+    let layer = layer.lease(PATIENCE);
+    store.fail_next(Operation::Claim, Fault::AfterEffect);
+    store.fail_all(Operation::Release, Fault::BeforeEffect);
+    assert_eq!(charge(&layer, "k", &Charges::free()).await.problem(), "store-unavailable");
+
+    assert_eq!([layer.drain(PATIENCE - SOON).await, layer.drain(PATIENCE / 2).await], [1, 0]);
+    let releases = store.calls(Operation::Release);
+    sleep(PATIENCE).await;
+    assert_eq!(store.calls(Operation::Release), releases);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_key_under_which_nothing_ran_is_never_said_to_be_unknown() {
     let (charges, (store, layer)) = (Charges::free(), faulty());
     let layer = layer.lease(Duration::from_secs(1)).on_abandoned(OnAbandoned::Refuse);

@@ -220,6 +220,17 @@ async fn a_retry_that_finds_a_step_restores_the_pace() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_nested_once_that_has_had_a_step_before_restores_the_pace_too() {
+    let memory = Arc::default();
+    let (layer, store) = backed_off(&memory).await;
+    let once = Once::new(memory);
+    once.key("shop", "earlier").run(charge).await.unwrap();
+    let handler = async move |_| assert!(once.key("shop", "nested").run(charge).await.is_ok());
+    let app = Router::new().route("/", post_boxed(handler)).route_layer(layer);
+    assert_wakes(&store, "a nested step", send(&app, "k")).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_operator_who_resumes_a_key_restores_the_pace() {
     let memory = Arc::default();
     let (layer, store) = backed_off(&memory).await;

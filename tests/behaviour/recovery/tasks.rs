@@ -32,8 +32,10 @@ fn refunding_once(store: impl Store) -> (Once, Runs) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_scan_starts_on_a_store_that_cannot_list_its_records() {
-    let _once = refunding_once(support::map_store::MapStore::new(None));
+async fn a_store_that_cannot_list_its_records_gets_one_warning_and_no_scan() {
+    let (log, _guard) = support::log::Log::start();
+    let _once = refunding_once(support::map_store::MapStore::new(None)).0.lease(MINUTE);
+    assert_eq!(log.events("store_cannot_list", &["WARN"]).len(), 1);
     sleep(10 * MINUTE).await;
     assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
 }

@@ -163,3 +163,15 @@ async fn once_its_record_is_gone_a_step_keeps_its_key_only_under_the_same_encryp
         assert_eq!(gateway.saw_one_key_twice(order), order == "same");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn resumable_work_without_a_side_effect_releases_its_key_although_a_decision_is_still_running() {
+    let layer = layer(encrypted(&Arc::new(MemoryStore::new()), &[1])).resumable().keyed_fingerprint();
+    let handler = async |attempt: Attempt| {
+        tokio::spawn(async move { attempt.decide("price", std::future::pending::<Result<(), ()>>).await });
+        sleep(Duration::from_secs(1)).await;
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    assert_eq!(send(&Router::new().route("/", post_boxed(handler)), &layer, "k", "{}").await.status, 503);
+    assert!(matches!(layer.status(&id("k")).await.unwrap(), KeyStatus::Unknown));
+}

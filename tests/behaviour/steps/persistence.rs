@@ -1,4 +1,4 @@
-//! Steps on a store that rejects their list, cannot read it, or is down.
+//! How steps are saved and read, also if the store rejects their list, loses it, or is down.
 
 use async_trait::async_trait;
 use tower_idempotency::store::{Record, RecordId, StoreError};
@@ -79,6 +79,30 @@ async fn a_step_list_that_the_store_always_rejects_fails_the_step_but_costs_a_sl
     Run::take_over(&store, &instance(&store)).await.fail().await;
     assert_eq!(slow.succeed().await.unwrap(), Ran::Now(1));
     assert_eq!(status(&store).await, KeyStatus::Completed(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_that_finish_together_share_one_write() {
+    let store = shared();
+    let run = Run::start(&instance(&store)).await;
+    assert!(join_all(["a", "b", "c"].map(|name| run.step(name))).await.iter().all(Result::is_ok));
+    assert_eq!(store.calls(Operation::Renew), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_of_steps_reclaims_a_record_that_the_store_keeps_losing_only_once() {
+    let store = shared();
+    let run = Run::start(&instance(&store)).await;
+    let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
+    store.fail_all(Operation::Renew, Fault::DelayBefore(Duration::from_secs(1)));
+    let lose = async {
+        for _ in 0..20 {
+            sleep(Duration::from_millis(300)).await;
+            let _ = store.release(&id("k"), token).await.unwrap();
+        }
+    };
+    let (charged, ()) = tokio::join!(run.step("charge"), lose);
+    assert!(matches!((charged, store.calls(Operation::Claim)), (Err(StepError::Lost), 2)));
 }
 
 #[tokio::test(start_paused = true)]

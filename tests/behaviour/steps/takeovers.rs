@@ -237,3 +237,45 @@ async fn a_blocked_retry_leaves_the_steps_that_it_cannot_decrypt_as_they_are() {
 
     assert_eq!(Run::start(&encrypting(&store, &[2, 1])).await.step("charge").await.unwrap(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_further_step_starts_once_a_write_has_shown_that_a_retry_has_the_key() {
+    let store = shared();
+    let slow = Run::start(&instance(&store)).await;
+    let _retry = Run::take_over(&store, &instance(&store)).await;
+    assert!(matches!(slow.step("charge").await, Err(StepError::Lost)));
+
+    let runs = Runs::default();
+    let booked = slow.attempt.step("book", async |_| Ok::<_, ()>(runs.count())).await;
+    assert!(matches!((booked, runs.total()), (Err(StepError::Lost), 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_a_retry_has_overtaken_leaves_the_record_to_the_next_scan() {
+    let store = shared();
+    let first = Run::start(&marking(&store)).await;
+    first.step("charge").await.unwrap();
+    first.fail().await;
+    let slow = Arc::new(Faulty::new(Arc::clone(&store)));
+    slow.fail_next(Operation::Claim, Fault::DelayBefore(2 * SECOND));
+    let (function, _recoveries) = by_hand();
+    let _recovering = Once::new(Arc::clone(&slow)).recover_after(60 * SECOND).recover("orders", function);
+    eventually(|| slow.calls(Operation::Claim) == 1).await;
+
+    Run::start(&marking(&store)).await.fail().await;
+    sleep(10 * SECOND).await;
+    assert_eq!(status(&store).await, KeyStatus::Interrupted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_default_a_call_waits_only_for_the_run_of_another_instance() {
+    let store = shared();
+    let once = instance(&store);
+    let _running = Run::start(&once).await;
+    for (once, wait) in [(once, Duration::ZERO), (instance(&store), 60 * SECOND)] {
+        let start = Instant::now();
+        let ended = once.key("tenant", "k").run(by_hand().0).await;
+        assert!(matches!(ended, Err(OnceError::Refused(Rejection::InFlight))));
+        assert_eq!(start.elapsed(), wait);
+    }
+}

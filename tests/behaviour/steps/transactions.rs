@@ -47,3 +47,27 @@ async fn a_step_within_a_nested_run_fails_if_it_uses_the_outer_transaction() {
         assert!(ledger.entries().is_empty());
     }
 }
+
+#[tokio::test]
+async fn the_error_has_a_cause_if_a_spawned_nested_run_has_used_the_transaction() {
+    let ordered = Once::transactional(Ledger::new()).key("tenant", "k").run(async |outer| {
+        let nested = Once::new(MemoryStore::new()).key("tenant", "nested").run(|_| book(outer));
+        Ok::<_, std::fmt::Error>(tokio::spawn(nested).await.unwrap().is_ok())
+    });
+    let error = ordered.detailed().await.unwrap_err();
+    assert!(std::error::Error::source(&error).is_some(), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_with_a_transaction_is_polled_only_when_it_was_woken() {
+    let waited = Once::transactional(Ledger::new()).key("tenant", "k").run(async |_| {
+        let mut wait = std::pin::pin!(sleep(Duration::from_secs(1)));
+        let polls = Runs::default();
+        let counted = std::future::poll_fn(|cx| {
+            let polls = polls.count();
+            wait.poll_unpin(cx).map(|()| Ok::<_, ()>(polls))
+        });
+        counted.await
+    });
+    assert_eq!(waited.await.unwrap(), Ran::Now(2));
+}
