@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tower_idempotency::KeyStatus;
+use tower_idempotency::{KeyStatus, Once};
 
 use super::app::*;
 
@@ -165,11 +165,12 @@ async fn once_its_record_is_gone_a_step_keeps_its_key_only_under_the_same_encryp
 }
 
 #[tokio::test(start_paused = true)]
-async fn resumable_work_without_a_side_effect_releases_its_key_although_a_decision_is_still_running() {
+async fn resumable_work_without_a_side_effect_releases_its_key_although_a_nested_run_has_failed_to_start() {
     let layer = layer(encrypted(&Arc::new(MemoryStore::new()), &[1])).resumable().keyed_fingerprint();
-    let handler = async |attempt: Attempt| {
-        tokio::spawn(async move { attempt.decide("price", std::future::pending::<Result<(), ()>>).await });
-        sleep(Duration::from_secs(1)).await;
+    let handler = async |_| {
+        let (store, nested) = faulty();
+        store.fail_all(Operation::Claim, Fault::BeforeEffect);
+        Once::from(nested).key("anna", "nested").run(async |_| Ok::<_, ()>(())).await.unwrap_err();
         StatusCode::SERVICE_UNAVAILABLE
     };
     assert_eq!(send(&Router::new().route("/", post_boxed(handler)), &layer, "k", "{}").await.status, 503);

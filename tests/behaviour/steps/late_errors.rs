@@ -4,6 +4,9 @@ use support::prelude::*;
 
 const LEASE: Duration = Duration::from_secs(30);
 
+/// One instance's access to the store.
+type Connection = Arc<Faulty<Arc<MemoryStore>>>;
+
 /// What happens while the first run is in its handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meanwhile {
@@ -20,7 +23,7 @@ fn respond(status: u16, outcome: Option<Outcome>) -> Handled {
     Ok(response.body(Full::default()).unwrap())
 }
 
-fn marking(store: &Arc<MemoryStore>) -> (Arc<Faulty<Arc<MemoryStore>>>, IdempotencyLayer<Arc<dyn Store>>) {
+fn marking(store: &Arc<MemoryStore>) -> (Connection, IdempotencyLayer<Arc<dyn Store>>) {
     let own = Arc::new(Faulty::new(Arc::clone(store)));
     let layer = IdempotencyLayer::new(Arc::clone(&own) as Arc<dyn Store>).lease(LEASE).without_search();
     (own, layer.recover("orders", async |_| Err("no scan calls it".into())))

@@ -52,10 +52,10 @@ async fn a_step_within_a_nested_run_fails_if_it_uses_the_outer_transaction() {
 async fn the_error_has_a_cause_if_a_spawned_nested_run_has_used_the_transaction() {
     let ordered = Once::transactional(Ledger::new()).key("tenant", "k").run(async |outer| {
         let nested = Once::new(MemoryStore::new()).key("tenant", "nested").run(|_| book(outer));
-        Ok::<_, std::fmt::Error>(tokio::spawn(nested).await.unwrap().is_ok())
+        Ok::<_, ()>(tokio::spawn(nested).await.unwrap().is_ok())
     });
     let error = ordered.detailed().await.unwrap_err();
-    assert!(std::error::Error::source(&error).is_some(), "{error:?}");
+    assert!(error.cause.as_ref().is_some_and(|cause| cause.is_rejected()), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]
