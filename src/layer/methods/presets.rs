@@ -143,7 +143,7 @@ impl<S> IdempotencyLayer<S> {
     /// * A 400 or 422 is stored even with [`recommended`](Self::recommended), because the protocol requires that an
     ///   equal body gets the first response. A corrected body therefore needs a new key.
     /// * The protocol requires `Content-Type: application/json`. If your handler responds with 415 to a request without
-    ///   that type, the key is released.
+    ///   that type, the key is released, unless a step may have run.
     /// * No 5xx is stored, so a retry runs the handler again. A 503 releases the key. After any other 5xx, the first
     ///   run may have charged, so the retry runs as attempt 2 and has to send the same body. To release the key for any
     ///   body, respond with [`Outcome::NothingDone`](crate::Outcome::NothingDone).
