@@ -47,8 +47,8 @@ const MARK: &str = "Idempotency:\n";
 /// used. Calling `modify` twice is harmless, because each operation is documented only once.
 ///
 /// In OpenAPI, an explicit status overrides `4XX`, `5XX` and `default`. So each status that the layer adds also gets
-/// the other media types of your range or default. Your own `application/problem+json` schema and the content of another
-/// document are not copied, so list a status explicitly if it needs those.
+/// the media types and schemas of your range or default. Your headers, your own schema for `application/problem+json`
+/// and the content of another document are not copied, so list a status explicitly if it needs those.
 ///
 /// An OpenAPI document does not show which router serves an operation. If the layer guards only some routers, modify
 /// the documents of those routers before you merge or nest them.
@@ -271,6 +271,7 @@ fn add_rejections(operation: &mut Operation, rejections: &BTreeMap<String, Respo
             // An explicit status overrides its range and `default`, which describe the application's own errors.
             if let Some(general) = general_response(operation, status, components) {
                 add_content(&mut added, general);
+                add_schemas(&mut added, general);
             }
             operation.responses.responses.insert(status.clone(), RefOr::T(added));
             continue;
@@ -299,6 +300,15 @@ fn general_response<'a>(operation: &'a Operation, status: &str, components: &'a 
 fn add_content(response: &mut Response, other: &Response) {
     for (media_type, content) in &other.content {
         response.content.entry(media_type.clone()).or_insert_with(|| content.clone());
+    }
+}
+
+/// Fills in missing schemas from another response. The layer knows none for the bodies of `rejection_response`.
+fn add_schemas(response: &mut Response, other: &Response) {
+    for (media_type, content) in &mut response.content {
+        if let (RefOr::T(own), Some(RefOr::T(other))) = (content, other.content.get(media_type)) {
+            own.schema = own.schema.take().or_else(|| other.schema.clone());
+        }
     }
 }
 

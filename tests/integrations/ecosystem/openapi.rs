@@ -273,7 +273,7 @@ fn the_schema_of_the_key_follows_the_key_syntax() {
 }
 
 /// Returns the responses of an operation that has these, once the layer is documented.
-fn responses_with(own: Value) -> Value {
+fn responses_with(layer: &IdempotencyLayer<MemoryStore>, own: Value) -> Value {
     let components = json!({ "responses": {
         "Error": { "description": "Ours", "content": { "application/json": {} } },
         "Alias": { "$ref": "#/components/responses/Error" },
@@ -283,7 +283,7 @@ fn responses_with(own: Value) -> Value {
     let info = json!({ "title": "Shop", "version": "1" });
     let api = json!({ "openapi": "3.1.0", "info": info, "paths": paths, "components": components });
     let mut api: utoipa::openapi::OpenApi = serde_json::from_str(&api.to_string()).unwrap();
-    IdempotencyLayer::new(MemoryStore::new()).modify(&mut api);
+    layer.modify(&mut api);
     let api = serde_json::to_value(api).unwrap();
     assert_eq!(api["components"]["responses"], components["responses"], "others may refer to them");
     api["paths"]["/pay"]["post"]["responses"].clone()
@@ -306,10 +306,11 @@ fn a_status_that_the_layer_adds_keeps_the_media_types_of_its_range_or_of_the_def
         (json!({ "default": refer("#/components/responses/Loop") }), [None; 2]),
         (json!({ "4XX": refer("errors.json#/Error"), "default": error("text/plain") }), [None, Some("text/plain")]),
     ];
-    let rejections = responses_with(json!({}));
+    let layer = IdempotencyLayer::new(MemoryStore::new());
+    let rejections = responses_with(&layer, json!({}));
     assert_eq!(Vec::from_iter(rejections.as_object().unwrap().keys()), ["400", "409", "413", "500", "503"]);
     for (own, media_types) in cases {
-        let responses = responses_with(own.clone());
+        let responses = responses_with(&layer, own.clone());
         for (status, rejection) in rejections.as_object().unwrap() {
             let mut expected = rejection.clone();
             if let Some(media_type) = media_types[usize::from(status.starts_with('5'))] {
@@ -318,4 +319,17 @@ fn a_status_that_the_layer_adds_keeps_the_media_types_of_its_range_or_of_the_def
             assert_eq!(responses[status], expected, "{status} beside {own}");
         }
     }
+}
+
+#[test]
+fn a_rejection_in_the_media_type_of_the_application_gets_the_schema_of_its_range() {
+    let layer = IdempotencyLayer::new(MemoryStore::new()).rejection_response(|_, response| {
+        response.headers_mut().insert("content-type", HeaderValue::from_static("application/json"));
+    });
+    let schema = json!({ "type": "string" });
+    let error = json!({ "description": "Ours", "content": { "application/json": { "schema": schema } } });
+    let responses = responses_with(&layer, json!({ "4XX": error }));
+    let [listed, unlisted] = ["409", "503"].map(|status| &responses[status]["content"]["application/json"]);
+    assert_eq!((&listed["schema"], unlisted.get("schema")), (&schema, None));
+    assert!(listed["examples"]["in-flight"].is_object(), "{listed}");
 }
