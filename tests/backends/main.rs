@@ -61,6 +61,7 @@ mod stores {
     mod sqlite;
     #[cfg(feature = "sqlite")]
     mod sqlite_files;
+    mod takeovers;
     #[cfg(feature = "postgres")]
     mod test_servers;
 }
