@@ -57,6 +57,7 @@ mod stores {
         #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod visibility;
     }
+    mod monitor;
     #[cfg(feature = "sqlite")]
     mod sqlite;
     #[cfg(feature = "sqlite")]
@@ -64,6 +65,7 @@ mod stores {
     mod takeovers;
     #[cfg(feature = "postgres")]
     mod test_servers;
+    mod token_replacement;
 }
 
 /// The kit for authors of a store: it catches wrong stores, and each of ours passes it.

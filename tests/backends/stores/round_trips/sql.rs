@@ -56,6 +56,26 @@ where
     admin.close().await;
 }
 
+/// A call on an idle store is first sent from its caller's task, and that try must not be its only one.
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_call_whose_record_stays_locked_is_tried_five_times_also_on_an_idle_store() {
+    let database = Server::<sqlx::Postgres>::shared().database().await;
+    let (proxy, pool) = behind_proxy(&database, sqlx::Postgres::USER).await;
+    let admin = database.pool(1).await;
+    let store = pool.store();
+    store.migrate().await.unwrap();
+    for key in ["locked-1", "locked-2", "locked-3"] {
+        let token = claimed(&store, key).await;
+        let _locked = admin.hold("select 1 from idempotency_keys for update").await;
+        let complete = async { assert!(store.complete(&id(key), token, &answer("paid"), DAY).await.is_err()) };
+        let sent = proxy.round_trips(complete).await;
+        let tries = sent.iter().filter(|sent| String::from_utf8_lossy(sent).contains(key)).count();
+        // A try that times out on a busy machine is resent once.
+        assert!((5..=6).contains(&tries), "{key}: {tries} tries");
+    }
+}
+
 #[tokio::test]
 async fn a_new_key_does_not_wait_for_the_takeovers_of_other_keys() {
     #[cfg(feature = "mysql")]
