@@ -67,6 +67,8 @@ async fn a_record_takes_at_most_256_bytes_of_overhead_and_gives_them_back() {
         println!("left after {activity} claims: {left} of {full} bytes");
         assert!(store.is_empty() && store.bytes() == 0, "{store:?}");
         assert!(left * 10 < full, "{left} of {full} bytes are left");
+        // Each shard keeps small tables, but nothing that grows with the number of records.
+        assert!(left < 2 * RECORDS, "{left} bytes are left");
     }
 }
 

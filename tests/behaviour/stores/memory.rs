@@ -274,6 +274,33 @@ async fn a_scope_that_has_used_its_share_is_refused_while_others_are_served() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_response_counts_against_the_share_of_its_scope_until_it_is_erased() {
+    let store = MemoryStore::new().max_bytes(20_000).scope_share(0.1);
+    let token = claim(&store, 0, LEASE).await.unwrap();
+    assert_eq!(store.complete(&id(0), token, &response(2000), SECOND).await.unwrap(), Fenced::Applied);
+    assert_eq!(claim(&store, 1, LEASE).await, None);
+    assert_eq!(store.erase(&id(0), token, &response(0)).await.unwrap(), Fenced::Applied);
+    assert!(claim(&store, 1, LEASE).await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_claimed_again_is_neither_expired_nor_evicted_in_place_of_its_forgotten_record() {
+    // In the second case, the forgotten record would have expired at the same moment as the new one.
+    for retention in [SECOND, LEASE.term + LEASE.unsettled] {
+        let store = MemoryStore::new().max_records(1).when_full(WhenFull::EvictOldestCompleted);
+        let token = claim(&store, 0, LEASE).await.unwrap();
+        complete(&store, 0, token, retention).await;
+        assert_eq!(store.forget(&id(0), token).await.unwrap(), Fenced::Applied);
+        claim(&store, 0, LEASE).await.unwrap();
+
+        advance(SECOND).await;
+        assert_eq!(store.purge(10).await.unwrap(), 0);
+        assert_eq!(claim(&store, 1, LEASE).await, None);
+        assert!(matches!(state(&store, 0).await, Some(State::InFlight { .. })), "{retention:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_share_is_a_fraction_and_at_least_one_record_within_the_limits_of_the_store() {
     for fraction in [0.0, -0.5, 5.0, f64::NAN] {
