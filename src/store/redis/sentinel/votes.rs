@@ -194,28 +194,34 @@ mod tests {
 
     /// Plays lines such as `0 3A > A`: sentinel 0 reports server A in epoch 3, and then A is the primary. After the
     /// server, `?` means that the sentinel does not vouch, and `!` that it is promoting a replica. `-` means no reply
-    /// or no primary, and `x` means that the sentinel no longer monitors the name.
+    /// or no primary, and `x` means that the sentinel no longer monitors the name. `replica B > A` means that server B
+    /// turns out to be a replica.
     #[track_caller]
     fn play(lines: &[&str]) {
         let mut votes = Votes::default();
         for line in lines {
             let (replies, primary) = line.split_once(" > ").unwrap();
-            votes.update(replies.split(", ").map(|reply| {
-                let said = match &reply[2..] {
-                    "-" => Reply::Silence,
-                    "x" => Reply::Removed,
-                    text => Reply::Report(Report {
-                        epoch: text[..1].parse().unwrap(),
-                        address: (text[1..2].to_owned(), 0),
-                        is_promoting: text.ends_with('!'),
-                        vouches: text.len() == 2,
-                        age: None,
-                    }),
-                };
-                (reply[..1].parse().unwrap(), said)
-            }));
+            match replies.strip_prefix("replica ") {
+                Some(server) => votes.demote(&(server.to_owned(), 0)),
+                None => votes.update(replies.split(", ").map(parse)),
+            }
             assert_eq!(votes.primary().map_or("-", |(host, _)| host), primary, "{line}: {votes:?}");
         }
+    }
+
+    fn parse(reply: &str) -> (usize, Reply) {
+        let said = match &reply[2..] {
+            "-" => Reply::Silence,
+            "x" => Reply::Removed,
+            text => Reply::Report(Report {
+                epoch: text[..1].parse().unwrap(),
+                address: (text[1..2].to_owned(), 0),
+                is_promoting: text.ends_with('!'),
+                vouches: text.len() == 2,
+                age: None,
+            }),
+        };
+        (reply[..1].parse().unwrap(), said)
     }
 
     #[test]
@@ -243,5 +249,32 @@ mod tests {
         play(&["0 0B > B", "1 3A? > B", "1 3A > -", "1 - > B"]);
         play(&["0 0A, 1 1B? > -", "0 1B > B"]);
         play(&["0 0A, 1 0B > -", "0 0A? > B"]);
+    }
+
+    #[test]
+    fn a_restart_stays_pending_while_a_sentinel_repeats_its_earlier_report() {
+        play(&["0 3A, 1 3A > A", "0 0B > A", "1 3A > A", "1 - > B"]);
+    }
+
+    #[test]
+    fn an_accepted_restart_does_not_outdate_a_later_failover() {
+        play(&["0 3A, 1 3A, 2 3A > A", "2 - > A", "0 0B, 1 0B > B", "1 1C > C", "1 - > C"]);
+    }
+
+    #[test]
+    fn an_outdated_sentinel_blocks_neither_calls_nor_another_restart() {
+        play(&["0 0A, 1 0A, 2 0A > A", "1 -, 2 - > A", "0 0B > B", "1 0A > B", "2 0B > B", "1 0A! > B"]);
+        play(&["0 3A, 1 3A, 2 3A > A", "1 - > A", "0 0B, 2 0B > B", "1 3A > B", "2 1C > C", "2 - > C", "0 0D > D"]);
+    }
+
+    #[test]
+    fn a_server_that_is_a_replica_loses_only_the_votes_of_its_own_silent_sentinels() {
+        play(&["0 0A, 1 0A, 2 0A > A", "1 1B, 2 2C > C", "1 -, 2 - > C", "replica C > B", "replica B > A"]);
+        play(&["0 0A, 1 0A > A", "1 1B > B", "replica B > B"]);
+    }
+
+    #[test]
+    fn an_outdated_sentinel_counts_again_if_no_other_vote_is_left() {
+        play(&["0 3A, 1 3A > A", "1 - > A", "0 0B > B", "1 3A > B", "0 - > B", "replica B > A"]);
     }
 }

@@ -118,3 +118,17 @@ async fn a_new_store_does_not_choose_between_two_primaries_that_each_have_a_sent
     monitor_anew(&stale, &new);
     assert!(writes_to(&connect(&[&stale, &survivor]).await, &new).await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sentinel_that_only_assumes_the_role_of_its_server_does_not_dispute_the_primary() {
+    let primary = Server::start(&[]);
+    // It replies to pings, but never tells its sentinel its role.
+    let unknown = Server::start(&["--rename-command", "INFO", "other"]);
+    let assuming = Server::start(&["--sentinel", "monitor", "shop", "127.0.0.1", &unknown.port.to_string(), "9"]);
+    wait_until("the sentinel has connected", || {
+        let fields: Vec<String> = assuming.command(&["SENTINEL", "MASTER", "shop"]);
+        fields.windows(2).any(|pair| pair == ["flags", "master"])
+    });
+    let informed = sentinel(&primary, 0);
+    assert!(writes_to(&connect(&[&assuming, &informed]).await, &primary).await);
+}
