@@ -15,12 +15,15 @@ use tower_idempotency::{
 };
 
 mod connections;
+mod demotion;
 mod dropped_calls;
 mod failover;
+mod intercepted;
 mod listing;
 mod pipelining;
 mod rights;
 mod sentinels;
+mod silence;
 
 async fn store(server: &Server) -> RedisStore {
     RedisStore::new(server.connect_patiently().await)

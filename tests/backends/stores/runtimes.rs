@@ -180,6 +180,24 @@ fn the_transactions_of_a_blocked_worker_leave_no_stalled_connection_in_the_pool(
 
 #[cfg(feature = "redis")]
 #[test]
+fn a_connection_that_the_first_worker_finishes_opening_after_a_second_one_has_come_stalls_nobody() {
+    use support::redis_server::{Server, prefix};
+    use tower_idempotency::RedisStore;
+
+    let blocked = worker();
+    let healthy = worker();
+    let connected = blocked.block_on(RedisStore::connect(Server::shared().url())).unwrap();
+    let store: Shared = Arc::new(RedisStore::new(connected.new_connection()).prefix(prefix()));
+    let id = id("k");
+    let mut connecting = store.lookup(&id);
+    assert!(run(&blocked, async { (&mut connecting).now_or_never().is_none() }));
+    run(&healthy, serve(&store, "first"));
+    assert_eq!(run(&blocked, connecting).unwrap(), None);
+    run(&healthy, serve(&store, "again"));
+}
+
+#[cfg(feature = "redis")]
+#[test]
 fn a_store_that_follows_sentinels_outlives_the_runtime_that_has_created_it() {
     use support::redis_server::Server;
     use tower_idempotency::RedisStore;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use redis::cluster::ClusterClient;
 use support::{
     calls::{LONG, answer, claim, claimed, completed, id, kept, told, until},
     concurrency,
@@ -107,6 +108,49 @@ async fn a_new_user_and_password_are_used_when_the_old_ones_are_gone() {
     assert!(error.is_unavailable() && !format!("{} {error:?} {store:?}", told(&error)).contains("sesame"));
     secret.send_replace(user("new"));
     completed(&store, "k", token, "{}").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_connection_that_cannot_log_in_again_is_replaced_although_it_is_never_silent() {
+    let cluster = Cluster::start(false);
+    let user = |name: &str| {
+        for node in &cluster.primaries {
+            node.command::<()>(&["ACL", "SETUSER", name, "on", ">sesame", "~*", "+@all"]);
+        }
+        // Without retries, each call fails at once.
+        let client = ClusterClient::builder(cluster.urls()).username(name).password("sesame").retries(0);
+        client.build().unwrap()
+    };
+    let (secret, current) = watch::channel(user("old"));
+    let open = move || {
+        let client = current.borrow().clone();
+        async move { client.get_async_connection().await }
+    };
+    let store = until("it connects", async || RedisStore::connect_with(open.clone()).await.ok()).await;
+    claimed(&store, "k").await;
+    cluster.primaries.iter().for_each(|node| node.command::<()>(&["ACL", "DELUSER", "old"]));
+    // The first failures are broken connections, and the later ones are rejected logins.
+    for _ in 0..10 {
+        assert!(store.lookup(&id("k")).await.unwrap_err().is_unavailable());
+    }
+    secret.send_replace(user("new"));
+    until("the new user is used", async || store.lookup(&id("k")).await.ok()?).await;
+}
+
+#[tokio::test]
+async fn erasing_and_forgetting_are_resent_once_if_their_connection_breaks() {
+    let server = Server::start(&[]);
+    let (store, proxy) = behind_proxy(&server).await;
+    let token = claimed(&store, "k").await;
+    completed(&store, "k", token, "Anna").await;
+
+    proxy.lose_answers_to(Some(b"erased"));
+    assert!(store.erase(&id("k"), token, &answer("erased")).await.unwrap_err().is_unavailable());
+    assert_eq!(proxy.broken(), 2);
+    assert_eq!(kept(&store, "k").await, Some(answer("erased")));
+    proxy.cut_messages_in_half(1);
+    assert_eq!(store.forget(&id("k"), token).await.unwrap(), Fenced::Applied);
+    assert_eq!(kept(&store, "k").await, None);
 }
 
 #[tokio::test]

@@ -152,3 +152,14 @@ async fn a_damaged_record_counts_only_in_the_listing_of_its_own_scope() {
         assert_eq!(store.list(&Filter::new().scope(scope.into()), None, 100).await.unwrap().unreadable, unreadable);
     }
 }
+
+#[tokio::test]
+async fn a_listing_fails_if_its_user_may_not_run_a_command_that_reads_the_records() {
+    let server = Server::start(&[]);
+    let store = store(&server).await;
+    claimed(&store, "k").await;
+    for (right, filter) in [("-getrange", Filter::new().in_flight()), ("-pttl", Filter::new())] {
+        server.command::<()>(&["ACL", "SETUSER", "default", "+@all", right]);
+        assert!(store.list(&filter, None, 100).await.expect_err(right).is_unavailable());
+    }
+}
