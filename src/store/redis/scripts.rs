@@ -158,11 +158,17 @@ return 1
 
 /// Reads a record for a listing. Returns its text up to the response, its length and its TTL, or nil if it is gone. The
 /// length is 0 for a user who lacks the privilege to read it.
+///
+/// A key of another type counts as gone. If the text cannot be read for any other reason, the script fails with
+/// `NOPERM`. The listing then reads the record without a script, and so gets the server's own error.
 const SUMMARY: &str = r"
 local expires = redis.call('PTTL', KEYS[1])
 if expires == -2 then return false end
 local head = redis.pcall('GETRANGE', KEYS[1], '0', 'HEAD_END')
-if type(head) ~= 'string' then return false end
+if type(head) ~= 'string' then
+    if string.find(head.err, 'WRONGTYPE', 1, true) then return false end
+    return redis.error_reply('NOPERM the script cannot read the record')
+end
 return {head, tonumber(redis.pcall('STRLEN', KEYS[1])) or 0, expires}
 ";
 

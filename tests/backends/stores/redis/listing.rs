@@ -163,3 +163,13 @@ async fn a_listing_fails_if_its_user_may_not_run_a_command_that_reads_the_record
         assert!(store.list(&filter, None, 100).await.expect_err(right).is_unavailable());
     }
 }
+
+#[tokio::test]
+async fn erasing_a_scope_fails_if_its_user_may_not_run_getrange() {
+    let server = Server::start(&[]);
+    let store = store(&server).await;
+    completed(&store, "k", claimed(&store, "k").await, "Anna").await;
+    server.command::<()>(&["ACL", "SETUSER", "default", "-getrange"]);
+    assert!(store.list(&Filter::new(), None, 100).await.unwrap_err().is_unavailable());
+    assert!(Once::new(store).erase_scope(&Scope::new("tenant")).await.unwrap_err().is_unavailable());
+}
