@@ -252,7 +252,24 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_stays_pending_while_a_sentinel_repeats_its_earlier_report() {
+    fn a_new_sentinel_with_a_lower_epoch_blocks_no_calls() {
+        play(&["0 1B > B", "1 0A > B"]);
+    }
+
+    #[test]
+    fn another_server_in_the_same_epoch_counts_as_a_restart() {
+        play(&["0 0A, 1 0A > A", "1 - > A", "0 0B > B"]);
+    }
+
+    #[test]
+    fn a_restart_outdates_a_higher_epoch_of_the_same_server_too() {
+        play(&["0 3A, 1 3A > A", "1 - > A", "0 0A > A", "0 1B? > B"]);
+    }
+
+    #[test]
+    fn a_restart_stays_pending_while_a_reachable_sentinel_names_another_server() {
+        play(&["0 0A, 1 0A, 2 0A > A", "2 1B > B", "2 - > B", "0 0C > B"]);
+        play(&["0 3A, 1 3A > A", "0 0B > A", "0 1C > A", "1 - > C"]);
         play(&["0 3A, 1 3A > A", "0 0B > A", "1 3A > A", "1 - > B"]);
     }
 

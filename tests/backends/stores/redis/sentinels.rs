@@ -16,12 +16,16 @@ use uuid::Uuid;
 fn sentinel(primary: &Server, epoch: u32) -> Server {
     let settings = format!("--sentinel monitor shop 127.0.0.1 {} 9 --sentinel config-epoch shop {epoch}", primary.port);
     let sentinel = Server::start(&Vec::from_iter(settings.split(' ')));
+    wait_until_it_has_met_its_primary(&sentinel);
+    sentinel
+}
+
+fn wait_until_it_has_met_its_primary(sentinel: &Server) {
     wait_until("the sentinel has met its primary", || {
         let fields: Vec<String> = sentinel.command(&["SENTINEL", "MASTER", "shop"]);
         let has = |name: &str, value: &str| fields.windows(2).any(|pair| pair == [name, value]);
         has("flags", "master") && !has("runid", "")
     });
-    sentinel
 }
 
 /// Does what an operator does after promoting a server by hand. The epoch starts again at 0.
@@ -131,4 +135,47 @@ async fn a_sentinel_that_only_assumes_the_role_of_its_server_does_not_dispute_th
     });
     let informed = sentinel(&primary, 0);
     assert!(writes_to(&connect(&[&assuming, &informed]).await, &primary).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_that_the_old_primary_accepts_after_its_replacement_is_not_acknowledged() {
+    let old = Server::start(&[]);
+    let new = Server::start(&[]);
+    let sentinel = sentinel(&old, 0);
+    let store = connect(&[&sentinel]).await;
+    old.command::<()>(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+    let id = id("late");
+    let claim = claim();
+    let (outcome, ()) = tokio::join!(biased; store.claim(&id, &claim), async {
+        // The store resends the claim once, as a script, and then waits for the reply however long it takes.
+        let is_resent = || old.command::<String>(&["CLIENT", "LIST"]).contains("cmd=eval ");
+        until("the claim is resent", async || is_resent().then_some(())).await;
+        monitor_anew(&sentinel, &new);
+        until_it_writes_to(&store, &new).await;
+        old.command::<()>(&["CLIENT", "UNPAUSE"]);
+    });
+    assert!(outcome.unwrap_err().is_unavailable());
+
+    // The sentinel is reachable and names this server, so there is nothing to reconfigure.
+    new.kill();
+    let error = told(&store.lookup(&id).await.unwrap_err());
+    assert!(!error.contains("SENTINEL REMOVE"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sentinel_that_monitors_the_same_server_again_after_a_pause_outvotes_a_dead_one() {
+    let old = Server::start(&[]);
+    let new = Server::start(&[]);
+    let behind = sentinel(&old, 0);
+    let leader = sentinel(&new, 1);
+    old.kill();
+    let store = connect(&[&behind, &leader]).await;
+    leader.kill();
+    old.start_again();
+    behind.command::<()>(&["SENTINEL", "REMOVE", "shop"]);
+    until_asked(&behind).await;
+    behind.command::<()>(&["SENTINEL", "MONITOR", "shop", "127.0.0.1", &old.port.to_string(), "9"]);
+    wait_until_it_has_met_its_primary(&behind);
+    until_asked(&behind).await;
+    assert!(writes_to(&store, &old).await);
 }
