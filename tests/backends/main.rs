@@ -38,6 +38,8 @@ mod stores {
     /// What all stores in SQL databases promise, on each of them.
     #[cfg(feature = "sql")]
     mod sql {
+        #[cfg(feature = "postgres")]
+        mod busy_batches;
         mod concurrency;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod connections;

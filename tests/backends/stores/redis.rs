@@ -14,6 +14,7 @@ use tower_idempotency::{
     store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
 };
 
+mod batches;
 mod connections;
 mod demotion;
 mod dropped_calls;

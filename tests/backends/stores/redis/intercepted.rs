@@ -1,7 +1,7 @@
-//! A record changes between two commands of one call, or a connection omits a reply.
+//! Which commands a call sends, and what happens if a record changes between them or a reply is missing.
 
 use std::sync::{
-    Arc,
+    Arc, Mutex,
     atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
@@ -42,6 +42,31 @@ impl ConnectionLike for Intercepted {
     fn get_db(&self) -> i64 {
         0
     }
+}
+
+#[tokio::test]
+async fn each_call_sends_one_command_and_runs_a_script_only_if_it_has_to() {
+    let server = Server::start(&[]);
+    let can_compare = redis::cmd("SET").arg(&["x", "y", "IFEQ", "z"]).exec(&mut server.connection()).is_ok();
+    let names = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&names);
+    let note = move |name: &str| noted.lock().unwrap().push(name.to_owned());
+    let store = RedisStore::new(Intercepted(server.connect_patiently().await, Arc::new(note)));
+    let sent = || std::mem::take(&mut *names.lock().unwrap());
+    // These load the scripts, and show whether the server can compare.
+    let _ = store.claim(&id("absent"), &claim().replacing(Token::random())).await.unwrap();
+    sent();
+    completed(&store, "first", claimed(&store, "first").await, "{}").await;
+    assert_eq!(sent()[..2], ["SET", "SET"]);
+    completed(&store, "second", claimed(&store, "second").await, "{}").await;
+    sent();
+
+    completed(&store, "k", claimed(&store, "k").await, "{}").await;
+    assert_eq!(sent(), ["SET", if can_compare { "SET" } else { "EVALSHA" }]);
+    let _ = store.claim(&id("k"), &claim()).await.unwrap();
+    assert_eq!(sent(), ["SET"], "a replay");
+    let _ = store.claim(&id("k"), &claim().replacing(Token::random())).await.unwrap();
+    assert_eq!(sent(), ["EVALSHA"], "a takeover");
 }
 
 #[tokio::test]

@@ -173,3 +173,12 @@ async fn erasing_a_scope_fails_if_its_user_may_not_run_getrange() {
     assert!(store.list(&Filter::new(), None, 100).await.unwrap_err().is_unavailable());
     assert!(Once::new(store).erase_scope(&Scope::new("tenant")).await.unwrap_err().is_unavailable());
 }
+
+#[tokio::test]
+async fn a_record_that_is_kept_forever_is_listed_without_an_expiry() {
+    let server = Server::start(&[]);
+    let store = store(&server).await;
+    let forever = Lease { term: Duration::ZERO, unsettled: Duration::MAX };
+    let _ = store.claim(&id("k"), &Claim::new(Token::random(), claim().fingerprint, forever)).await.unwrap();
+    assert_eq!(store.list(&Filter::new(), None, 100).await.unwrap().records[0].expires_in, Duration::MAX);
+}

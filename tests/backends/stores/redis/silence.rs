@@ -25,6 +25,7 @@ const CONNECT_TIME: Duration = Duration::from_millis(300);
 #[derive(Default)]
 struct SlowServer {
     connections: AtomicUsize,
+    pings: AtomicUsize,
     /// The keys of the lookups that have arrived on later connections.
     resent: Mutex<Vec<u64>>,
 }
@@ -54,6 +55,7 @@ impl SlowServer {
                 last_argument = vec![0; read_length(&mut stream).await? + 2];
                 stream.read_exact(&mut last_argument).await?;
             }
+            self.pings.fetch_add(usize::from(last_argument == b"PING\r\n"), SeqCst);
             let key = str::from_utf8(&last_argument).unwrap().trim_end().strip_prefix("idempotency:tenant:");
             match key.map(|key| key.parse().unwrap()) {
                 Some(millis) if is_first => sleep(Duration::from_millis(millis)).await,
@@ -90,6 +92,18 @@ async fn a_connection_is_replaced_after_500_ms_without_a_reply_and_keeps_its_cal
             .await;
         assert_eq!(server.connections.load(SeqCst), connections, "{lookups:?}");
         assert_eq!(*server.resent.lock().unwrap(), resent, "{lookups:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_are_dropped_together_leave_one_ping_in_their_place() {
+    let server = Arc::<SlowServer>::default();
+    let store = server.store().await;
+    for _ in 0..2 {
+        server.pings.store(0, SeqCst);
+        (0..10).for_each(|_| assert!(store.lookup(&id("1")).now_or_never().is_none()));
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(server.pings.load(SeqCst), 1);
     }
 }
 

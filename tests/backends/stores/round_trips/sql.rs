@@ -76,6 +76,34 @@ async fn a_call_whose_record_stays_locked_is_tried_five_times_also_on_an_idle_st
     }
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn locked_records_fail_one_batch_and_are_then_sent_alone_until_they_are_unlocked() {
+    use support::calls::LONG;
+
+    let database = Server::<sqlx::Postgres>::shared().database().await;
+    let (proxy, pool) = behind_proxy(&database, sqlx::Postgres::USER).await;
+    let admin = database.pool(1).await;
+    let store = pool.store();
+    store.migrate().await.unwrap();
+    let records = [("locked-1", claimed(&store, "locked-1").await), ("locked-2", claimed(&store, "locked-2").await)];
+    let has_both = |sent: &Vec<u8>| records.iter().all(|(key, _)| String::from_utf8_lossy(sent).contains(key));
+    let shared_round_trips = async || {
+        let renewals = records.iter().map(async |(key, token)| store.renew(&id(key), *token, LONG, None).await);
+        let sent = proxy.round_trips(async { drop(join_all(renewals).await) }).await;
+        sent.into_iter().filter(has_both).count()
+    };
+
+    let locked = admin.hold("select 1 from idempotency_keys for update").await;
+    // A batch that times out on a busy machine is resent once.
+    assert!((1..=2).contains(&shared_round_trips().await));
+    assert_eq!(shared_round_trips().await, 0);
+    drop(locked);
+    admin.run("select 1").await;
+    assert_eq!(shared_round_trips().await, 0);
+    assert!(shared_round_trips().await > 0);
+}
+
 #[tokio::test]
 async fn a_new_key_does_not_wait_for_the_takeovers_of_other_keys() {
     #[cfg(feature = "mysql")]
