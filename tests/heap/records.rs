@@ -92,3 +92,22 @@ async fn forgotten_records_hold_no_memory_until_they_would_have_expired() {
     tokio::time::advance(RETENTION).await;
     assert_eq!(store.purge(usize::MAX).await.unwrap(), RECORDS / 1000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn released_records_hold_no_memory_until_they_would_have_expired() {
+    const CLAIMS: usize = RECORDS / 4;
+    alone();
+    let scope = Scope::new("tenant");
+    let claim = Claim::new(Token::random(), Fingerprint::from_bytes([1; 32]), LEASE);
+    let store = MemoryStore::new();
+    let before = held();
+    for number in 0..CLAIMS {
+        let _ = store.claim(&id(&scope, number), &claim).await.unwrap();
+    }
+    for number in 0..CLAIMS {
+        assert_eq!(store.release(&id(&scope, number), claim.token).await.unwrap(), Fenced::Applied);
+    }
+    assert_eq!(store.purge(usize::MAX).await.unwrap(), 0);
+    let left = held().saturating_sub(before);
+    assert!(left < 8 * CLAIMS, "{left} bytes are left");
+}

@@ -223,6 +223,15 @@ async fn a_layer_replays_what_was_encrypted_and_without_the_wrapper_nothing_runs
 }
 
 #[tokio::test]
+async fn a_lookup_returns_steps_that_it_cannot_decrypt_as_they_are_stored() {
+    let (inner, encrypted) = pair();
+    let token = claimed(&encrypted, "k").await;
+    assert_eq!(encrypted.renew(&id("k"), token, LONG, Some(&receipt())).await.unwrap(), Fenced::Applied);
+    let stored = inner.lookup(&id("k")).await.unwrap().unwrap();
+    assert_eq!(EncryptedStore::new(inner, keys(2)).lookup(&id("k")).await.unwrap().unwrap().steps, stored.steps);
+}
+
+#[tokio::test]
 async fn steps_that_cannot_be_decrypted_stop_retries_but_not_operators() {
     for is_plain in [false, true] {
         let (inner, encrypted) = pair();

@@ -75,9 +75,16 @@ async fn the_indexed_listing_reaches_each_marked_record_and_no_other() {
             claim.lease.unsettled = years * 365 * support::calls::DAY;
             let _: Claimed = store.claim(&support::calls::id(&years.to_string()), &claim).await.unwrap();
         }
+        // A lifetime of 100 years means "until the work is finished", and a renewal with it sets the mark.
+        for years in [99, 100] {
+            let key = years.to_string();
+            let mut lease = support::calls::LONG;
+            lease.unsettled = years * 365 * support::calls::DAY;
+            let _ = store.renew(&support::calls::id(&key), claimed(&store, &key).await, lease, None).await.unwrap();
+        }
         let mut listed = sorted_keys(&store, &tower_idempotency::listing::marked(Filter::new()), 2).await;
         // A page begins with the last record of the page before.
         listed.dedup();
-        assert_eq!(listed, ["62", "63", "64", "65", "66"], "{kind}");
+        assert_eq!(listed, ["100", "62", "63", "64", "65", "66"], "{kind}");
     }
 }

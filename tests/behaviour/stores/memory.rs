@@ -6,7 +6,7 @@ use support::concurrency;
 use tokio::{task::JoinSet, time::advance};
 use tower_idempotency::{
     Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse, WhenFull,
-    store::{Claim, Claimed, Fenced, Lease, RecordId, State, Token},
+    store::{Claim, Claimed, Fenced, Filter, Lease, RecordId, State, Stats, Token},
 };
 
 mod conformance {
@@ -298,6 +298,16 @@ async fn a_key_that_is_claimed_again_is_neither_expired_nor_evicted_in_place_of_
         assert_eq!(store.purge(10).await.unwrap(), 0);
         assert_eq!(claim(&store, 1, LEASE).await, None);
         assert!(matches!(state(&store, 0).await, Some(State::InFlight { .. })), "{retention:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_of_old_records_includes_those_of_exactly_that_age() {
+    let store = MemoryStore::new();
+    claim(&store, 0, LEASE).await.unwrap();
+    advance(SECOND).await;
+    for (age, listed) in [(SECOND, 1), (SECOND + Duration::from_nanos(1), 0)] {
+        assert_eq!(Stats::of(&store, &Filter::new().older_than(age)).await.unwrap().in_flight, listed);
     }
 }
 
