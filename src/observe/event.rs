@@ -45,6 +45,7 @@ pub(crate) enum Event<'a> {
     /// A response was stored, although the step with this name is unresolved.
     StoredOverUnresolvedStep(&'a RecordId, &'a str),
     /// A new step starts before its attempt has replayed the step with this name, or although that step has failed.
+    /// It also names a commit that is repeated after its item has continued without it.
     StepOvertaken(&'a RecordId, &'a str),
     /// A response was not stored, because its attempt has not replayed the step with this name.
     StepNotReplayed(&'a RecordId, &'a str),

@@ -6,9 +6,9 @@ use std::iter::once;
 
 use super::{
     Called, Journal,
-    state::{Commit, Step},
+    state::{Commit, Step, Visit},
 };
-use crate::run::rules::mode::Mode;
+use crate::{run::rules::mode::Mode, store::steps::Flag};
 
 impl Journal {
     /// Returns the first of these steps that does not belong to a different item than this call.
@@ -38,10 +38,25 @@ impl Journal {
         !call.is_turn && self.first_outside_other_items(call, in_doubt).is_some()
     }
 
-    /// Returns the first of the `later` steps with which an earlier attempt continued inside this transaction's item.
-    pub(super) fn reaction_in_item(&self, own: usize, mut later: impl Iterator<Item = usize>) -> Option<usize> {
-        let item = self.turns_around(own).next().filter(|item| *item != own && self.mode == Mode::Resumable)?;
+    /// Returns whether this transaction may commit although its item may have been refunded. Plain mode allows that,
+    /// because an optional commit and the step after it look the same.
+    pub(in crate::run) fn overtakes_reaction(&self, name: &str) -> bool {
+        self.mode != Mode::Resumable && self.steps.position(name).and_then(|own| self.reaction_in_item(own)).is_some()
+    }
+
+    /// Returns the first step with which an earlier attempt continued inside this transaction's item, and which this
+    /// attempt has not replayed.
+    pub(super) fn reaction_in_item(&self, own: usize) -> Option<usize> {
+        let item = self.turns_around(own).next().filter(|item| *item != own)?;
+        let mut later = (own + 1..self.steps.len()).filter(|at| self.steps[*at].visit == Visit::Unseen);
         later.find(|at| self.steps[*at].may_have_taken_effect() && self.enclosing(*at).any(|outer| outer == item))
+    }
+
+    /// Returns whether this step has failed, and an item around it has seen that and still finished.
+    pub(super) fn is_ignored_by_item(&self, index: usize) -> bool {
+        let stored = &self.steps[index].stored;
+        let is_finished_item = |at: usize| self.steps[at].stored.is_item && self.steps[at].stored.is_finished();
+        !stored.is_finished() && !stored.flags.has(Flag::LeftOut) && self.enclosing(index).any(is_finished_item)
     }
 
     /// Returns the positions of the loop iterations among this step and its enclosing steps.

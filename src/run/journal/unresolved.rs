@@ -21,7 +21,9 @@ impl Journal {
     /// Returns the strongest restriction, and the step that causes it. `is_error` says whether the attempt ends with an
     /// error.
     pub(in crate::run) fn restriction(&self, is_error: bool) -> Option<(Restriction, &StoredStep)> {
-        let restrictions = (0..self.steps.len()).map(|index| (self.restriction_of(index), index));
+        // A success may omit a finished item, and so cannot reach the steps inside it.
+        let counts = |at: &usize| is_error || self.mode != Mode::Resumable || !self.is_ignored_by_item(*at);
+        let restrictions = (0..self.steps.len()).filter(counts).map(|index| (self.restriction_of(index), index));
         // Storing an error before a step that an operator has retracted would drop the work. Only a `recover` function
         // may decide that.
         let keeps_requests = is_error && self.mode == Mode::Resumable && self.role != Role::Compensator;
@@ -135,7 +137,10 @@ impl Journal {
         if !stored.flags.has(Flag::Tolerated) || stored.is_finished() {
             return None;
         }
-        let reaction = if stored.is_item { self.reaction_in_item(own, later) } else { later.find(is_unresolved) };
+        let reaction = match stored.is_item {
+            true => self.reaction_in_item(own).filter(|_| self.mode == Mode::Resumable),
+            false => later.find(is_unresolved),
+        };
         reaction.map(|index| self.steps[index].stored.name())
     }
 

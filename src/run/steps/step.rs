@@ -141,8 +141,10 @@ impl Attempt {
     /// Some cases are handled less strictly:
     ///
     /// * Only the first row applies to an unresolved item, or to a step whose failure an earlier attempt ignored.
-    /// * A step or item may start after a commit has failed. That commit can then never succeed in a later attempt,
-    ///   unless the two calls ran concurrently in different branches of a join, or the commit is inside an item.
+    /// * A step or item may start after a commit has failed. With `recommended` or `recover`, that commit can then
+    ///   never succeed in a later attempt, unless the two calls ran concurrently in different branches of a join, or
+    ///   the commit is an item or inside one. If a later attempt commits although the commit's own item has continued
+    ///   with a step, the layer logs a warning.
     /// * A step inside the closure of `commit_once` is saved even if the transaction rolls back. The layer logs a
     ///   warning.
     /// * Without a recovery, a step that is older than `repeat_steps_for` is still repeated. The layer logs a warning.

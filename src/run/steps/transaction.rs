@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::call::{Call, Checked, WorkGuard};
 use crate::{
+    observe::Event,
     response::StoredResponse,
     run::{
         journal::{Effect, Journal},
@@ -126,6 +127,9 @@ impl<'a> Call<'a> {
         let (json, flaw) = self.encode(result);
         if let Some(flaw) = flaw {
             return Err(self.no_receipt(format_args!("its result {flaw}")));
+        }
+        if self.run.journal().overtakes_reaction(self.name) {
+            self.run.engine.warnings.emit(&Event::StepOvertaken(&self.attempt.id, self.name));
         }
         let receipt = self.run.journal().encode_receipt(self.name, json);
         let name_hash = self.attempt.stable_key(self.name);

@@ -18,6 +18,29 @@ async fn a_failed_commit_of_an_item_is_blocked_only_by_a_later_step_of_that_item
 }
 
 #[tokio::test(start_paused = true)]
+async fn in_plain_mode_a_commit_is_logged_if_its_item_has_continued_without_it() {
+    const FAILED: Action = Try(&[Commit("book", FAILS)]);
+    const REFUNDED: (Script, &str) = (&[Item("one", &[FAILED, REFUND, Fail(500)])], "one book refund 500");
+    const BOOKED: (Script, &str) = (&[Item("one", &[BOOK]), Item("two", OK)], "one book +book two 201");
+    const OTHER_ITEM: Script = &[Try(&[Item("one", &[FAILED, Fail(500)])]), Item("two", OK), Fail(500)];
+    let rows: [(&[(Script, &str)], _); 5] = [
+        (&[REFUNDED, BOOKED], 1),
+        (&[REFUNDED, (&[Item("one", &[FAILED, REFUND])], "one book 201")], 0),
+        (&[REFUNDED, (&[Item("one", &[REFUND, BOOK])], "one book +book 201")], 0),
+        (&[(&[Item("one", &[REFUND, FAILED, Fail(500)])], "one refund book 500"), BOOKED], 0),
+        (&[(OTHER_ITEM, "one book two 500"), (BOOKED.0, "one book +book 201")], 0),
+    ];
+    for set_up in [Plain, Recommended] {
+        for (attempts, warnings) in rows {
+            let (log, _guard) = Log::start();
+            check(set_up, attempts).await;
+            let logged = log.events("step_overtaken", &["WARN", &id("k").key_hash(), "step=\"book\""]);
+            assert_eq!(logged.len(), warnings, "{set_up:?}, {attempts:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_item_or_a_decision_beside_a_failed_commit_does_not_let_it_commit_after_its_refund() {
     const REFUNDED: Script = &[Sleep(500), Try(&[Commit("book", FAILS)]), REFUND, Fail(500)];
     const BLOCKED: (Script, &str) = (&[BOOK], "book book:changed 500");

@@ -30,6 +30,34 @@ async fn a_loop_that_omits_a_finished_item_may_omit_the_steps_inside_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_success_without_any_item_may_omit_the_failed_step_of_a_finished_item() {
+    const IGNORED: &str = "item a { try { step mail { fail } } }; fail";
+    const SKIPPED: &str = "item a { skip mail; try { step mail { fail } } }; fail";
+    const UNFINISHED: &str = "item a { step mail { fail } }";
+    let cases: &[(&[_], _, _)] = &[
+        (&[IGNORED, ""], 201, ""),
+        (&[SKIPPED, ""], 201, ""),
+        (&[IGNORED, "", "fail"], 201, ""),
+        (&["item a { step send { try { step mail { fail } } } }; fail", ""], 201, ""),
+        (&[IGNORED, "respond 404"], 503, ""),
+        (&[SKIPPED, "respond 404"], 503, ""),
+        (&[IGNORED, "respond 404 Done"], 503, ""),
+        (&[UNFINISHED, ""], 503, ""),
+        // The item has finished without replaying the step, so it has never seen that step fail.
+        (&[UNFINISHED, "item a; fail", ""], 503, ""),
+        (&["item a; item b { step mail { fail } }", ""], 503, ""),
+        (&["step a { try { step mail { fail } } }; fail", ""], 503, ""),
+    ];
+    check(RESUMABLE, cases).await;
+
+    for mode in [RESUMABLE, RECOMMENDED] {
+        let (log, _guard) = Log::start();
+        check(mode, &[(&[IGNORED, ""], 201, "")]).await;
+        assert_eq!(warnings(&log), "step_left_out a, stored_over_unresolved_step mail");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn in_plain_mode_an_item_does_not_excuse_the_step_inside_an_omitted_decision() {
     let first = "decide order { step charge }; item mail; fail";
     let cases: &[(&[_], _, _)] =

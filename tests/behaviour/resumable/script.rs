@@ -6,6 +6,7 @@
 //! | statement | meaning |
 //! | --- | --- |
 //! | `step a`, `item a`, `commit a`, `decide a` | that call, whose closure runs an optional body: `step a { fail }` |
+//! | `commit_item a` | a commit that is an item |
 //! | `once a` | a nested run with the key `a`, and an optional body |
 //! | `skip a`, `retract a`, `read a`, `list` | `skip_step`, `retract_step`, `step_result` and `steps` |
 //! | `fail` | stops with 502 and `Outcome::Interrupted` |
@@ -135,6 +136,18 @@ pub(super) async fn check(mode: Mode, cases: &[(&[&'static str], u16, &str)]) {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+/// Returns the warnings that name the key `k` and a step to reconcile, each as its code and that step.
+pub(super) fn warnings(log: &Log) -> String {
+    let mut found = Vec::new();
+    for code in ["step_overtaken", "step_left_out", "stored_over_unresolved_step"] {
+        for line in log.events(code, &["WARN", &id("k").key_hash()]) {
+            let step = line.split_once(" step=\"").unwrap().1.split('"').next().unwrap();
+            found.push(format!("{code} {step}"));
+        }
+    }
+    found.join(", ")
+}
+
 impl State {
     pub(super) fn respond(self, attempt: Attempt, script: &'static str) -> BoxFuture<'static, Response> {
         Box::pin(async move {
@@ -176,6 +189,7 @@ impl State {
             "step" => _ = attempt.step(name, call).await?,
             "item" => _ = attempt.item(name, call).await?,
             "commit" => _ = attempt.commit_once(name, commit).await?,
+            "commit_item" => _ = attempt.commit_item(name, commit).await?,
             "decide" => attempt.decide(name, || self.run(attempt, body)).await?,
             "once" => self.nest(name, body).await?,
             "skip" => attempt.skip_step(name),
