@@ -1,6 +1,6 @@
 //! A commit that has failed can succeed in a retry, unless the work may have reacted to its failure.
 
-use super::script::*;
+use super::{app::*, script::*};
 
 #[tokio::test(start_paused = true)]
 async fn an_item_blocks_a_failed_commit_only_if_it_started_after_that_commit_had_ended() {
@@ -52,4 +52,33 @@ async fn a_commit_in_an_item_waits_for_an_earlier_step_except_in_plain_mode() {
     let scripts = ["step charge; fail", "item line { commit book }; step charge"];
     check(PLAIN, &[(&scripts, 201, "line book")]).await;
     check(RECOMMENDED, &[(&scripts, 500, "line")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_plain_mode_a_refund_does_not_block_a_commit_that_is_an_item_or_inside_one() {
+    const BLOCKED: &[&str] = &["try { commit book { fail } }; step refund; fail", "commit book"];
+    check(RECOMMENDED, &[(BLOCKED, 500, "")]).await;
+    for (first, retry, expected) in [
+        ("try { commit_item book { fail } }; step refund; fail", "commit_item book", "step_left_out refund"),
+        (
+            "try { item a { commit book { fail } } }; step refund; fail",
+            "item a { commit book }",
+            "step_left_out refund",
+        ),
+        // Items are independent of each other.
+        ("try { commit_item book { fail } }; item refund; fail", "commit_item book", ""),
+    ] {
+        let (log, _guard) = Log::start();
+        let shop = Shop::new(RECOMMENDED);
+        assert_eq!((shop.send(first).await, shop.send(retry).await), (502, 201), "{first}");
+        assert!(shop.take_calls().ends_with("book"), "{first}");
+        assert_eq!(warnings(&log), expected, "{first}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_recommended_or_a_recovery_a_commit_after_its_refund_is_only_logged() {
+    let (log, _guard) = Log::start();
+    check(PLAIN, &[(&["try { commit book { fail } }; step refund; fail", "commit book"], 201, "book")]).await;
+    assert_eq!(warnings(&log), "step_left_out refund");
 }

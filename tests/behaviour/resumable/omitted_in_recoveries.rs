@@ -29,6 +29,49 @@ async fn recover_may_omit_only_the_finished_steps_before_one_that_it_has_read() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_step_that_recover_omits_before_its_own_call_is_logged() {
+    const CHARGED: &str = "step charge; fail";
+    const RESERVED: &str = "step charge; step reserve; fail";
+    const IN_DOUBT: &str = "step charge { fail }";
+    const JOINED: &str = "join { step charge { sleep 1 }; step reserve { sleep 2 } }; fail";
+    const SKIPPED: &str = "skip charge; try { step charge { fail } }; step reserve; fail";
+    const LEFT_OUT: &str = "step_left_out charge";
+    const OVERTAKEN: &str = "step_overtaken charge";
+    const BOTH: &str = "step_overtaken charge, step_left_out charge";
+    let mut wrong = Vec::new();
+    for (first, recovery, expected) in [
+        (CHARGED, "step debit", ("", false, "")),
+        (CHARGED, "read charge; step debit", ("debit", true, "")),
+        (CHARGED, "skip charge; step debit", ("debit", true, "")),
+        (RESERVED, "read reserve; step debit", ("debit", true, LEFT_OUT)),
+        (RESERVED, "step reserve; step debit", ("debit", true, LEFT_OUT)),
+        (RESERVED, "read reserve; step debit { fail }", ("debit", false, "")),
+        (RESERVED, "read charge; step debit", ("", false, "")),
+        (JOINED, "read reserve; step debit", ("", false, "")),
+        (CHARGED, "item a", ("a", true, BOTH)),
+        (CHARGED, "item a; step debit", ("a debit", true, BOTH)),
+        (CHARGED, "decide way; step debit", ("debit", true, LEFT_OUT)),
+        (IN_DOUBT, "item a; step debit", ("a", false, OVERTAKEN)),
+        (IN_DOUBT, "decide way; step debit", ("", false, "")),
+        ("item charge; fail", "step debit", ("debit", true, BOTH)),
+        ("item charge; fail", "item a; step debit", ("a debit", true, "")),
+        ("item charge { fail }", "step debit; respond 410", ("debit", false, OVERTAKEN)),
+        (SKIPPED, "read reserve; step debit; respond 410", ("debit", false, OVERTAKEN)),
+    ] {
+        for (name, mode) in [("resumable", RESUMABLE), ("recommended", RECOMMENDED)] {
+            let (log, _guard) = Log::start();
+            let shop = Shop::new(mode).recover(recovery);
+            assert_eq!(shop.send(first).await, 502);
+            shop.take_calls();
+            let is_stored = shop.is_recovered().await;
+            let seen = (&*shop.take_calls(), is_stored, &*warnings(&log));
+            wrong.extend((seen != expected).then(|| format!("{name}, {first}, {recovery}: {seen:?}")));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn recover_stores_no_response_of_resumable_work_over_its_own_failed_step() {
     let shop = Shop::new(RESUMABLE).recover("read charge; try { step refund { fail } }; respond 410");
     assert_eq!(shop.send("step charge; fail").await, 502);
