@@ -1,6 +1,6 @@
 //! Commits in the journal, which finish only when their receipts are merged in.
 
-use super::{Commit, Journal, Saved, Step, Work};
+use super::{Commit, Journal, Saved, Step, Visit, Work};
 use crate::{
     response::StoredResponse,
     store::{StoredStep, steps::encode},
@@ -26,8 +26,10 @@ impl Journal {
             StoredStep { is_item, within: within.clone(), flags, begun_at, ..StoredStep::begun(name) }
         };
         let own = StoredStep { order: Some(self.steps.next_order()), result, ..begun(index) };
-        // The step list already has an earlier attempt's unsent step. In a receipt, that step would look sent.
-        let earlier = self.steps.unnamed.range(..index).filter(|earlier| !self.steps[**earlier].is_unsent());
+        // The step list already has an earlier attempt's unsent step. In a receipt, that step would look sent. But if
+        // this attempt has called it, the next attempt has to know that it precedes the commit.
+        let is_omitted = |step: &Step| step.is_unsent() && step.visit < Visit::Called;
+        let earlier = self.steps.unnamed.range(..index).filter(|earlier| !is_omitted(&self.steps[**earlier]));
         let named = Vec::from_iter(earlier.map(|earlier| begun(*earlier)).chain([own]));
         let decisions = self.unsaved_decisions().map(|decision| &self.steps[decision].stored);
         encode(named.iter().chain(decisions), self.owner.as_ref())

@@ -75,3 +75,15 @@ async fn a_retracted_call_stays_unsent_if_a_later_attempt_commits_without_it() {
         check(set_up, &[RETRACTED, (sent, "book +book a 500"), (&[HOLD, BOOK, Fail(404)], "503")]).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retracted_call_that_has_failed_to_start_again_keeps_its_place_before_a_commit() {
+    const HOLD: Action = Step("hold", OK);
+    const A: Action = Step("a", OK);
+    let attempts: [(Script, _); 3] = [
+        (&[HOLD, Try(&[UNSENT]), Commit("book", FAILS)], "hold a book 500"),
+        (&[HOLD, FailWrites, Try(&[A]), Heal, BOOK, Crash], "a:store book +book 500"),
+        (&[HOLD, A, BOOK], "a 201"),
+    ];
+    check(Recommended, &attempts).await;
+}
