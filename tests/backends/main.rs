@@ -45,6 +45,8 @@ mod stores {
         mod connections;
         mod dropped_calls;
         mod fences;
+        #[cfg(feature = "postgres")]
+        mod logins;
         mod migration_errors;
         mod migrations;
         mod names;
@@ -53,6 +55,10 @@ mod stores {
         mod rows;
         mod tables;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
+        mod time_limits;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
+        mod triggers;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod url_parameters;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod urls;
@@ -60,6 +66,8 @@ mod stores {
         mod visibility;
     }
     mod monitor;
+    #[cfg(feature = "mysql")]
+    mod mysql_locks;
     #[cfg(feature = "sqlite")]
     mod sqlite;
     #[cfg(feature = "sqlite")]

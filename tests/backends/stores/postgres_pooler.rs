@@ -65,6 +65,16 @@ async fn a_pooler_that_hands_out_its_sessions_in_turn_is_recognized_with_any_num
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pooler_is_recognized_if_another_client_has_left_prepared_statements_on_its_session() {
+    let database = Server::shared().database().await;
+    let pooler = PgBouncer::without_prepared_statements(&database, "default_pool_size = 1");
+    sqlx::query("select 1").execute(&pool_behind(&pooler)).await.unwrap();
+    let store = PostgresStore::connect(pooler.url()).await.unwrap();
+    store.migrate().await.unwrap();
+    completed(&store, "k", claimed(&store, "k").await, "paid").await;
+}
+
 fn pool_behind(pooler: &PgBouncer) -> PgPool {
     PgPoolOptions::new().max_connections(6).connect_lazy(pooler.url()).unwrap()
 }

@@ -40,6 +40,8 @@ on_each_server! {
     silence_fails_one_call_at_most_and_handlers_get_working_connections,
     new_connect_options_retire_the_old_connections,
     a_store_follows_its_pool_to_another_database,
+    the_batch_after_new_connect_options_uses_them_although_the_store_is_never_idle,
+    a_read_of_receipts_is_sent_again_on_a_new_connection,
     errors_that_end_or_refuse_a_connection_are_transient,
     stores_on_one_pool_share_five_connections,
     at_the_limit_of_the_server_writes_do_not_try_to_log_in_first,
@@ -138,6 +140,37 @@ where
         pool.set_connect_options(new.database.url().parse().unwrap());
         completed(&store, "k", claimed(&store, "k").await, "x").await;
         assert_eq!(kept(&new.admin.store(), "k").await, Some(answer("x")));
+    }
+
+    async fn the_batch_after_new_connect_options_uses_them_although_the_store_is_never_idle(self) {
+        let new = Self::open().await;
+        let pool = self.database.pool(1).await;
+        let _held = pool.acquire().await.unwrap();
+        let store = DB::store_with_own_connections(pool.clone(), 5);
+        let old_token = claimed(&store, "old").await;
+        let new_token = claimed(&new.admin.store(), "new").await;
+        let renew = async |key, token| store.renew(&id(key), token, LONG, Some(&answer("steps"))).await.unwrap();
+
+        let locker = self.database.pool(1).await;
+        locker.run(Self::either("lock tables idempotency_keys write", "begin; lock table idempotency_keys")).await;
+        let (first, (second, ())) = tokio::join!(renew("old", old_token), async {
+            until("a batch is blocked", async || (self.blocked().await == 1).then_some(())).await;
+            pool.set_connect_options(new.database.url().parse().unwrap());
+            tokio::join!(renew("new", new_token), locker.close())
+        });
+        assert_eq!([first, second], [Fenced::Applied; 2]);
+    }
+
+    async fn a_read_of_receipts_is_sent_again_on_a_new_connection(self) {
+        self.admin.store().migrate_receipts().await.unwrap();
+        let user = self.user().await;
+        self.admin.run(&format!("grant select on idempotency_keys_receipts to {user}")).await;
+        let pool = self.pool(&user, 1);
+        let _held = pool.acquire().await.unwrap();
+        let store = pool.store();
+        let token = claimed(&store, "k").await;
+        self.proxy.cut();
+        assert_eq!(store.receipts(&id("k"), token).await.unwrap(), Some(vec![]));
     }
 
     async fn errors_that_end_or_refuse_a_connection_are_transient(self) {
@@ -265,14 +298,10 @@ where
         other.check().await.unwrap();
         let locker = self.database.pool(1).await;
         locker.run(Self::either("lock tables other write", "begin; lock table other")).await;
-        let blocked = Self::either(
-            "select count(*) from information_schema.processlist where db = database() and state like 'Waiting for table%'",
-            "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'relation'",
-        );
         let (found, ()) = tokio::join!(join_all((0..6).map(|_| other.lookup(&key))), async {
-            until("reads are blocked", async || (self.admin.number(blocked).await >= 2).then_some(())).await;
+            until("reads are blocked", async || (self.blocked().await >= 2).then_some(())).await;
             assert_eq!(store.renew(&key, token, LONG, None).await.unwrap(), Fenced::Applied);
-            assert_eq!((self.admin.number(blocked).await, self.proxy.opened()), (2, 1 + 3));
+            assert_eq!((self.blocked().await, self.proxy.opened()), (2, 1 + 3));
             locker.close().await;
         });
         assert!(found.iter().all(Result::is_ok), "{found:?}");
@@ -327,6 +356,15 @@ where
         let of = Self::either("information_schema.processlist where user", "pg_stat_activity where usename");
         let count = format!("select count(*) from {of} = '{user}'");
         until("sessions have ended", async || (self.admin.number(&count).await == sessions).then_some(())).await;
+    }
+
+    /// Counts the sessions that wait for a table lock.
+    async fn blocked(&self) -> i64 {
+        let blocked = Self::either(
+            "select count(*) from information_schema.processlist where db = database() and state like 'Waiting for table%'",
+            "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'relation'",
+        );
+        self.admin.number(blocked).await
     }
 
     fn either(mysql: &'static str, postgres: &'static str) -> &'static str {

@@ -46,6 +46,12 @@ fn changes(kind: Kind, version: i64) -> Vec<(String, &'static [&'static str], bo
             ])
             .collect(),
         Kind::MySql => vec![
+            (
+                "alter table {r} drop foreign key {t}_record; \
+                 alter table {r} add foreign key (scope, idempotency_key) references {t} (scope, idempotency_key)".into(),
+                UNTIED,
+                true,
+            ),
             ("alter table {r} drop foreign key {t}_record; alter table {r} engine = MyISAM, drop primary key".into(), &["unique"], false),
             ("alter table {r} drop primary key, add primary key (scope, idempotency_key, created_at, name_hash, receipt(8))".into(), &["unique"], false),
         ],

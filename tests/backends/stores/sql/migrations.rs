@@ -15,6 +15,10 @@ const SOON: Duration = Duration::from_secs(20);
 
 const INVALID: &str = "select count(*) from pg_index where not indisvalid";
 
+/// Makes a PostgreSQL table too large to be locked for an index.
+const FILL: &str = "insert into idempotency_keys (scope, idempotency_key, status, attempt, token, request_hash, lease_until, expires_at, purge_at)
+    select '', n, 'STARTED', 1, gen_random_uuid(), '', now(), now(), now() from generate_series(1, 10000) n";
+
 async fn migrating(home: &Home) -> JoinHandle<Result<(), StoreError>> {
     let store = home.pool(2).await.store();
     tokio::spawn(async move { store.migrate_receipts().await })
@@ -27,14 +31,9 @@ async fn serve(store: &impl Store, prefix: &str) {
     }
 }
 
-/// Returns a pool on a PostgreSQL table that is too large to be locked for an index.
 async fn filled(home: &Home) -> Arc<dyn SqlPool> {
     let pool = home.pool(3).await;
-    pool.run(
-        "insert into idempotency_keys (scope, idempotency_key, status, attempt, token, request_hash, lease_until, expires_at, purge_at)
-         select '', n, 'STARTED', 1, gen_random_uuid(), '', now(), now(), now() from generate_series(1, 10000) n",
-    )
-    .await;
+    pool.run(FILL).await;
     pool
 }
 
@@ -109,4 +108,25 @@ async fn on_postgres_a_large_table_gets_its_index_beside_writes_and_an_interrupt
     assert_eq!(pool.number(INVALID).await, 0);
     assert_eq!(pool.number("select count(*) from pg_indexes where tablename = 'idempotency_keys'").await, 3);
     assert!(store.keeps_receipts().await.unwrap());
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn on_postgres_an_index_is_built_without_the_timeouts_of_the_application_and_its_sessions_get_them_back() {
+    let database = support::postgres::Server::shared().database().await;
+    let admin = database.pool(1).await;
+    admin.store().migrate().await.unwrap();
+    let timeouts = "select current_setting('statement_timeout') || ' ' || current_setting('lock_timeout')";
+    admin
+        .run(&format!(
+            "{FILL}; create table seen (timeouts text);
+             create function see() returns event_trigger language plpgsql as $$ begin insert into seen {timeouts}; end $$;
+             create event trigger see on ddl_command_end when tag in ('CREATE INDEX') execute function see()"
+        ))
+        .await;
+
+    let pool = database.with_query("options[statement_timeout]=100s&options[lock_timeout]=90s").pool(2).await;
+    tower_idempotency::PostgresStore::new(pool.clone()).own_connections(0).migrate_receipts().await.unwrap();
+    assert_eq!(admin.column("select timeouts from seen", 0).await, ["0 0"]);
+    assert_eq!(pool.on_each_connection(2, timeouts, "select 1").await, ["100s 90s"; 2]);
 }

@@ -90,3 +90,19 @@ async fn what_an_operator_can_repair_is_an_outage() {
         }
     }
 }
+
+/// The layer then stores only that the request was completed, whereas it would retry an outage in vain.
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_response_that_is_too_long_for_an_index_is_rejected() {
+    use support::calls::{DAY, answer, completed};
+
+    let pool = support::postgres::schema().await.pool(2).await;
+    let store = pool.store();
+    pool.run(&format!("{} create index on idempotency_keys (response_body)", store.ddl())).await;
+    let token = claimed(&store, "k").await;
+    let mut random = fastrand::Rng::with_seed(1);
+    let incompressible = answer(&String::from_iter((0..4000).map(|_| random.alphanumeric())));
+    assert!(store.complete(&id("k"), token, &incompressible, DAY).await.unwrap_err().is_rejected());
+    completed(&store, "k", token, "short").await;
+}

@@ -49,3 +49,21 @@ async fn with_hide_values_no_statement_contains_a_response() {
         assert!(!shows_response(&proxy, &pool, MySqlStore::new(pool.clone()).hide_values(), "b").await);
     }
 }
+
+/// A pooler then does not have to support prepared statements.
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn on_a_borrowed_mysql_connection_values_are_sent_as_text_only_if_sqlx_logs_no_statements() {
+    use sqlx::{ConnectOptions, MySqlPool};
+    use tower_idempotency::MySqlStore;
+
+    let database = support::mysql::Server::shared().database().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let logged = MySqlStore::options(database.url()).unwrap().port(proxy.port());
+    for (key, options, is_text) in [("a", logged.clone(), false), ("b", logged.disable_statement_logging(), true)] {
+        let store = MySqlStore::new(MySqlPool::connect_lazy_with(options)).own_connections(0);
+        store.migrate().await.unwrap();
+        let sent = proxy.round_trips(completed(&store, key, claimed(&store, key).await, "secret")).await;
+        assert_eq!(String::from_utf8_lossy(&sent.concat()).contains(&hex::encode("secret")), is_text);
+    }
+}

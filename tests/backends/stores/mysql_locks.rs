@@ -1,0 +1,78 @@
+//! Which locks a MySQL store waits for, and for how long.
+use std::pin::pin;
+
+use futures_util::future::try_join_all;
+use sqlx::MySqlPool;
+use support::{
+    calls::{LONG, claimed, id, until},
+    mysql::Server,
+    proxy::Proxy,
+    sockets::PATIENCE,
+    sql::{Home, Kind, SqlPool},
+};
+use tower_idempotency::{
+    MySqlStore, Store,
+    store::{Fenced, Lease},
+};
+
+/// Damages the tables, and migrates while a transaction uses them. It ends once so many migrations wait for its lock.
+async fn migrate_beside_a_transaction(damage: &str, instances: i64) {
+    let home = Home::on(Kind::MySql).await;
+    let pool = home.pool(2).await;
+    pool.store().migrate_receipts().await.unwrap();
+    pool.run(&format!("alter table idempotency_keys_receipts {damage}")).await;
+    let long = pool.hold("select count(*) from idempotency_keys_receipts").await;
+
+    let mut stores = Vec::new();
+    for _ in 0..instances {
+        stores.push(home.pool(1).await.store());
+    }
+    // A request for a lock shows briefly even if it does not wait.
+    let waiting = "select count(*) from information_schema.processlist \
+        where db = database() and state like '%metadata lock' /*M!100600 and time_ms > 200 */";
+    let mut migrations = pin!(try_join_all(stores.iter().map(|store| store.migrate())));
+    tokio::select! {
+        early = &mut migrations => panic!("the migrations have not waited: {early:?}"),
+        () = until("they wait", async || (pool.number(waiting).await == instances).then_some(())) => drop(long),
+    }
+    migrations.await.unwrap();
+    pool.store().check().await.unwrap();
+}
+
+/// On a busy table, a migration that never queued for the lock would never get it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_that_keeps_finding_its_table_in_use_queues_for_the_lock() {
+    migrate_beside_a_transaction("drop foreign key idempotency_keys_record", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_succeeds_if_another_instance_has_made_its_change_first() {
+    migrate_beside_a_transaction("add key (scope, idempotency_key), drop primary key", 2).await;
+}
+
+#[tokio::test]
+async fn a_locked_record_delays_the_other_writes_of_its_batch_by_one_lock_wait() {
+    let database = Server::shared().database().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
+    let _held = try_join_all((0..pool.options().get_max_connections()).map(|_| pool.acquire())).await.unwrap();
+    let store = MySqlStore::new(pool).statement_time(PATIENCE);
+    store.migrate().await.unwrap();
+    let locked = (id("a locked"), claimed(&store, "a locked").await);
+    let free = (id("b free"), claimed(&store, "b free").await);
+    let lock = "select 1 from idempotency_keys where scope = 'tenant' and idempotency_key = 'a locked' for update";
+    let lock = database.pool(1).await.hold(lock).await;
+
+    let lease = Lease { term: 8 * PATIENCE, ..LONG };
+    let sent = proxy.round_trips(async {
+        let (late, ()) = tokio::join!(store.renew(&locked.0, locked.1, lease, None), async {
+            assert_eq!(store.renew(&free.0, free.1, lease, None).await.unwrap(), Fenced::Applied);
+            drop(lock);
+        });
+        assert_eq!(late.unwrap(), Fenced::Applied);
+    });
+    let sent = Vec::from_iter(sent.await.iter().map(|bytes| String::from_utf8_lossy(bytes).into_owned()));
+    let updates = sent.iter().filter(|text| text.contains("lease_until ="));
+    let keys = Vec::from_iter(updates.map(|text| ["a locked", "b free"].map(|key| text.contains(&hex::encode(key)))));
+    assert_eq!(keys[..2], [[true, true], [false, true]]);
+}
