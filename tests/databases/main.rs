@@ -37,12 +37,18 @@ mod commits {
     mod switchover;
     #[cfg(all(feature = "mysql", feature = "postgres"))]
     mod vanished;
+    #[cfg(feature = "mysql")]
+    mod without_xa;
+    #[cfg(feature = "postgres")]
+    mod wrappers;
 }
 
 /// Transactional mode on real databases.
 mod transactions {
     mod app;
     mod endings;
+    #[cfg(feature = "sqlite")]
+    mod guards;
     #[cfg(feature = "mysql")]
     mod mysql;
     #[cfg(feature = "postgres")]
@@ -50,12 +56,15 @@ mod transactions {
     #[cfg(feature = "postgres")]
     mod postgres_commits;
     #[cfg(feature = "postgres")]
+    mod postgres_sessions;
+    #[cfg(feature = "postgres")]
     mod recovery;
     mod rolled_back_steps;
     mod sql;
     #[cfg(feature = "sqlite")]
     mod sqlite;
     mod steps;
+    mod transient_errors;
     mod traps;
     mod unresolved_steps;
 }

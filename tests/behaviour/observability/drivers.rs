@@ -10,7 +10,7 @@ use support::{
     sql::{Home, SqlPool, SqlStore},
 };
 use tower_idempotency::{
-    IdempotencyKey, MySqlStore, PostgresStore, Scope, Store,
+    IdempotencyKey, MySqlStore, Once, PostgresStore, Scope, Store,
     store::{Claimed, Committed, Fenced, Filter, RecordId, State, Token},
 };
 
@@ -105,6 +105,13 @@ async fn an_application_with_the_crate_log_keeps_its_log_and_gets_no_values() {
         pool.run(&later).await;
         until("it is logged", async || log.text().contains(&later).then_some(())).await;
     }
+    let database = postgres::Server::shared().database().await;
+    let pool = database.pool(2).await;
+    pool.store().migrate_receipts().await.unwrap();
+    let booked = Once::new(pool.store()).resumable().key(SECRET, SECRET).run(async move |attempt| {
+        attempt.commit("book", &pool, async |_| Ok::<_, sqlx::Error>(SECRET.to_owned())).await
+    });
+    assert_eq!(booked.await.unwrap().into_result(), SECRET);
     assert_no_secret(&log);
 }
 

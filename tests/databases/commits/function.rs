@@ -154,3 +154,17 @@ async fn behind_a_pooler_the_function_is_called_and_may_be_dropped() {
     assert_eq!(clerks.book(Some(sql(&format!("drop function {FUNCTION}")))).await, "text");
     assert_eq!(clerks.book(None).await, "text");
 }
+
+/// The store would ignore such functions, and the owner of the table could not replace them.
+#[tokio::test]
+async fn a_superuser_adds_no_function_to_the_tables_of_another_role() {
+    let database = Server::shared().database().await;
+    let owner = database.application_pool(1).await;
+    let functions = "select count(*) from pg_proc where proname like 'idempotency_keys%'";
+    let store = PostgresStore::new(owner.clone());
+    owner.run(&(store.ddl() + &store.receipts_ddl())).await;
+    database.pool(1).await.store().migrate_receipts().await.unwrap();
+    assert_eq!(owner.number(functions).await, 0);
+    store.migrate_receipts().await.unwrap();
+    assert_eq!(owner.number(functions).await, 2);
+}

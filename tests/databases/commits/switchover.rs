@@ -144,3 +144,49 @@ async fn a_saturated_postgres_pool_leaves_the_old_primary_after_one_failed_reque
     }
     assert!(failed.iter().all(|failures| *failures <= 1), "{failed:?}");
 }
+
+/// A standby already rejects the `begin` of a serializable transaction, and with another error than for a write.
+#[cfg(feature = "postgres")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_serializable_commit_leaves_a_standby_and_does_not_fail() {
+    use support::{postgres, proxy::Proxy};
+    use tower_idempotency::{Isolation, PostgresStore};
+
+    let primary = postgres::Server::own();
+    let root = primary.database().await.pool(4).await;
+    let mut shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;
+    let standby = postgres::Standby::of(&primary);
+    let proxy = Proxy::before(([127, 0, 0, 1], standby.port).into()).await;
+    let options = (*root.connect_options()).clone().port(proxy.port());
+    shop.pool = Arc::new(root.options().clone().max_connections(1).connect_with(options).await.unwrap());
+    shop.store = Arc::new(PostgresStore::new(root).isolation(Isolation::Serializable));
+
+    proxy.lead_to(([127, 0, 0, 1], primary.port()).into());
+    assert_eq!(shop.book("k", vec![Insert("seat")]).await, 201);
+    assert_eq!(shop.take_rows().await, ["seat"]);
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_store_that_borrows_a_read_only_connection_closes_the_idle_ones_and_keeps_the_new_ones() {
+    use support::calls::{claimed, kept};
+    use tower_idempotency::{PostgresStore, Store};
+
+    let database = support::postgres::Server::shared().database().await;
+    let admin = database.pool(1).await;
+    admin.store().migrate().await.unwrap();
+    admin.run(&format!("alter database {} set default_transaction_read_only = on", database.name)).await;
+    let (pool, opened) = full_pool::<sqlx::Postgres>(database.url()).await;
+    admin.run(&format!("alter database {} reset default_transaction_read_only", database.name)).await;
+    let store = PostgresStore::new(pool.clone()).own_connections(0);
+    assert_eq!(kept(&store, "k").await, None);
+    until("the pool is idle", async || (pool.num_idle() == CONNECTIONS as usize).then_some(())).await;
+
+    assert!(store.purge(1).await.unwrap_err().is_unavailable());
+    let read_only = pool.on_each_connection(CONNECTIONS, "show default_transaction_read_only", "select 1").await;
+    assert_eq!(read_only, ["off"; CONNECTIONS as usize]);
+
+    let before = opened.load(Relaxed);
+    claimed(&store, "k").await;
+    assert_eq!(opened.load(Relaxed), before);
+}

@@ -88,6 +88,32 @@ async fn an_error_response_is_stored_after_a_failed_statement_but_not_after_the_
     }
 }
 
+/// The rollback queues behind a statement that the handler has given up.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_response_is_not_stored_if_the_rollback_gets_no_reply() {
+    for home in Home::servers().await {
+        let pool = home.pool(3).await;
+        let writer = pool.clone();
+        let decline = async move |attempt: Attempt, prepared: Extensions| {
+            if !attempt.is_rerun() {
+                writer.write(&prepared, "select 1").await.unwrap();
+                let blocked = writer.write(&prepared, "delete from charges");
+                tokio::time::timeout(std::time::Duration::from_millis(100), blocked).await.unwrap_err();
+            }
+            (StatusCode::CONFLICT, attempt.number().to_string())
+        };
+        let routes = Router::new().route("/decline", post(decline));
+        let app = App::with_routes(pool.clone(), pool.store(), |layer| layer.store_timeout(PATIENCE), routes).await;
+        pool.run(CHARGE).await;
+        let lock = pool.hold("select name from charges for update").await;
+        app.send_to("/decline", "k", "").await;
+        drop(lock);
+        assert_eq!(app.send_to("/decline", "k", "").await.text(), "2");
+        assert_eq!(pool.number("select count(*) from charges").await, 1);
+    }
+}
+
 #[cfg(feature = "postgres")]
 mod postgres {
     use futures_util::FutureExt;

@@ -123,3 +123,22 @@ async fn with_snapshot_isolation_a_handler_commits_whose_lease_was_renewed_after
     assert_eq!(store.renew(&id("k"), token, LONG, None).await.unwrap(), Fenced::Applied);
     assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
 }
+
+#[tokio::test]
+async fn a_response_that_max_allowed_packet_has_no_room_for_is_rejected_and_leaves_the_transaction_usable() {
+    let database = Server::shared().database().await;
+    let pool = database.pool(1).await;
+    pool.run("create table charges (n int)").await;
+    let store = MySqlStore::new(pool.clone()).statement_time(support::sockets::PATIENCE);
+    store.migrate().await.unwrap();
+    let room = (usize::try_from(pool.number("select @@max_allowed_packet").await).unwrap() - 8192) / 2;
+    let head = answer(&"x".repeat(room)).as_encoded().len() - room;
+    let of_length = |bytes: usize| answer(&"x".repeat(bytes - head));
+
+    let mut prepared = Extensions::new();
+    let mut transaction = store.prepare(&id("k"), claimed(&store, "k").await, &mut prepared);
+    pool.write(&prepared, "insert into charges values (1)").await.unwrap();
+    assert!(transaction.commit(&of_length(room + 1), DAY).await.unwrap_err().is_rejected());
+    assert_eq!(transaction.commit(&of_length(room), DAY).await.unwrap(), Committed::Applied);
+    assert_eq!(pool.number("select count(*) from charges").await, 1);
+}

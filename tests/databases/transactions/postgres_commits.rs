@@ -8,8 +8,10 @@ use support::{
     calls::{DAY, LONG, answer, claim, claimed, id, told, until},
     postgres::{Database, Server},
     proxy::Proxy,
+    sockets::PATIENCE,
     sql::SqlPool,
 };
+use tokio::time::timeout;
 use tower_idempotency::{
     IdempotencyKey, PostgresStore, Scope, Store,
     store::{Committed, Fenced, Lease, RecordId, State, StoreTransaction, Token, TransactionalStore},
@@ -54,7 +56,8 @@ impl Shop {
 
     /// Waits for the transactions that have used the table.
     async fn charges(&self) -> Vec<String> {
-        self.pool.column("lock table charges; select name from charges order by name", 0).await
+        let charges = self.pool.column("lock table charges; select name from charges order by name", 0);
+        timeout(PATIENCE, charges).await.expect("the transactions end")
     }
 }
 
@@ -97,12 +100,12 @@ async fn a_locked_record_or_another_transaction_commits_nothing() {
     for shop in Shop::both().await {
         let (_, mut transaction) = shop.charge("locked", "").await;
         let _lock = shop.pool.hold("select from idempotency_keys for update").await;
-        let error = told(&transaction.commit(&answer("x"), DAY).await.unwrap_err());
+        let committed = timeout(PATIENCE, transaction.commit(&answer("x"), DAY)).await;
+        let error = told(&committed.expect("the commit stops waiting for the lock").unwrap_err());
         assert!(error.contains("lock timeout"), "{error}");
-        assert_eq!(
-            shop.commit("ended", "rollback; begin read write; insert into charges values ('half')").await,
-            Ok(Committed::Ended)
-        );
+        for ending in ["rollback", "rollback; begin read write; insert into charges values ('half')"] {
+            assert_eq!(shop.commit(&ending.len().to_string(), ending).await, Ok(Committed::Ended), "{ending}");
+        }
         assert!(shop.charges().await.is_empty());
     }
 }

@@ -97,3 +97,23 @@ async fn items_in_a_serializable_transaction_commit_in_the_first_attempt() {
         assert_eq!(log.lines(&["WARN", "step="]), [""; 0]);
     }
 }
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_retry_with_an_unresolved_step_can_still_choose_its_isolation_level() {
+    let home = Home::on(Kind::Postgres).await;
+    let pool = home.pool(4).await;
+    let own = pool.clone();
+    let handler = post(async move |attempt: Attempt, prepared: Extensions| {
+        if !attempt.is_rerun() {
+            attempt.step("charge", async |_| Err::<(), _>(())).await.unwrap_err();
+            return Ok(StatusCode::BAD_GATEWAY);
+        }
+        own.write(&prepared, "set transaction isolation level repeatable read").await.map(|()| StatusCode::CREATED)
+    });
+    let set = |layer: super::app::Layer| layer.recommended().scope(|_| Some("shop".into())).store_timeout(PATIENCE);
+    let app = App::with_routes(pool.clone(), pool.store(), set, Router::new().route("/book", handler)).await;
+    for status in [502, 201] {
+        assert_eq!(app.send_to("/book", "k", "").await.status, status);
+    }
+}
