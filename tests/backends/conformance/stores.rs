@@ -1,5 +1,26 @@
 //! Runs the conformance kit on each store, also with unusual session settings, poolers, clusters and several processes.
 
+/// Ends the process if the calling test takes too long. The kit's macros give a call of the store no timeout.
+#[cfg(any(feature = "sql", feature = "redis"))]
+fn set_deadline() {
+    use std::{future, io, io::Write, process, sync::mpsc, thread};
+
+    let test = thread::current();
+    let (running, ended) = mpsc::channel::<()>();
+    // The test's runtime drops this task when the test ends.
+    tokio::spawn(async move {
+        let _running = running;
+        future::pending::<()>().await;
+    });
+    thread::spawn(move || {
+        if ended.recv_timeout(2 * support::sockets::PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
+            // `eprintln` would be captured.
+            let _ = writeln!(io::stderr(), "{} hangs", test.name().unwrap_or("a test"));
+            process::exit(101);
+        }
+    });
+}
+
 #[cfg(feature = "sql")]
 mod sql {
     use std::sync::Arc;
@@ -8,6 +29,7 @@ mod sql {
 
     /// The store that an application makes of its pool.
     pub(super) async fn store(pool: impl SqlPool) -> Arc<dyn SqlStore> {
+        super::set_deadline();
         let store = pool.store();
         store.migrate().await.unwrap();
         store
@@ -48,6 +70,7 @@ mod mysql {
             set session transaction isolation level serializable";
 
         async fn store(server: &Server) -> MySqlStore {
+            crate::conformance::stores::set_deadline();
             let (here, there) = (server.lasting_database().await, server.lasting_database().await);
             let options = MySqlPoolOptions::new()
                 .max_connections(5)
@@ -231,6 +254,7 @@ mod redis {
     use support::redis_server::{Cluster, Server, prefix};
 
     async fn store() -> RedisStore {
+        super::set_deadline();
         RedisStore::new(Server::shared().connect_patiently().await).prefix(prefix())
     }
 

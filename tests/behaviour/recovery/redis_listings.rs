@@ -1,6 +1,10 @@
 //! While the servers of Redis change, a listing and `erase_scope` are complete or fail, and the recovery scan continues.
 
-use std::{collections::HashSet, sync::atomic::Ordering::SeqCst};
+use std::{
+    collections::HashSet,
+    sync::{atomic::Ordering::SeqCst, mpsc},
+    thread,
+};
 
 use futures_util::future::join_all;
 use redis::{
@@ -143,8 +147,19 @@ async fn a_failover_of_a_single_server_between_two_pages_omits_nothing_silently(
     change_between_pages(Arc::new(store), promote).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_listing_is_complete_with_a_hash_tag_with_reads_from_replicas_and_without_info() {
+/// On its own thread, because the store's search for a name in another slot never yields to a timeout.
+#[test]
+fn a_listing_is_complete_with_a_hash_tag_with_reads_from_replicas_and_without_info() {
+    let (done, ended) = mpsc::channel();
+    thread::spawn(move || {
+        list_with_a_hash_tag_and_from_replicas();
+        done.send(())
+    });
+    ended.recv_timeout(2 * PATIENCE).expect("the listings end");
+}
+
+#[tokio::main]
+async fn list_with_a_hash_tag_and_from_replicas() {
     let cluster = Cluster::start(true);
     let client = ClusterClient::builder(cluster.urls())
         .read_routing_strategy(redis::cluster_read_routing::RandomReplicaStrategy)
