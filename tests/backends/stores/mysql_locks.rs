@@ -1,5 +1,6 @@
 //! Which locks a MySQL store waits for, and for how long.
-use std::pin::pin;
+
+use std::{pin::pin, time::Duration};
 
 use futures_util::future::try_join_all;
 use sqlx::MySqlPool;
@@ -75,4 +76,21 @@ async fn a_locked_record_delays_the_other_writes_of_its_batch_by_one_lock_wait()
     let updates = sent.iter().filter(|text| text.contains("lease_until ="));
     let keys = Vec::from_iter(updates.map(|text| ["a locked", "b free"].map(|key| text.contains(&hex::encode(key)))));
     assert_eq!(keys[..2], [[true, true], [false, true]]);
+}
+
+/// Its first try could arrive late, and end the lease again after a later renewal.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_that_ends_a_lease_is_not_sent_again_while_it_waits() {
+    let database = Server::shared().database().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
+    pool.store().migrate().await.unwrap();
+    let token = claimed(&pool.store(), "k").await;
+    let store = MySqlStore::new(pool).statement_time(Duration::from_secs(1));
+    let locker = database.pool(1).await;
+    locker.run("lock tables idempotency_keys read").await;
+    let ended = Lease { term: Duration::ZERO, ..LONG };
+    let sent = proxy.round_trips(async { _ = store.renew(&id("k"), token, ended, None).await.unwrap_err() }).await;
+    locker.close().await;
+    assert_eq!(sent.iter().filter(|bytes| String::from_utf8_lossy(bytes).contains("lease_until =")).count(), 1);
 }

@@ -2,12 +2,15 @@
 
 use futures_util::future::join_all;
 use http::Extensions;
-use sqlx::{PgPool, postgres::PgPoolOptions};
+use sqlx::{ConnectOptions, PgPool, postgres::PgPoolOptions};
 use support::{
     calls::{DAY, answer, claimed, completed, id, kept, told},
     postgres::{PgBouncer, Server},
+    proxy::Proxy,
+    sockets::PATIENCE,
     sql::SqlPool,
 };
+use tokio::time::timeout;
 use tower_idempotency::{
     PostgresStore, PostgresTransaction,
     store::{Committed, TransactionalStore},
@@ -44,7 +47,7 @@ async fn without_support_for_prepared_statements_check_names_the_cure_and_connec
         let database = Server::shared().database().await;
         let pooler = PgBouncer::without_prepared_statements(&database, settings);
         let store = PostgresStore::new(pool_behind(&pooler));
-        store.migrate_receipts().await.unwrap();
+        timeout(PATIENCE, store.migrate_receipts()).await.expect("one session is enough").unwrap();
         let error = told(&store.check().await.unwrap_err());
         assert!(error.contains("max_prepared_statements") && error.contains("without_prepared_statements"), "{error}");
         refund_and_read(&PostgresStore::connect(pooler.url()).await.unwrap(), &database.pool(6).await).await;
@@ -54,9 +57,9 @@ async fn without_support_for_prepared_statements_check_names_the_cure_and_connec
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pooler_that_hands_out_its_sessions_in_turn_is_recognized_with_any_number_of_them() {
     let database = Server::shared().database().await;
-    let pooler = PgBouncer::without_prepared_statements(&database, "server_round_robin = 1");
+    let pooler = PgBouncer::without_prepared_statements(&database, "server_round_robin = 1\ndefault_pool_size = 6");
     let earlier = pool_behind(&pooler);
-    for sessions in 1..=4 {
+    for sessions in 1..=6 {
         for transaction in join_all((0..sessions).map(|_| earlier.begin())).await {
             transaction.unwrap().rollback().await.unwrap();
         }
@@ -73,6 +76,21 @@ async fn a_pooler_is_recognized_if_another_client_has_left_prepared_statements_o
     let store = PostgresStore::connect(pooler.url()).await.unwrap();
     store.migrate().await.unwrap();
     completed(&store, "k", claimed(&store, "k").await, "paid").await;
+}
+
+#[tokio::test]
+async fn a_direct_connection_is_not_probed_for_a_pooler_and_gets_only_text_without_prepared_statements() {
+    let database = support::postgres::schema().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let options = PostgresStore::options(database.url()).unwrap().port(proxy.port());
+    let store = PostgresStore::new(PgPool::connect_lazy_with(options.disable_statement_logging()));
+    store.migrate().await.unwrap();
+    let sent = proxy.round_trips(async { store.check().await.unwrap() }).await;
+    assert!(!String::from_utf8_lossy(&sent.concat()).contains("select pg_backend_pid()"));
+
+    let store = store.without_prepared_statements();
+    let sent = proxy.round_trips(async { _ = claimed(&store, "k").await }).await;
+    assert!(!sent.iter().any(|message| message.starts_with(b"P")), "a statement is parsed separately");
 }
 
 fn pool_behind(pooler: &PgBouncer) -> PgPool {

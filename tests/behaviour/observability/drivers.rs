@@ -40,7 +40,7 @@ async fn statements_that_are_sent_as_text_log_no_values_on_connections_of_the_ap
         let (log, _guard) = Log::start();
         make_each_call(&store).await;
         commit(pool, &*store).await;
-        assert_eq!(store.list(&Filter::new().scope(Scope::new(SECRET)), None, 9).await.unwrap().records.len(), 2);
+        assert_eq!(store.list(&Filter::new().scope(Scope::new(SECRET)), None, 9).await.unwrap().records.len(), 3);
         assert!(log.text().contains("by the handler"), "the application's statements are still logged");
         assert_no_secret(&log);
     }
@@ -116,10 +116,13 @@ async fn an_application_with_the_crate_log_keeps_its_log_and_gets_no_values() {
 }
 
 async fn commit(pool: &dyn SqlPool, store: &dyn SqlStore) {
-    let ((id, token), mut prepared) = (claimed(store).await, Extensions::new());
-    let mut transaction = store.prepare(&id, token, &mut prepared);
-    pool.write(&prepared, "select 'by the handler'").await.unwrap();
-    assert_eq!(transaction.commit(&answer(SECRET), DAY).await.unwrap(), Committed::Applied);
+    // PostgreSQL gets a long response in a statement of its own.
+    for response in [SECRET.to_owned(), SECRET.repeat(8192)] {
+        let ((id, token), mut prepared) = (claimed(store).await, Extensions::new());
+        let mut transaction = store.prepare(&id, token, &mut prepared);
+        pool.write(&prepared, "select 'by the handler'").await.unwrap();
+        assert_eq!(transaction.commit(&answer(&response), DAY).await.unwrap(), Committed::Applied);
+    }
 }
 
 async fn claimed(store: &(impl Store + ?Sized)) -> (RecordId, Token) {

@@ -8,7 +8,7 @@ use support::{
     prelude::take_over_id,
     sql::Kind,
 };
-use tower_idempotency::{Attempt, IdempotencyLayer};
+use tower_idempotency::{Attempt, IdempotencyLayer, StepError, TransactionError};
 
 use super::app::{Do, Do::*, Shop, fail, respond, send, sql};
 
@@ -143,5 +143,22 @@ async fn a_dropped_call_rolls_back_and_restores_its_connection() {
             respond(shop.pool.commit(&attempt, "book", &[Insert("debit")]).await)
         };
         assert_eq!((shop.post("k", handler).await, shop.take_rows().await.len()), (201, 1));
+    }
+}
+
+#[tokio::test]
+async fn the_error_for_a_transaction_that_has_ended_early_is_transient() {
+    // An XA transaction rejects `rollback`.
+    for shop in Shop::each_guard().await.filter(|shop| shop.kind() != Kind::MySql) {
+        for (key, last) in [("booked", sql("select 1")), ("refused", Refuse)] {
+            let handler = async move |shop: Shop, attempt: Attempt| {
+                let ended = shop.pool.commit(&attempt, "book", &[Try(vec![sql("rollback")]), last]).await;
+                let Err(StepError::Failed(error)) = ended else { panic!("{ended:?}") };
+                let error = TransactionError::from(error);
+                assert!(error.is_transient(), "{error:?}");
+                error
+            };
+            assert_eq!(shop.post(key, handler).await, 503);
+        }
     }
 }

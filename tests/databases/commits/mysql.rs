@@ -119,3 +119,10 @@ async fn commit_once_writes_no_xa_events_to_the_binary_log() {
     assert_eq!(has_xa_events().await, Server::is_mysql());
     assert_eq!(shop.take_rows().await, ["once", "xa"]);
 }
+
+#[tokio::test]
+async fn a_session_that_cannot_be_restored_is_terminated() {
+    let shop = Shop::mysql_at("repeatable read").await;
+    assert_ne!(shop.book("k", vec![Insert("seat"), sql("set @tower_idempotency_autocommit = 'x'"), Refuse]).await, 201);
+    assert_eq!(shop.take_rows().await, [""; 0]);
+}

@@ -182,9 +182,16 @@ async fn a_store_that_borrows_a_read_only_connection_closes_the_idle_ones_and_ke
     assert_eq!(kept(&store, "k").await, None);
     until("the pool is idle", async || (pool.num_idle() == CONNECTIONS as usize).then_some(())).await;
 
+    let busy = pool.acquire().await.unwrap();
     assert!(store.purge(1).await.unwrap_err().is_unavailable());
-    let read_only = pool.on_each_connection(CONNECTIONS, "show default_transaction_read_only", "select 1").await;
-    assert_eq!(read_only, ["off"; CONNECTIONS as usize]);
+    let read_only = pool.on_each_connection(CONNECTIONS - 1, "show default_transaction_read_only", "select 1").await;
+    assert_eq!(read_only, ["off"; CONNECTIONS as usize - 1]);
+
+    // The old connection that was busy is tested before its next use.
+    let new = join_all((1..CONNECTIONS).map(|_| pool.acquire())).await;
+    drop(busy);
+    assert_eq!(store.purge(1).await.unwrap(), 0);
+    drop(new);
 
     let before = opened.load(Relaxed);
     claimed(&store, "k").await;

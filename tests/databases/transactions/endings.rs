@@ -51,7 +51,9 @@ where
                 assert!(pool.write(&prepared, CHARGE).await.unwrap_err().is_transient(), "{key}");
                 assert!(!run.is_untouched(), "{key}");
             } else {
+                let is_known = !guard.is_in_transaction();
                 drop(guard);
+                assert!(!is_known || transaction.begin().await.is_err(), "{key}");
             }
             match ending {
                 "rollback" => run.rollback().await,

@@ -142,3 +142,16 @@ async fn a_response_that_max_allowed_packet_has_no_room_for_is_rejected_and_leav
     assert_eq!(transaction.commit(&of_length(room), DAY).await.unwrap(), Committed::Applied);
     assert_eq!(pool.number("select count(*) from charges").await, 1);
 }
+
+#[tokio::test]
+async fn a_run_that_has_lost_its_record_leaves_the_settings_of_its_session_as_they_were() {
+    let database = Server::shared().database().await;
+    let pool = database.pool(1).await;
+    let store = MySqlStore::new(pool.clone()).own_connections(0);
+    store.migrate_receipts().await.unwrap();
+    let mut prepared = Extensions::new();
+    let mut transaction = store.prepare(&id("k"), tower_idempotency::store::Token::random(), &mut prepared);
+    pool.write(&prepared, "set wait_timeout = 4321").await.unwrap();
+    assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Lost);
+    assert_eq!(pool.number("select @@wait_timeout").await, 4321);
+}

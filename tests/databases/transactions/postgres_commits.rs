@@ -104,7 +104,9 @@ async fn a_locked_record_or_another_transaction_commits_nothing() {
         let error = told(&committed.expect("the commit stops waiting for the lock").unwrap_err());
         assert!(error.contains("lock timeout"), "{error}");
         for ending in ["rollback", "rollback; begin read write; insert into charges values ('half')"] {
-            assert_eq!(shop.commit(&ending.len().to_string(), ending).await, Ok(Committed::Ended), "{ending}");
+            let (_, mut transaction) = shop.charge(&ending.len().to_string(), ending).await;
+            assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Ended, "{ending}");
+            assert!(!transaction.is_untouched(), "{ending}");
         }
         assert!(shop.charges().await.is_empty());
     }

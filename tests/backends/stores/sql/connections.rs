@@ -41,7 +41,7 @@ on_each_server! {
     new_connect_options_retire_the_old_connections,
     a_store_follows_its_pool_to_another_database,
     the_batch_after_new_connect_options_uses_them_although_the_store_is_never_idle,
-    a_read_of_receipts_is_sent_again_on_a_new_connection,
+    a_call_whose_reply_is_lost_is_sent_twice_unless_it_is_a_release,
     errors_that_end_or_refuse_a_connection_are_transient,
     stores_on_one_pool_share_five_connections,
     at_the_limit_of_the_server_writes_do_not_try_to_log_in_first,
@@ -51,6 +51,7 @@ on_each_server! {
     a_store_takes_nothing_from_the_pool_that_sqlx_tests_share,
     check_names_the_missing_right_and_leaves_no_record,
     one_connection_is_kept_for_renewals,
+    a_long_queue_of_writes_shares_its_connection_with_other_calls,
     without_connections_of_its_own_a_store_uses_the_pool_and_gets_past_silence,
     handlers_take_their_connections_from_the_transaction_pool,
 }
@@ -161,16 +162,27 @@ where
         assert_eq!([first, second], [Fenced::Applied; 2]);
     }
 
-    async fn a_read_of_receipts_is_sent_again_on_a_new_connection(self) {
-        self.admin.store().migrate_receipts().await.unwrap();
+    async fn a_call_whose_reply_is_lost_is_sent_twice_unless_it_is_a_release(self) {
         let user = self.user().await;
-        self.admin.run(&format!("grant select on idempotency_keys_receipts to {user}")).await;
         let pool = self.pool(&user, 1);
         let _held = pool.acquire().await.unwrap();
         let store = pool.store();
+        let key = id("k");
         let token = claimed(&store, "k").await;
-        self.proxy.cut();
-        assert_eq!(store.receipts(&id("k"), token).await.unwrap(), Some(vec![]));
+        self.proxy.lose_answers_to(Some(b"delete from"));
+        store.release(&id("unknown"), token).await.unwrap_err();
+        assert_eq!(self.proxy.broken(), 1);
+        self.proxy.lose_answers_to(Some(b"least("));
+        store.replace_token(&key, &claim().replacing(token)).await.unwrap_err();
+        assert_eq!(self.proxy.broken(), 1 + 2);
+        self.admin.store().migrate_receipts().await.unwrap();
+        self.admin.run(&format!("grant select on idempotency_keys_receipts to {user}")).await;
+        self.proxy.lose_answers_to(Some(b"r.receipt"));
+        store.receipts(&key, token).await.unwrap_err();
+        assert_eq!(self.proxy.broken(), 1 + 2 + 2);
+        self.proxy.heal();
+        self.admin.run("drop table idempotency_keys_receipts").await;
+        assert_mentions(&told(&store.receipts(&key, token).await.unwrap_err()), &["migrate_receipts"]);
     }
 
     async fn errors_that_end_or_refuse_a_connection_are_transient(self) {
@@ -305,6 +317,19 @@ where
             locker.close().await;
         });
         assert!(found.iter().all(Result::is_ok), "{found:?}");
+    }
+
+    async fn a_long_queue_of_writes_shares_its_connection_with_other_calls(self) {
+        let pool = self.database.pool(1).await;
+        let _held = pool.acquire().await.unwrap();
+        let store = DB::store_with_own_connections(pool, 2);
+        let keys = Vec::from_iter((0..2000).map(|at| at.to_string()));
+        let (tokens, last) = tokio::join!(join_all(keys.iter().map(|key| claimed(&store, key))), async {
+            store.lookup(&id("0")).await.unwrap();
+            store.lookup(&id("1999")).await.unwrap()
+        });
+        assert!(last.is_none(), "the reads have waited for all writes");
+        join_all(keys.iter().zip(tokens).take(300).map(|(key, token)| completed(&store, key, token, "x"))).await;
     }
 
     async fn without_connections_of_its_own_a_store_uses_the_pool_and_gets_past_silence(self) {

@@ -31,6 +31,7 @@ fn changes(kind: Kind, version: i64) -> Vec<(String, &'static [&'static str], bo
                 tie(token, "on update set null on delete cascade"),
                 tie(token, "on update cascade"),
                 tie("idempotency_key, scope, token", cascade),
+                ("alter table {r} drop column receipt".into(), &["receipt"], false),
                 ("alter table {r} set unlogged".into(), &["unlogged"], false),
                 (
                     format!(

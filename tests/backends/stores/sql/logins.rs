@@ -1,10 +1,11 @@
 //! When a store logs in to its server, and when it stops waiting for a login. MySQL shares this code.
 use std::{
     cell::OnceCell,
-    future::pending,
+    future::{pending, ready},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::SeqCst},
+        mpsc,
     },
     thread,
     time::{Duration, Instant},
@@ -16,14 +17,14 @@ use support::{
     calls::{claim, claimed, id},
     postgres::{self, Database},
     proxy::Proxy,
-    sockets::{PATIENCE, eventually},
+    sockets::{PATIENCE, Runs, eventually},
     sql::SqlPool,
 };
 use tokio::{
     runtime::{Builder, Runtime},
     time,
 };
-use tower_idempotency::{PostgresStore, Store};
+use tower_idempotency::{PostgresStore, Store, store::Filter};
 
 /// How long a store waits for one login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,6 +81,45 @@ async fn a_call_leaves_a_hanging_login_for_an_idle_connection_or_for_new_connect
             assert!(tries < 3, "{calls} calls");
             tries += 1;
         }
+    }
+}
+
+/// A borrowed connection logs statements, and may belong to a runtime that is blocked.
+#[test]
+fn a_store_that_has_moved_logs_in_on_its_thread_and_borrows_only_after_a_second_and_for_one_write() {
+    let [first, second] = [(); 2].map(|()| Runtime::new().unwrap());
+    let (login, logins) = mpsc::channel();
+    let loans = Runs::default();
+    let counted = loans.clone();
+    let options = PgPoolOptions::new().max_connections(1).test_before_acquire(false).after_connect(move |_, _| {
+        let is_own = thread::current().name() == Some("idempotency-store");
+        login.send(is_own).unwrap();
+        if is_own { Box::pin(pending()) } else { Box::pin(async { Ok(()) }) }
+    });
+    let options = options.before_acquire(move |_, _| Box::pin(ready(Ok(counted.count() > 0))));
+    let store = first.block_on(async { options.connect(migrated().await.url()).await.unwrap().store() });
+    second.block_on(async {
+        let start = Instant::now();
+        time::timeout(PATIENCE, store.list(&Filter::new(), None, 1)).await.unwrap().unwrap();
+        assert!(start.elapsed() >= Duration::from_secs(1));
+        let before = loans.total();
+        for key in ["a", "b", "c"] {
+            claimed(&store, key).await;
+        }
+        assert!(loans.total() >= before + 3);
+    });
+    assert!(logins.try_iter().any(|is_own| is_own));
+}
+
+/// sqlx has no timeout for a connection that returns to its pool.
+#[tokio::test]
+async fn a_store_replaces_its_pool_if_no_connection_comes_back() {
+    let options = PgPoolOptions::new().max_connections(1).after_release(|_, _| Box::pin(pending()));
+    let pool = options.acquire_timeout(PATIENCE).connect_lazy(migrated().await.url()).unwrap();
+    let _held = pool.acquire().await.unwrap();
+    let store = PostgresStore::new(pool).own_connections(2);
+    for _ in 0..2 {
+        assert!(store.lookup(&id("k")).await.unwrap().is_none());
     }
 }
 

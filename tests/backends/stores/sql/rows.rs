@@ -112,8 +112,24 @@ async fn a_purge_in_the_background_removes_what_is_due_tells_its_failures_and_st
     }
 }
 
+#[tokio::test]
+async fn a_retention_above_250_years_means_forever() {
+    for home in Home::each().await {
+        let store = home.store(2).await;
+        for (key, retention) in [("a", 250 * 365 * DAY), ("b", 250 * 365 * DAY + Duration::from_nanos(1))] {
+            let _ = store.complete(&id(key), claimed(&store, key).await, &answer(key), retention).await.unwrap();
+        }
+        let records = store.list(&Filter::new(), None, 9).await.unwrap().records;
+        assert_eq!(Vec::from_iter(records.iter().map(|record| record.expires_in == Duration::MAX)), [false, true]);
+    }
+}
+
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod on_servers {
+    use futures_util::future::join3;
+    use support::sockets::PATIENCE;
+    use tokio::time::timeout;
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
@@ -132,11 +148,9 @@ mod on_servers {
                 completed(store, key, *token, key).await;
             });
             let (held_id, held_answer) = (id("held"), answer("held"));
-            let (stuck, renewed, _) = tokio::join!(
-                store.complete(&held_id, held, &held_answer, DAY),
-                store.renew(&held_id, held, LONG, None),
-                join_all(neighbours)
-            );
+            let stuck = store.complete(&held_id, held, &held_answer, DAY);
+            let all = join3(stuck, store.renew(&held_id, held, LONG, None), join_all(neighbours));
+            let (stuck, renewed, _) = timeout(PATIENCE, all).await.expect("the writes stop waiting for the lock");
             assert!(stuck.unwrap_err().is_unavailable() && renewed.unwrap_err().is_unavailable());
             drop(holder);
             let complete = async || store.complete(&held_id, held, &held_answer, DAY).await.ok();

@@ -94,6 +94,22 @@ mod mysql {
     }
 
     #[tokio::test]
+    async fn a_borrowed_connection_whose_settings_cannot_be_restored_is_closed() {
+        let database = Server::shared().database().await;
+        let pool = database.pool(1).await;
+        let store = MySqlStore::new(pool.clone()).own_connections(0);
+        store.migrate().await.unwrap();
+        let token = abandoned(&store, "k", DAY).await;
+        let before = pool.text("select @@wait_timeout").await;
+        pool.run(
+            "create trigger spoil before update on idempotency_keys for each row set @tower_idempotency_pause = 'x'",
+        )
+        .await;
+        store.replace_token(&id("k"), &claim().replacing(token)).await.unwrap_err();
+        assert_eq!(pool.text("select @@wait_timeout").await, before);
+    }
+
+    #[tokio::test]
     async fn a_write_outlasts_four_deadlocks_but_not_five() {
         let home = Home::on(Kind::MySql).await;
         let store = home.store(2).await;
