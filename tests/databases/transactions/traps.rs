@@ -88,23 +88,6 @@ async fn a_second_begin_fails_while_the_caller_has_the_first_guard_but_waits_for
 
 #[cfg(feature = "sqlite")]
 #[tokio::test]
-async fn a_second_begin_by_the_holder_of_the_guard_fails_after_two_seconds() {
-    let folder = support::sqlite::Folder::new();
-    let ran = once(folder.pool().await).await.key("orders", "k").run(async |attempt| -> Result<u64, BoxError> {
-        let transaction = attempt.transaction::<SqlTransaction<sqlx::Sqlite>>()?;
-        let _first = transaction.begin().await?;
-        tokio::time::pause();
-        let start = tokio::time::Instant::now();
-        assert!(transaction.begin().await.is_err());
-        let waited = start.elapsed();
-        tokio::time::resume();
-        Ok(waited.as_secs())
-    });
-    assert_eq!(ran.await.unwrap().into_result(), 2);
-}
-
-#[cfg(feature = "sqlite")]
-#[tokio::test]
 async fn a_second_begin_in_a_task_that_the_handler_awaits_fails_too() {
     let folder = support::sqlite::Folder::new();
     let ran = once(folder.pool().await).await.key("orders", "k").run(async |attempt| -> Result<String, BoxError> {

@@ -4,6 +4,8 @@ use redis::{
     Arg, Cmd, Pipeline, RedisFuture, Value,
     aio::{ConnectionLike, ConnectionManager},
 };
+use support::sockets::PATIENCE;
+use tokio::time::timeout;
 use tower_idempotency::{
     Attempt, Once, Scope,
     store::{Filter, Inspect, Stats},
@@ -71,7 +73,7 @@ async fn a_check_names_a_missing_privilege_although_scripts_need_keys() {
 #[tokio::test]
 async fn a_check_warns_if_the_server_cannot_list() {
     let server = Server::start(&["--rename-command", "SCAN", "other", "--appendonly", "yes"]);
-    let warnings = store(&server).await.check().await.unwrap();
+    let warnings = timeout(PATIENCE, store(&server).await.check()).await.expect("the check ends").unwrap();
     assert!(warnings.contains(&RedisWarning::CannotList), "{warnings:?}");
 }
 
@@ -149,7 +151,8 @@ async fn a_damaged_record_counts_only_in_the_listing_of_its_own_scope() {
     let store = super::store(&server).await;
     server.command::<()>(&["SET", "idempotency:anna:k", "1 STARTED x"]);
     for (scope, unreadable) in [("anna", 1), ("ann", 0)] {
-        assert_eq!(store.list(&Filter::new().scope(scope.into()), None, 100).await.unwrap().unreadable, unreadable);
+        let page = timeout(PATIENCE, store.list(&Filter::new().scope(scope.into()), None, 100)).await;
+        assert_eq!(page.expect("the listing ends").unwrap().unreadable, unreadable);
     }
 }
 
