@@ -43,6 +43,7 @@ async fn a_success_without_any_item_may_omit_the_failed_step_of_a_finished_item(
         (&[SKIPPED, "respond 404"], 503, ""),
         (&[IGNORED, "respond 404 Done"], 503, ""),
         (&[UNFINISHED, ""], 503, ""),
+        (&["item a { try { step mail { fail } }; retract a; fail }", ""], 503, ""),
         // The item has finished without replaying the step, so it has never seen that step fail.
         (&[UNFINISHED, "item a; fail", ""], 503, ""),
         (&["item a; item b { step mail { fail } }", ""], 503, ""),
