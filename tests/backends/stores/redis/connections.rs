@@ -10,6 +10,7 @@ use support::{
     log::Log,
     proxy::Proxy,
     redis_server::{Cluster, Server},
+    sockets::Runs,
 };
 use tokio::{sync::watch, time::timeout};
 use tower_idempotency::{IdempotencyLayer, ManagedRedis, RedisStore, Store, store::Fenced};
@@ -122,17 +123,23 @@ async fn a_cluster_connection_that_cannot_log_in_again_is_replaced_although_it_i
         client.build().unwrap()
     };
     let (secret, current) = watch::channel(user("old"));
+    let logins = Runs::default();
+    let counted = logins.clone();
     let open = move || {
         let client = current.borrow().clone();
+        counted.count();
         async move { client.get_async_connection().await }
     };
     let store = until("it connects", async || RedisStore::connect_with(open.clone()).await.ok()).await;
     claimed(&store, "k").await;
+    let before = logins.total();
     cluster.primaries.iter().for_each(|node| node.command::<()>(&["ACL", "DELUSER", "old"]));
     // The first failures are broken connections, and the later ones are rejected logins.
     for _ in 0..10 {
         assert!(store.lookup(&id("k")).await.unwrap_err().is_unavailable());
     }
+    // The replacement that the first failure has started must not get the new user.
+    logins.reach(before + 1).await;
     secret.send_replace(user("new"));
     until("the new user is used", async || store.lookup(&id("k")).await.ok()?).await;
 }
