@@ -2,7 +2,7 @@
 //! start with the [tutorial].
 //!
 //! * Getting started: [Production setup](production) · [Concepts](concepts) · [Tutorial](tutorial) ·
-//!   [Add it to an existing service](existing)
+//!   [Make existing payment handlers resumable](existing)
 //! * Surviving crashes: [Resumable handlers](handlers) · [Recovery](recovery) ·
 //!   [Checkout with a payment gateway](payments) · [Transactional mode](transactions)
 //! * Integrations: [actix-web](actix) · [Webhooks](webhooks) · [gRPC](grpc) · [HTML forms](forms) ·
