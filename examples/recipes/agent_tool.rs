@@ -1,4 +1,7 @@
 //! A tool for AI agents, in an MCP server with rmcp. `book` stands for your work.
+//!
+//! Leave the MCP route outside the idempotency layer. The layer would replay an error that has the status 200, and
+//! reject a retry, which has a new JSON-RPC `id`.
 
 use rmcp::{ErrorData, handler::server::wrapper::Parameters, tool, tool_router};
 use schemars::JsonSchema;

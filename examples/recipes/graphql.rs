@@ -1,4 +1,7 @@
 //! An async-graphql mutation whose client sends the same `key` argument in each retry. `book` stands for your work.
+//!
+//! Leave the GraphQL route outside the idempotency layer. The layer would replay an error that has the status 200, and
+//! reject the second request of a persisted query, which adds the query's text.
 
 use async_graphql::{Context, Object, Result};
 use tower_idempotency::Once;
