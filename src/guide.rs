@@ -60,6 +60,8 @@ pub mod operating {}
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/payments.md"))]
 pub mod payments {}
 
+#[cfg_attr(feature = "axum", doc = "[`IdempotencyLayer::scope_from`]: crate::IdempotencyLayer::scope_from")]
+#[cfg_attr(not(feature = "axum"), doc = "[`IdempotencyLayer::scope_from`]: crate#features")]
 #[cfg_attr(doc, doc = include_str!("guide/links.md"), doc = include_str!("../docs/production.md"))]
 pub mod production {}
 
