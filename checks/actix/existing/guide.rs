@@ -9,6 +9,7 @@ fn idempotency<S: Store>(state: AppState, store: S) -> IdempotencyLayer<S> {
     let for_payouts = state;
     IdempotencyLayer::new(store)
         .resumable()
+        .run_timeout(std::time::Duration::from_secs(120))
         .guard_keyless()
         .actix_scope_from(|user: User| user.id)
         .actix_recover_from("payment", |attempt, saved| pay(attempt, for_payments, saved))
