@@ -156,7 +156,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct Tables {
-    /// Include the table for receipts, which `commit` and `commit_once` need.
+    /// Include the table for receipts, which commits and resumable steps need.
     #[arg(long)]
     pub(crate) receipts: bool,
 }
