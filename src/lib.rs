@@ -219,7 +219,7 @@
 //! * `postgres`: [`PostgresStore`] and [`PostgresTransaction`]. It needs Rust 1.94.
 //! * `tls-rustls`: TLS for MySQL and PostgreSQL. You do not need it if you enable a TLS feature of sqlx 0.9 yourself.
 //! * `sqlite`: [`SqliteStore`] and [`SqliteTransaction`]. It needs Rust 1.94, and a C compiler for the bundled SQLite.
-//! * `redis`: [`RedisStore`], for Redis and Valkey, on one server or in a cluster.
+//! * `redis`: [`RedisStore`], for Redis and Valkey, on one server or in a cluster. It uses version 1 of `redis`.
 //! * `tracing`: a span for each guarded request, without keys or bodies. Warnings reach your subscriber without this
 //!   feature.
 //! * `metrics`: [counters, histograms and gauges](guide::observability#metrics) for an exporter that uses version 0.25

@@ -25,8 +25,8 @@ impl RedisStore<ManagedRedis> {
     /// `address` is a URL such as `redis://user:password@host:6379`, or anything else that redis-rs accepts as
     /// connection information.
     ///
-    /// * For TLS, use the scheme `rediss://`, and enable one of the `redis` crate's TLS features in your own manifest,
-    ///   such as `tokio-native-tls-comp`.
+    /// * For TLS, use the scheme `rediss://`, and enable a TLS feature of `redis` 1 in your own manifest, such as
+    ///   `tokio-native-tls-comp`.
     /// * For a database other than 0, append its number, as in `redis://host:6379/2`. The Redis user then needs the
     ///   `+select` privilege.
     ///
@@ -127,8 +127,8 @@ impl RedisStore<ManagedRedis> {
     ///
     /// To use the settings of a pool, clone the pool in `open`, and return a connection that does not belong to it:
     ///
-    /// * With deadpool-redis, return `pool.manager().create().await`.
-    /// * With bb8-redis, return `pool.dedicated_connection().await`.
+    /// * With deadpool-redis 0.23, return `pool.manager().create().await`.
+    /// * With bb8-redis 0.26, return `pool.dedicated_connection().await`.
     ///
     /// The store then takes none of the pool's connections, so it can renew leases even while your handlers hold all of
     /// them.
