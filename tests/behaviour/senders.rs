@@ -7,6 +7,7 @@ mod failover;
 mod grpc_protocols;
 mod iceberg;
 mod key_source;
+mod lambda_crashes;
 mod lambda_retries;
 mod option_pairs;
 mod semantic;

@@ -126,6 +126,23 @@ async fn a_step_past_the_limit_is_refused_before_it_runs_and_a_higher_limit_cont
     }
 }
 
+#[tokio::test]
+async fn a_list_with_a_duplicate_id_stops_its_loop_midway_in_every_attempt() {
+    let once = Once::new(MemoryStore::new()).resumable();
+    let runs = Runs::default();
+    for _ in 0..3 {
+        let own = runs.clone();
+        let ran = once.key("payouts", "k").run(async move |attempt| -> Stepped<()> {
+            for id in [1, 2, 2, 3] {
+                attempt.item(&format!("pay {id}"), async |_| Ok(own.count())).await?;
+            }
+            Ok(())
+        });
+        assert!(ran.await.is_err());
+        assert_eq!(runs.total(), 2);
+    }
+}
+
 /// Gateways store these keys, so the value never changes.
 #[tokio::test]
 async fn a_stable_key_depends_on_scope_key_and_name_alone() {

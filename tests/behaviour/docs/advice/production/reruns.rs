@@ -49,3 +49,18 @@ async fn after_run_timeout_a_retry_repeats_a_commit_whose_reply_never_came() {
     }
     assert_eq!(*written.lock().unwrap(), ["note", "note"]);
 }
+
+#[tokio::test]
+async fn after_a_panic_a_422_no_longer_lets_the_client_correct_its_request() {
+    let handler = async |attempt: Attempt, body: String| {
+        assert!(attempt.is_rerun(), "the first run panics");
+        if body == "{}" { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::CREATED }
+    };
+    let layer = layer(MemoryStore::new()).scope(|_| Some("user/7".into()));
+    let app = Router::new().route("/", post(handler)).route_layer(layer).layer(CatchPanicLayer::new());
+    for status in [500, 422, 422] {
+        let answer = send(&app, "POST /", "", "k", "{}").await;
+        assert_eq!((answer.status.as_u16(), answer.is_replay()), (status, false));
+    }
+    assert_eq!(send(&app, "POST /", "", "k", r#"{"text":"corrected"}"#).await.problem(), "key-reused");
+}
