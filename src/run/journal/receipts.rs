@@ -27,8 +27,10 @@ impl Journal {
         };
         let own = StoredStep { order: Some(self.steps.next_order()), result, ..begun(index) };
         // The step list already has an earlier attempt's unsent step. In a receipt, that step would look sent. But if
-        // this attempt has called it, the next attempt has to know that it precedes the commit.
-        let is_omitted = |step: &Step| step.is_unsent() && step.visit < Visit::Called;
+        // this attempt has called it, the next attempt has to know that it precedes the commit. A call that the engine
+        // has failed may not have reached its step.
+        let is_called = |step: &Step| step.visit >= Visit::Called || self.calls.failed.contains(step.stored.name());
+        let is_omitted = |step: &Step| step.is_unsent() && !is_called(step);
         let earlier = self.steps.unnamed.range(..index).filter(|earlier| !is_omitted(&self.steps[**earlier]));
         let named = Vec::from_iter(earlier.map(|earlier| begun(*earlier)).chain([own]));
         let decisions = self.unsaved_decisions().map(|decision| &self.steps[decision].stored);

@@ -87,3 +87,12 @@ async fn a_retracted_call_that_has_failed_to_start_again_keeps_its_place_before_
     ];
     check(Recommended, &attempts).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retracted_call_that_the_layer_has_failed_keeps_its_place_before_a_commit() {
+    const A: Action = Try(&[Step("a", OK)]);
+    const B: Action = Step("b", OK);
+    const FIRST: (Script, &str) = (&[Try(&[UNSENT]), B, Commit("book", FAILS)], "a b book 500");
+    const LAST: (Script, &str) = (&[A, B, BOOK], "a 201");
+    check(Recommended, &[FIRST, (&[A, B, BOOK, Crash], "a:changed book +book 500"), LAST]).await;
+}
