@@ -55,8 +55,12 @@ impl Journal {
     /// Returns whether this step has failed, and an item around it has seen that and still finished.
     pub(super) fn is_ignored_by_item(&self, index: usize) -> bool {
         let stored = &self.steps[index].stored;
-        let is_finished_item = |at: usize| self.steps[at].stored.is_item && self.steps[at].stored.is_finished();
-        !stored.is_finished() && !stored.flags.has(Flag::LeftOut) && self.enclosing(index).any(is_finished_item)
+        let has_run_to_end = |at: usize| {
+            let outer = &self.steps[at].stored;
+            // A decision is stored as an item too, and an item that an operator has settled has seen nothing.
+            outer.is_item && outer.is_finished() && !outer.flags.has(Flag::Decision) && !outer.flags.has(Flag::Settled)
+        };
+        !stored.is_finished() && !stored.flags.has(Flag::LeftOut) && self.enclosing(index).any(has_run_to_end)
     }
 
     /// Returns the positions of the loop iterations among this step and its enclosing steps.

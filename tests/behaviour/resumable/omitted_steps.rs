@@ -48,6 +48,7 @@ async fn a_success_without_any_item_may_omit_the_failed_step_of_a_finished_item(
         (&[UNFINISHED, "item a; fail", ""], 503, ""),
         (&["item a; item b { step mail { fail } }", ""], 503, ""),
         (&["step a { try { step mail { fail } } }; fail", ""], 503, ""),
+        (&["step hold; decide a { try { step mail { fail } } }; step b; fail", "step hold; step b"], 503, ""),
     ];
     check(RESUMABLE, cases).await;
 
@@ -56,6 +57,15 @@ async fn a_success_without_any_item_may_omit_the_failed_step_of_a_finished_item(
         check(mode, &[(&[IGNORED, ""], 201, "")]).await;
         assert_eq!(warnings(&log), "step_left_out a, stored_over_unresolved_step mail");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_success_may_not_omit_an_unfinished_step_of_an_item_that_an_operator_has_settled() {
+    const LOOP: &str = "item a { step charge { fail } }";
+    let shop = Shop::new(RESUMABLE);
+    assert_eq!(shop.send(LOOP).await, 502);
+    assert_eq!(shop.layer.settle_step(&id("k"), "a", &0.0).await.unwrap(), Settled::Done);
+    assert_eq!([shop.send("").await, shop.send(LOOP).await], [503, 201]);
 }
 
 #[tokio::test(start_paused = true)]
