@@ -48,7 +48,8 @@ const MARK: &str = "Idempotency:\n";
 ///
 /// In OpenAPI, an explicit status overrides `4XX`, `5XX` and `default`. So each status that the layer adds also gets
 /// the media types and schemas of your range or default. Your headers, your own schema for `application/problem+json`
-/// and the content of another document are not copied, so list a status explicitly if it needs those.
+/// and the content of another document are not copied, so list a status explicitly if it needs those. If a preset's
+/// rejections have your media type, they get your schema only if you have also set `rejection_response`.
 ///
 /// An OpenAPI document does not show which router serves an operation. If the layer guards only some routers, modify
 /// the documents of those routers before you merge or nest them.
@@ -95,7 +96,7 @@ impl<S> Modify for IdempotencyLayer<S> {
                     parameters.push(RefOr::T(parameter(&self.shared)));
                 }
                 mark_replays(operation, rules, &components);
-                add_rejections(operation, &rejections, &components);
+                add_rejections(operation, &rejections, rules, &components);
             }
         }
         let has_problems = rejections.values().any(|rejection| rejection.content.contains_key(PROBLEM_TYPE));
@@ -264,14 +265,22 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
 }
 
 /// Adds the layer's own responses to those that the operation already documents.
-fn add_rejections(operation: &mut Operation, rejections: &BTreeMap<String, Response>, components: &Components) {
+fn add_rejections(
+    operation: &mut Operation,
+    rejections: &BTreeMap<String, Response>,
+    rules: &Rules,
+    components: &Components,
+) {
     for (status, rejection) in rejections {
         let Some(own) = operation.responses.responses.get(status) else {
             let mut added = rejection.clone();
             // An explicit status overrides its range and `default`, which describe the application's own errors.
             if let Some(general) = general_response(operation, status, components) {
                 add_content(&mut added, general);
-                add_schemas(&mut added, general);
+                // A preset's own format does not follow the application's schema.
+                if rules.rejection_response.is_some() {
+                    add_schemas(&mut added, general);
+                }
             }
             operation.responses.responses.insert(status.clone(), RefOr::T(added));
             continue;

@@ -333,3 +333,12 @@ fn a_rejection_in_the_media_type_of_the_application_gets_the_schema_of_its_range
     assert_eq!((&listed["schema"], unlisted.get("schema")), (&schema, None));
     assert!(listed["examples"]["in-flight"].is_object(), "{listed}");
 }
+
+#[test]
+fn a_rejection_in_the_format_of_a_preset_does_not_get_the_schema_of_the_application() {
+    let layer = IdempotencyLayer::new(MemoryStore::new()).agentic_commerce(|_| Some("agent".into()));
+    let error = json!({ "description": "Ours", "content": { "application/json": { "schema": { "type": "string" } } } });
+    let responses = responses_with(&layer, json!({ "default": error }));
+    let content = &responses["409"]["content"]["application/json"];
+    assert!(content["examples"]["in-flight"].is_object() && content.get("schema").is_none(), "{content}");
+}
