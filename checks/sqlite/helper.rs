@@ -1,0 +1,28 @@
+// The helper of `docs/existing.md`, with the changes for SQLite. A test compares the two texts.
+
+impl From<StepError<ApiError>> for ApiError {
+    fn from(error: StepError<ApiError>) -> Self {
+        match error {
+            StepError::Failed(own) => own,
+            // For example, the store has failed. Use any variant that maps to a 5xx.
+            other => sqlx::Error::Protocol(format!("{other:?}")).into(),
+        }
+    }
+}
+
+async fn transaction<T: Serialize + DeserializeOwned>(
+    attempt: &Attempt,
+    name: &str,
+    pool: &SqlitePool,
+    work: impl AsyncFnOnce(&mut SqliteConnection) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let committed = attempt.commit_once(name, async |receipt| {
+        let mut tx = pool.begin_with("begin immediate").await?;
+        let value = work(&mut tx).await?;
+        let insert = receipt.statement(&value);
+        sqlx::query(&insert.sql).bind(insert.parameter).execute(&mut *tx).await?;
+        tx.commit().await?;
+        Ok(value)
+    });
+    Ok(committed.await?)
+}
