@@ -2,6 +2,8 @@
 
 use std::{env, process::Command};
 
+use futures_util::FutureExt;
+use sqlx::Connection;
 use support::{
     calls::until,
     mysql::{Database, Server},
@@ -59,6 +61,28 @@ async fn a_release_rolls_back_an_open_transaction_and_keeps_the_connection() {
     pool.run("insert into notes values (2)").await;
     assert_eq!(other.column("select id from notes", 0).await, ["2"]);
     assert_eq!(pool.number("select connection_id()").await, session);
+}
+
+/// Cancels a `begin` as a timeout does, and returns how many rows the next insert on that connection has committed.
+async fn rows_after_a_cancelled_begin(options: MySqlPoolOptions) -> i64 {
+    let (database, other) = database().await;
+    let pool = options.max_connections(1).acquire_timeout(PATIENCE).connect(database.url()).await.unwrap();
+    let mut connection = pool.acquire().await.unwrap();
+    // The reply can arrive within the first poll.
+    while connection.begin().now_or_never().is_some() {
+        connection.ping().await.unwrap();
+    }
+    drop(connection);
+    pool.run("insert into notes values (1)").await;
+    pool.close().await;
+    other.number("select count(*) from notes").await
+}
+
+#[tokio::test]
+async fn the_write_after_a_cancelled_begin_is_lost_without_the_rollback_of_the_pool() {
+    let printed = pool(MySqlConnectOptions::new()).options().clone();
+    assert_eq!(rows_after_a_cancelled_begin(printed).await, 1);
+    assert_eq!(rows_after_a_cancelled_begin(MySqlPoolOptions::new()).await, 0);
 }
 
 #[tokio::test]
