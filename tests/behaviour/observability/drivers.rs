@@ -1,18 +1,21 @@
 //! The stores' database drivers log no key, scope or response either.
 
-use std::{env, io::Write, process::Command, sync::Arc};
+use std::{env, io::Write, process::Command, sync::Arc, thread};
 
 use http::Extensions;
 use support::{
     calls::{DAY, LONG, answer, claim, until},
     fresh::Fresh,
     mysql, postgres,
+    prelude::Runs,
     sql::{Home, SqlPool, SqlStore},
 };
 use tower_idempotency::{
     IdempotencyKey, MySqlStore, Once, PostgresStore, Scope, Store,
     store::{Claimed, Committed, Fenced, Filter, RecordId, State, Token},
 };
+use tracing::{Event, Level, Span, Subscriber, info_span};
+use tracing_subscriber::{Layer, filter::Targets, fmt, layer::Context, prelude::*, registry::LookupSpan};
 
 use super::{Log, SECRET};
 
@@ -113,6 +116,69 @@ async fn an_application_with_the_crate_log_keeps_its_log_and_gets_no_values() {
     });
     assert_eq!(booked.await.unwrap().into_result(), SECRET);
     assert_no_secret(&log);
+}
+
+/// Counts the events for which a layer finds a span, by the way in which it asks.
+#[derive(Clone, Default)]
+struct Found {
+    by_current: Runs,
+    by_context: Runs,
+}
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Found {
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        if !Span::current().is_none() {
+            self.by_current.count();
+        }
+        if context.event_span(event).is_some() {
+            self.by_context.count();
+        }
+    }
+}
+
+/// Has another thread log a line in a span, and waits for that thread. sqlx asks this logger about each statement, so
+/// some of these lines are logged exactly while the store mutes sqlx.
+struct Bystander;
+
+impl log::Log for Bystander {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        if metadata.target() == "sqlx::query" {
+            thread::spawn(|| info_span!("other").in_scope(|| tracing::info!("a line"))).join().unwrap();
+        }
+        false
+    }
+    fn log(&self, _: &log::Record<'_>) {}
+    fn flush(&self) {}
+}
+
+/// The subscriber and the logger are global, so this starts its own process.
+#[tokio::test]
+async fn a_layer_that_asks_its_context_finds_the_span_while_sqlx_is_muted() {
+    if env::var_os("ALONE_WITH_LAYER").is_none() {
+        let mut alone = Command::new(env::current_exe().unwrap());
+        let output = alone.arg("a_layer_that_asks_its_context").env("ALONE_WITH_LAYER", "1").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        return assert!(text.contains("ok. 1 passed"), "{text}");
+    }
+    let database = postgres::Server::shared().database().await;
+    let pool = database.pool(2).await;
+    let store = pool.store();
+    store.migrate().await.unwrap();
+    let log = Log::default();
+    let found = Found::default();
+    let only_the_bystander = Targets::new().with_target(module_path!(), Level::INFO);
+    let layers = fmt::layer().with_writer(log.clone()).and_then(found.clone());
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers).with(only_the_bystander))
+        .unwrap();
+    log::set_logger(&Bystander).unwrap();
+    log::set_max_level(log::LevelFilter::Trace);
+
+    commit(&pool, &*store).await;
+
+    let lines = log.lines(&[]).len();
+    assert!(found.by_current.total() < lines, "no line was logged while sqlx was muted");
+    assert_eq!(found.by_context.total(), lines);
+    assert_eq!(log.lines(&["other"]).len(), lines, "the layer `fmt` prints the span too");
 }
 
 async fn commit(pool: &dyn SqlPool, store: &dyn SqlStore) {
