@@ -3,10 +3,12 @@
 use std::{env, process::Command, sync::Mutex, thread};
 
 use futures_util::future::BoxFuture;
-use support::prelude::*;
-use tokio::runtime::Builder;
+use support::{calls::until, prelude::*};
+use tokio::{runtime::Builder, sync::Notify, task::spawn_blocking};
 use tower_idempotency::Once;
-use tracing::{Dispatch, Event, Instrument, Level, Span, Subscriber, info_span, instrument::WithSubscriber, span::Id};
+use tracing::{
+    Dispatch, Event, Instrument, Level, Span, Subscriber, dispatcher, info_span, instrument::WithSubscriber, span::Id,
+};
 use tracing_subscriber::{
     filter::{Targets, filter_fn},
     layer::Context,
@@ -189,6 +191,11 @@ fn a_job_that_times_out_in_its_own_span_under_a_scoped_subscriber_runs_once() {
     run_in_own_process("with_a_job_in_its_own_span");
 }
 
+#[test]
+fn tasks_that_get_the_scoped_subscriber_of_a_streamed_body_close_their_spans_in_that_subscriber() {
+    run_in_own_process("with_a_body_that_spawns_tasks");
+}
+
 fn run_in_own_process(test: &str) {
     let arguments = ["--ignored", "--exact", &format!("layer::subscribers::{test}")];
     let output = Command::new(env::current_exe().unwrap()).args(arguments).output().unwrap();
@@ -282,4 +289,42 @@ async fn with_a_job_in_its_own_span() {
     sleep(9 * SECOND).await;
     assert_eq!(job().await.unwrap().into_result(), 1, "the redelivery gets the first run's result");
     assert_eq!((worker.closed.total(), others.closed.total()), (2, 0));
+}
+
+/// Passes the subscriber on to a task and to a blocking task, as the upgrade notes of 0.1.11 advise.
+#[expect(clippy::redundant_async_block, reason = "the block drops the task's span under the subscriber")]
+async fn render_in_tasks() -> Frame<Bytes> {
+    let task = async {}.instrument(info_span!("load"));
+    tokio::spawn(async { task.await }.with_current_subscriber()).await.unwrap();
+
+    let span = info_span!("render");
+    let subscriber = dispatcher::get_default(Clone::clone);
+    let work = move || span.in_scope(|| Frame::data(Bytes::from("data: 1\n\n")));
+    spawn_blocking(move || dispatcher::with_default(&subscriber, work)).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a process of a test above"]
+async fn with_a_body_that_spawns_tasks() {
+    tracing::subscriber::set_global_default(Counts::default().subscriber(Level::WARN)).unwrap();
+    for disconnects in [false, true] {
+        let counts = Counts::default();
+        let _guard = tracing::subscriber::set_default(counts.subscriber(Level::WARN));
+        let gate = Arc::new(Notify::new());
+        let opened = gate.clone();
+        let handler = service_fn(move |_| {
+            let event = opened.clone().notified_owned().then(|()| render_in_tasks());
+            let head = Response::builder().header("content-type", "text/event-stream");
+            async { Ok::<_, Infallible>(framed(head, stream::once(event))) }
+        });
+        let service = IdempotencyLayer::new(MemoryStore::new()).layer(handler);
+        let request = Request::post("/").header("idempotency-key", "k").body(String::new()).unwrap();
+        let response = service.oneshot(request).instrument(info_span!("http")).await.unwrap();
+        let client = (!disconnects).then_some(response);
+        gate.notify_one();
+        if let Some(response) = client {
+            assert_eq!(response.collect().await.unwrap().to_bytes(), "data: 1\n\n");
+        }
+        until("all three spans have closed", async || (counts.closed.total() == 3).then_some(())).await;
+    }
 }
