@@ -291,7 +291,7 @@ async fn with_a_job_in_its_own_span() {
     assert_eq!((worker.closed.total(), others.closed.total()), (2, 0));
 }
 
-/// Passes the subscriber on to a task and to a blocking task, as the upgrade notes of 0.1.11 advise.
+/// Passes the subscriber on to a task and to a blocking task, as `docs/observability.md` advises.
 #[expect(clippy::redundant_async_block, reason = "the block drops the task's span under the subscriber")]
 async fn render_in_tasks() -> Frame<Bytes> {
     let task = async {}.instrument(info_span!("load"));
@@ -299,8 +299,13 @@ async fn render_in_tasks() -> Frame<Bytes> {
 
     let span = info_span!("render");
     let subscriber = dispatcher::get_default(Clone::clone);
-    let work = move || span.in_scope(|| Frame::data(Bytes::from("data: 1\n\n")));
-    spawn_blocking(move || dispatcher::with_default(&subscriber, work)).await.unwrap()
+    let work = move || span.in_scope(render);
+    let page = spawn_blocking(move || dispatcher::with_default(&subscriber, work));
+    page.await.unwrap()
+}
+
+fn render() -> Frame<Bytes> {
+    Frame::data(Bytes::from("data: 1\n\n"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
