@@ -4,7 +4,7 @@ use std::iter::successors;
 
 use super::{
     Called, Effect, Journal, resumable,
-    state::{Origin, Step, Visit, Work},
+    state::{Origin, Sent, Step, Visit, Work},
 };
 use crate::{
     run::rules::{
@@ -170,9 +170,12 @@ impl Journal {
         let own = self.steps.position(name).filter(|_| self.mode.tracks_half_done() && !self.calls.has_overtaken)?;
         let is_unresolved =
             |at: &usize| self.steps[*at].visit == Visit::Unseen && self.restriction_of(*at) >= Restriction::Errors;
+        // An item that no attempt has sent counts as new, so the steps after it may be alternatives to it too. That
+        // does not hold if an attempt has called the item and continued without it.
+        let is_new = self.steps[own].sent == Sent::Latest && !self.steps[own].was_optional;
         // The other items of a loop may come in any order.
         let step = match self.steps[own].stored.is_item {
-            true => self.first_awaited(own)?,
+            true => self.first_awaited(if is_new { usize::MAX } else { own })?,
             false => self.steps[(0..own).find(is_unresolved)?].stored.name(),
         };
         let step = step.to_owned();

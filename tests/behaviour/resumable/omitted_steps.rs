@@ -126,6 +126,8 @@ async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect()
     const LEFT_OUT: &str = "step_left_out";
     const OVERTAKEN: &str = "step_overtaken";
     const STORED_OVER: &str = "stored_over_unresolved_step";
+    const UNSENT_ITEM: &str = "step hold; item card { retract card; fail }";
+    const PAYS_BY_ITEM: &str = "step hold; item card";
     let cases: &[(Mode, &[_], _, _)] = &[
         (RESUMABLE, &[SECOND_CARD_PAYS, "item visa"], LEFT_OUT, 1),
         (RESUMABLE, &["item amex; item visa { fail }", "item visa"], LEFT_OUT, 0),
@@ -135,6 +137,12 @@ async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect()
         (RESUMABLE, &["try { step unstorable }; skip unstorable; step refund"], OVERTAKEN, 0),
         (RESUMABLE, &["step notify { try { step unstorable } }; step refund"], OVERTAKEN, 0),
         (RESUMABLE, &["step charge; fail", "item a; sleep 70; item b; step charge"], OVERTAKEN, 1),
+        (RECOMMENDED, &[UNSENT_ITEM, "step hold; commit wallet; fail", PAYS_BY_ITEM], OVERTAKEN, 1),
+        (RECOMMENDED, &[UNSENT_ITEM, "step hold; step wallet; fail", PAYS_BY_ITEM], OVERTAKEN, 1),
+        (RESUMABLE, &[UNSENT_ITEM, "step hold; commit wallet; fail", PAYS_BY_ITEM], OVERTAKEN, 1),
+        (RESUMABLE, &[UNSENT_ITEM, "step hold; step wallet; fail", PAYS_BY_ITEM], OVERTAKEN, 1),
+        (RECOMMENDED, &["try { item a { retract a; fail } }; step report; fail", "item a"], OVERTAKEN, 0),
+        (RESUMABLE, &["join { item a { sleep 1; fail }; step report }", "item a"], OVERTAKEN, 0),
         (RECOMMENDED, &["item a { fail }", "step debit"], OVERTAKEN, 1),
         (RECOMMENDED, &["step charge { retract charge; fail }", "step debit"], OVERTAKEN, 0),
         (RECOMMENDED, &["timeout 1 { step charge { sleep 9 } }"], STORED_OVER, 1),
@@ -142,12 +150,14 @@ async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect()
         (RECOMMENDED, &["step charge { fail }", "step charge { respond 402 }"], STORED_OVER, 1),
         (RECOMMENDED, &["step charge; step ship { fail }", "skip ship"], STORED_OVER, 0),
     ];
+    let mut wrong = Vec::new();
     for &(mode, scripts, code, warnings) in cases {
         let (log, _guard) = Log::start();
         let shop = Shop::new(mode);
         for script in scripts {
             shop.send(script).await;
         }
-        assert_eq!(log.events(code, &["WARN"]).len(), warnings, "{scripts:?}");
+        wrong.extend((log.events(code, &["WARN"]).len() != warnings).then_some(scripts));
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
