@@ -92,7 +92,8 @@ impl<S> IdempotencyLayer<S> {
     ///   corrected request, unless the handler has started a [step](crate::Attempt::step), a
     ///   [commit](crate::Attempt::commit_once) or its [transaction](Self::transactional). Once any attempt has started
     ///   one of those, a server error counts as [interrupted](crate::Outcome::Interrupted), so a retry can finish the
-    ///   work. See [which responses are stored](crate::guide::behaviour#which-responses-are-stored).
+    ///   work. After an interrupted attempt, a validation error no longer releases the key, so a corrected request gets
+    ///   `key-reused`. See [which responses are stored](crate::guide::behaviour#which-responses-are-stored).
     /// * The layer records the intent of each step before the step runs, so the information survives a crash. This
     ///   costs one more store write for each step.
     /// * A retry does not store an error that ignores a side effect of an earlier attempt, such as a charge. Until the
