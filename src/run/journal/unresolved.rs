@@ -1,6 +1,6 @@
 //! Unresolved steps: an attempt must replay or skip each step that an earlier attempt started.
 
-use std::iter::successors;
+use std::iter::{once, successors};
 
 use super::{
     Called, Effect, Journal, resumable,
@@ -171,8 +171,9 @@ impl Journal {
         let is_unresolved =
             |at: &usize| self.steps[*at].visit == Visit::Unseen && self.restriction_of(*at) >= Restriction::Errors;
         // An item that no attempt has sent counts as new, so the steps after it may be alternatives to it too. That
-        // does not hold if an attempt has called the item and continued without it.
-        let is_new = self.steps[own].sent == Sent::Latest && !self.steps[own].was_optional;
+        // does not hold if the work can continue without the item.
+        let is_optional = |at: usize| self.steps[at].was_optional || self.steps[at].visit == Visit::Skipped;
+        let is_new = self.steps[own].sent == Sent::Latest && !once(own).chain(self.enclosing(own)).any(is_optional);
         // The other items of a loop may come in any order.
         let step = match self.steps[own].stored.is_item {
             true => self.first_awaited(if is_new { usize::MAX } else { own })?,

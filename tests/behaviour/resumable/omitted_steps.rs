@@ -127,6 +127,7 @@ async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect()
     const OVERTAKEN: &str = "step_overtaken";
     const STORED_OVER: &str = "stored_over_unresolved_step";
     const UNSENT_ITEM: &str = "step hold; item card { retract card; fail }";
+    const OPTIONAL_ITEM: &str = "skip a; try { item a { step mail { retract mail; fail } } }; step report; fail";
     const PAYS_BY_ITEM: &str = "step hold; item card";
     let cases: &[(Mode, &[_], _, _)] = &[
         (RESUMABLE, &[SECOND_CARD_PAYS, "item visa"], LEFT_OUT, 1),
@@ -143,6 +144,8 @@ async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect()
         (RESUMABLE, &[UNSENT_ITEM, "step hold; step wallet; fail", PAYS_BY_ITEM], OVERTAKEN, 1),
         (RECOMMENDED, &["try { item a { retract a; fail } }; step report; fail", "item a"], OVERTAKEN, 0),
         (RESUMABLE, &["join { item a { sleep 1; fail }; step report }", "item a"], OVERTAKEN, 0),
+        (RESUMABLE, &[OPTIONAL_ITEM, "item a { step mail }"], OVERTAKEN, 0),
+        (RECOMMENDED, &[UNSENT_ITEM, "step hold; step report; fail", "step hold; skip card; item card"], OVERTAKEN, 0),
         (RECOMMENDED, &["item a { fail }", "step debit"], OVERTAKEN, 1),
         (RECOMMENDED, &["step charge { retract charge; fail }", "step debit"], OVERTAKEN, 0),
         (RECOMMENDED, &["timeout 1 { step charge { sleep 9 } }"], STORED_OVER, 1),
