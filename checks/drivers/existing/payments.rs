@@ -1,16 +1,16 @@
 //! Tests each handler of `docs/existing.md` that calls a gateway, under the failures that it is designed for.
 
 use tower_idempotency::{
-    PostgresStore,
+    Once, PostgresStore,
     testing::crash::{self, AsyncTrial},
 };
 
 use super::{
     AppState, PgPool, TABLES, count_payments,
     gateway::{Fault, Gateway},
-    no_crash_charges_twice_or_loses_a_payment, payouts, runbook,
+    insert_payment, no_crash_charges_twice_or_loses_a_payment, payouts, runbook,
     shop::{Reply, Shop},
-    sqlx, upgrade,
+    sqlx, transaction, upgrade,
 };
 
 pub const VALID: &str = r#"{"email":"anna@example.com","cents":100}"#;
@@ -35,6 +35,7 @@ pub async fn check(url: &str) {
     one_key_survives_all_failures_in_a_row(shop().await).await;
     a_failed_checkout_leaves_nothing_to_recover(shop().await).await;
     after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop().await).await;
+    a_savepoint_keeps_a_write_optional(&pool, url).await;
     payouts::check(shop).await;
     runbook::check(shop).await;
     upgrade::check(shop).await;
@@ -184,4 +185,22 @@ async fn after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop: 
     });
     let report = report.await;
     assert!(report.is_safe(), "{report}");
+}
+
+async fn a_savepoint_keeps_a_write_optional(pool: &PgPool, url: &str) {
+    let once = Once::new(PostgresStore::connect(url).await.unwrap()).resumable();
+    let for_work = pool.clone();
+    let ran = once.key("optional", "k").run(async move |attempt| {
+        let work = async |tx: &mut sqlx::PgConnection| {
+            insert_payment(tx, 1, "optional").await?;
+            sqlx::query("savepoint optional").execute(&mut *tx).await?;
+            if sqlx::query("select 1 / 0").execute(&mut *tx).await.is_err() {
+                sqlx::query("rollback to savepoint optional").execute(&mut *tx).await?;
+            }
+            Ok(())
+        };
+        transaction(&attempt, "transaction", &for_work, work).await
+    });
+    assert!(ran.await.is_ok());
+    assert_eq!(count_payments(pool, "optional").await, 1);
 }

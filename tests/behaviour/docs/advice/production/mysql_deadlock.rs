@@ -19,18 +19,29 @@ async fn lose_deadlock(tx: &mut MySqlConnection, pool: &MySqlPool) -> sqlx::Erro
     lost.unwrap_err()
 }
 
-/// Inserts a note. In the first attempt, an optional write then loses a deadlock.
-async fn add_note(attempt: Attempt, pool: MySqlPool, returns_error: bool, runs: Runs) -> StatusCode {
-    runs.count();
-    let is_first = runs.total() == 1;
+/// What the closure does with the error of its optional write.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Handling {
+    Ignore,
+    Return,
+    Savepoint,
+}
+
+/// Inserts a note, and then makes an optional write. That write loses a deadlock in the first run, or always fails.
+async fn add_note(attempt: Attempt, pool: MySqlPool, handling: Handling, deadlocks: bool, runs: Runs) -> StatusCode {
     let committed = attempt.commit_once("note", async move |receipt| {
         let mut tx = pool.begin().await?;
         tx.execute("insert into notes values (1)").await?;
-        if is_first {
-            let error = lose_deadlock(&mut tx, &pool).await;
-            if returns_error {
-                return Err(error);
-            }
+        tx.execute("savepoint optional").await?;
+        let error = match deadlocks {
+            true if runs.count() == 1 => Some(lose_deadlock(&mut tx, &pool).await),
+            true => None,
+            false => tx.execute("insert into counts values (0, 0)").await.err(),
+        };
+        match (error, handling) {
+            (Some(error), Handling::Return) => return Err(error),
+            (Some(_), Handling::Savepoint) => _ = tx.execute("rollback to savepoint optional").await?,
+            (Some(_), Handling::Ignore) | (None, _) => {}
         }
         let insert = receipt.statement(&());
         sqlx::query(AssertSqlSafe(insert.sql)).bind(insert.parameter).execute(&mut *tx).await?;
@@ -39,22 +50,31 @@ async fn add_note(attempt: Attempt, pool: MySqlPool, returns_error: bool, runs: 
     committed.await.map_or(StatusCode::INTERNAL_SERVER_ERROR, |()| StatusCode::CREATED)
 }
 
+/// Returns the statuses of a request and its retry, and the number of notes.
+async fn send_twice(handling: Handling, deadlocks: bool) -> ([u16; 2], i64) {
+    let (_database, pool) = database().await;
+    let rows = Vec::from_iter((0..50).map(|id| format!("({id}, 0)"))).join(", ");
+    pool.run(&format!("create table counts (id int primary key, n int); insert into counts values {rows}")).await;
+    let store = MySqlStore::new(pool.clone());
+    store.migrate_receipts().await.unwrap();
+    let layer = layer(store).resumable().store_timeout(PATIENCE).scope(|_| Some("user/7".into()));
+    let for_handler = pool.clone();
+    let runs = Runs::default();
+    let handler = move |attempt| add_note(attempt, for_handler, handling, deadlocks, runs);
+    let app = Router::new().route("/", post(handler)).route_layer(layer);
+    let status = async || send(&app, "POST /", "", "k", "{}").await.status.as_u16();
+    ([status().await, status().await], pool.number("select count(*) from notes").await)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_in_commit_once_loses_the_writes_unless_the_closure_returns_its_error() {
-    for (returns_error, statuses, notes) in [(true, [500, 201], 1), (false, [201, 201], 0)] {
-        let (_database, pool) = database().await;
-        let rows = Vec::from_iter((0..50).map(|id| format!("({id}, 0)"))).join(", ");
-        pool.run(&format!("create table counts (id int primary key, n int); insert into counts values {rows}")).await;
-        let store = MySqlStore::new(pool.clone());
-        store.migrate_receipts().await.unwrap();
-        let layer = layer(store).resumable().store_timeout(PATIENCE).scope(|_| Some("user/7".into()));
-        let for_handler = pool.clone();
-        let runs = Runs::default();
-        let handler = move |attempt| add_note(attempt, for_handler, returns_error, runs);
-        let app = Router::new().route("/", post(handler)).route_layer(layer);
-        for status in statuses {
-            assert_eq!(send(&app, "POST /", "", "k", "{}").await.status, status);
-        }
-        assert_eq!(pool.number("select count(*) from notes").await, notes);
-    }
+    assert_eq!(send_twice(Handling::Return, true).await, ([500, 201], 1));
+    assert_eq!(send_twice(Handling::Ignore, true).await, ([201, 201], 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_savepoint_keeps_a_write_optional_without_hiding_a_deadlock() {
+    assert_eq!(send_twice(Handling::Savepoint, true).await, ([500, 201], 1));
+    assert_eq!(send_twice(Handling::Savepoint, false).await, ([201, 201], 1));
+    assert_eq!(send_twice(Handling::Return, false).await, ([500, 500], 0));
 }
