@@ -35,6 +35,8 @@ async fn keeps_the_next_write(options: MySqlPoolOptions, url: &str) -> sqlx::Res
     drop(connection);
     timed(pool.execute("insert into notes values (1)")).await?;
     pool.close().await;
+    // `close` can miss a connection that is just being released, whose open transaction would block the delete.
+    drop(pool);
     let deleted = MySqlConnection::connect(url).await?.execute("delete from notes").await?;
     Ok(deleted.rows_affected() == 1)
 }
