@@ -124,6 +124,9 @@ impl StoredResponse {
     }
 
     /// Decodes status, headers and body, but no trailers. Returns `None` if the response cannot be replayed.
+    ///
+    /// The result includes the layer's internal headers, so that a store wrapper can encode it again without losing
+    /// them. To get a response for a client, use [`IdempotencyLayer::status`](crate::IdempotencyLayer::status).
     #[must_use]
     pub fn to_response(&self) -> Option<Response<Bytes>> {
         self.is_replayable().then(|| self.decode().0)

@@ -78,6 +78,7 @@ impl Event<'_> {
             Self::DuplicateRejected(_) => "duplicate_rejected",
             Self::OnlyStatusStored(_) => "only_status_stored",
             Self::ServerErrorStored(_) => "server_error_stored",
+            Self::FormChangesIgnored(_) => "form_changes_ignored",
             Self::KeyReused => "key_reused",
             Self::StoreCallStopped(_) => "store_call_stopped",
             Self::StoreCallFailed(_) => "store_call_failed",

@@ -133,6 +133,8 @@ pub(crate) enum Event<'a> {
     OnlyStatusStored(&'a RecordId),
     /// A recommended layer has stored a 5xx or 408.
     ServerErrorStored(&'a RecordId),
+    /// A form with other values got the response of its first submission.
+    FormChangesIgnored(&'a RecordId),
     /// A fingerprint that compares bytes has rejected a request.
     KeyReused,
     /// A request has claimed its record. The number is the attempt.

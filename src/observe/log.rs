@@ -123,6 +123,7 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         | Event::ErrorStoredOverSteps(id)
         | Event::AuthErrorStored(id)
         | Event::DuplicateRejected(id)
+        | Event::FormChangesIgnored(id)
         | Event::OnlyStatusStored(id)
         | Event::ServerErrorStored(id) => warn!(idempotency.key_hash = id.key_hash()),
         Event::KeyTakenOver(id, attempt) => warn!(idempotency.key_hash = id.key_hash(), idempotency.attempt = attempt),

@@ -10,6 +10,7 @@ mod key_source;
 mod lambda_crashes;
 mod lambda_retries;
 mod option_pairs;
+mod second_clicks;
 mod semantic;
 mod status;
 mod unread_keys;
@@ -27,6 +28,7 @@ mod recipes {
     pub(super) mod iceberg;
     #[path = "../../../../examples/recipes/status.rs"]
     pub(super) mod status;
+    pub(super) mod scripts;
     pub(super) mod teams;
 }
 

@@ -20,6 +20,7 @@ mod compatibility;
 #[cfg(feature = "full")]
 mod differences;
 mod features;
+mod forms;
 mod half_done;
 mod payments;
 mod reconciliation;

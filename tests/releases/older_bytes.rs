@@ -1,5 +1,7 @@
 //! Removes from a stored record what an older release did not write, so that the rest can be compared.
 
+use std::ops::Range;
+
 use http::HeaderValue;
 use tower_idempotency::StoredResponse;
 
@@ -12,7 +14,7 @@ pub(super) fn without_new_headers(bytes: &[u8]) -> Vec<u8> {
 pub(super) fn as_in_0_1_3(bytes: &[u8]) -> Vec<u8> {
     const CENTURY_MS: &[u8] = b" 0003153600000000\n";
     const WEEK_MS: &[u8] = b" 0000000604800000\n";
-    let mut bytes = without_headers(bytes, &["steps-notes"]);
+    let mut bytes = without_headers(&without_stamp(bytes), &["steps-notes"]);
     if let Some(at) = bytes.windows(CENTURY_MS.len()).position(|field| field == CENTURY_MS) {
         bytes[at..at + WEEK_MS.len()].copy_from_slice(WEEK_MS);
     }
@@ -22,7 +24,7 @@ pub(super) fn as_in_0_1_3(bytes: &[u8]) -> Vec<u8> {
 /// Removes the times at which steps began, and the mark with which `recover_from` of 0.1.4 kept retries out.
 pub(super) fn as_in_0_1_4(bytes: &[u8]) -> Vec<u8> {
     let is_from_decision = bytes.windows(8).any(|line| line == br#" "order""#);
-    with_headers(bytes, |name, value| {
+    with_headers(&without_stamp(bytes), |name, value| {
         let is_removed = |byte: &u8| match name {
             "steps-notes" => byte.is_ascii_digit(),
             "steps-owner" => *byte == b'!' && is_from_decision,
@@ -32,12 +34,31 @@ pub(super) fn as_in_0_1_4(bytes: &[u8]) -> Vec<u8> {
     })
 }
 
-/// Removes the times at which steps began.
 pub(super) fn as_in_0_1_5(bytes: &[u8]) -> Vec<u8> {
+    without_times(&without_stamp(bytes))
+}
+
+/// Removes the times at which steps began.
+pub(super) fn without_times(bytes: &[u8]) -> Vec<u8> {
     with_headers(bytes, |name, value| {
         let is_kept = |byte: &u8| name != "steps-notes" || !byte.is_ascii_digit();
         Some(Vec::from_iter(value.as_bytes().iter().copied().filter(is_kept)).try_into().unwrap())
     })
+}
+
+/// Removes exactly the stamp that a form's response to `POST /charges` has had since 0.1.13. It edits the bytes, because
+/// decoding and encoding them would also drop the trailers.
+fn without_stamp(bytes: &[u8]) -> Vec<u8> {
+    const STAMP: &[u8] = b"\0\x0f\0\0\0\x01idempotent-form0\0\x0f\0\0\0\x10idempotent-formafb6a6fb560ba14c";
+    const HEAD_LENGTH: Range<usize> = 4..8;
+    let Some(at) = bytes.windows(STAMP.len()).position(|lines| lines == STAMP) else { return bytes.to_vec() };
+    // In Redis, other fields precede the response.
+    let start = (0..at).find(|start| StoredResponse::from_encoded(bytes[*start..].to_vec()).is_ok()).unwrap();
+    let (content, _checksum) = bytes.split_last_chunk::<4>().unwrap();
+    let mut response = [&content[start..at], &content[at + STAMP.len()..]].concat();
+    let length = u32::from_be_bytes(response[HEAD_LENGTH].try_into().unwrap()) - STAMP.len() as u32;
+    response[HEAD_LENGTH].copy_from_slice(&length.to_be_bytes());
+    [&bytes[..start], &response, &crc32fast::hash(&response).to_be_bytes()].concat()
 }
 
 fn without_headers(bytes: &[u8], names: &[&str]) -> Vec<u8> {

@@ -13,11 +13,11 @@ use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, SqliteStore
 
 use super::{
     dumps::{Adjust, Database, STORES},
-    older_bytes::{as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers},
+    older_bytes::{as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers, without_times},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{
         Instance, SHOP, add_golden, builds_since, has_receipts, is_built, read_golden, released, releases,
-        releases_since,
+        releases_after, releases_since,
     },
 };
 
@@ -74,7 +74,8 @@ async fn new_records_have_the_bytes_that_0_1_5_wrote() {
 async fn new_records_have_the_bytes_that_0_1_6_and_later_wrote() {
     for release in releases_since("0.1.6") {
         let count = if ["0.1.6", "0.1.7"].contains(&release) { 87 } else { 91 };
-        compare_new_records(release, count, as_in_0_1_5).await;
+        let has_action = releases_after("0.1.12").contains(&release);
+        compare_new_records(release, count, if has_action { without_times } else { as_in_0_1_5 }).await;
     }
 }
 

@@ -220,7 +220,7 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
     }
     let State::Completed(stored) = &found.state else { return Ok(()) };
     line("response", &format!("{}{}", stored.status(), kind(stored)))?;
-    let Some(response) = stored.to_response() else { return Ok(()) };
+    let Some(response) = as_sent(stored) else { return Ok(()) };
     for (name, value) in response.headers() {
         line("header", &format!("{}: {}", word(name.as_str()), word(&text(value))))?;
     }
@@ -300,7 +300,7 @@ fn described(stored: &StoredResponse, with_body: bool) -> Value {
         "is_replayable": stored.is_replayable(),
         "is_encrypted": stored.is_sealed(),
     });
-    if let Some(response) = stored.to_response() {
+    if let Some(response) = as_sent(stored) {
         document["headers"] = headers(response.headers());
         document["body_bytes"] = response.body().len().into();
         match str::from_utf8(response.body()) {
@@ -310,6 +310,13 @@ fn described(stored: &StoredResponse, with_body: bool) -> Value {
         }
     }
     document
+}
+
+/// Decodes a response without the internal header of a form, which no client gets.
+fn as_sent(stored: &StoredResponse) -> Option<http::Response<bytes::Bytes>> {
+    let mut response = stored.to_response()?;
+    response.headers_mut().remove("idempotent-form");
+    Some(response)
 }
 
 /// Returns pairs of name and value, because a name can occur more than once.

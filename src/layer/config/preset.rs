@@ -27,7 +27,7 @@ pub(crate) enum Preset {
     Webhook(WebhookRules, KeySource),
     AgenticCommerce(ScopeSource),
     Grpc,
-    Form(KeySource),
+    Form { field: KeySource, is_strict: bool },
 }
 
 /// What a preset changes. The default changes nothing.
@@ -133,7 +133,7 @@ impl Preset {
                 },
                 ..Changes::default()
             },
-            Self::Form(field) => Changes {
+            Self::Form { field, is_strict } => Changes {
                 replaced: Replaceable {
                     never_replay: vec![NeverReplay::ExceptCookies],
                     ..Replaceable::with_key(field)
@@ -142,6 +142,7 @@ impl Preset {
                 require_key: true,
                 protocol: Protocol {
                     serves_browsers: true,
+                    replays_changed_forms: !is_strict,
                     rejection_format: RejectionFormat::Html,
                     ..Protocol::default()
                 },

@@ -85,6 +85,8 @@ pub(crate) struct Protocol {
     pub(crate) distrusts_503: bool,
     /// Whether a request may be a double click, or a resubmission after the Back button.
     pub(crate) serves_browsers: bool,
+    /// Whether a second click with other values gets the response of the first.
+    pub(crate) replays_changed_forms: bool,
     pub(crate) rejection_format: RejectionFormat,
 }
 

@@ -13,7 +13,7 @@ use crate::{
             buffered::BufferedRequest,
             exchange::{ClearOnDrop, Exchange, call},
         },
-        protocols::form::FormHeaders,
+        protocols::form::Submission,
         request::fingerprinter::is_json,
         response::capture::{Captured, PartialBody, capture},
     },
@@ -59,7 +59,7 @@ pub(super) async fn handle<X: Exchange + ?Sized>(
     run: &Run,
 ) -> (WorkReport, Result<HandlerResponse, X::ServiceError>) {
     let rules = &shared.rules;
-    let form = rules.protocol.serves_browsers.then(|| FormHeaders::of(&request.head.headers));
+    let form = rules.protocol.serves_browsers.then(|| Submission::of(&request.head));
     let has_wrong_type = rules.protocol.needs_json && !is_json(&request.head.headers);
     let attempt = Attempt { layer: Some(shared.as_outer()), ..run.attempt() };
     let mut head = match call(exchange.as_mut(), request.into_request(Some(attempt))).await {

@@ -7,8 +7,9 @@ use crate::{
     layer::{
         config::shared::Shared,
         guard::buffered::BufferedRequest,
-        protocols::form::{is_navigation, is_recent, remove_stamp},
+        protocols::form::{is_navigation, is_other_action, is_recent, remove_stamp},
     },
+    observe::Event,
     reject::Rejection,
     response::StoredResponse,
     run::{PendingClaim, Reply, Start},
@@ -18,7 +19,7 @@ use crate::{
 /// Handles a form whose key was sent with other values. Each click may bring a new card token, or other coordinates on
 /// an image button, and the browser shows only the response to the last one.
 ///
-/// Fails with the headers of the first response if the visitor changed the values on purpose.
+/// Fails with the headers of the first response if the visitor chose another action, or changed the values on purpose.
 pub(super) async fn handle_resubmission(
     shared: &Shared,
     pending_claim: &mut PendingClaim,
@@ -34,7 +35,12 @@ pub(super) async fn handle_resubmission(
         Some(State::InFlight { .. }) => Rejection::InFlight,
         Some(State::Completed(first)) if first.is_replayable() => {
             let mut headers = first.decode().0.into_parts().0.headers;
-            if other.was_in_flight || is_navigation(&request.head.headers) && is_recent(&headers) {
+            let is_second_click = other.was_in_flight || is_navigation(&request.head.headers) && is_recent(&headers);
+            if is_second_click
+                && shared.rules.protocol.replays_changed_forms
+                && !is_other_action(&headers, &request.head)
+            {
+                shared.engine.warnings.emit(&Event::FormChangesIgnored(&pending_claim.id));
                 return Ok(Start::Reply(Reply::Stored(first)));
             }
             remove_stamp(&mut headers, Some(&request.head.headers));

@@ -199,8 +199,9 @@ impl<S> IdempotencyLayer<S> {
     /// * The second request of a double click waits, and gets the first response **including its cookies**. So put the
     ///   layer outside of your session middleware, and never let two visitors share a scope. The replay omits any
     ///   cookie that has changed in the browser since the first request.
-    /// * A second click may submit different values, such as a new card token. It still gets the first response if it
-    ///   arrives while the first request is running, or if it is a page navigation within 2 s of the first response.
+    /// * A request with a used key and another method, path or value is rejected. If the first response was a redirect,
+    ///   the error page links to its target, and has its cookies. If each click sends a new token, use
+    ///   [`form`](Self::form).
     /// * If your handler shows the form again with 400 or 422 before it has started a step, the user can correct the
     ///   form and submit it with the same key.
     /// * The layer's rejections are HTML pages written for end users.
@@ -215,8 +216,30 @@ impl<S> IdempotencyLayer<S> {
     #[doc(alias = "double_submit")]
     #[must_use]
     #[track_caller]
+    pub fn strict_form(self, field: &str) -> Self {
+        self.preset(Preset::Form { field: KeySource::form(field), is_strict: true })
+    }
+
+    /// Configures the layer like [`strict_form`](Self::strict_form), for a form that sends a new token with each click.
+    /// Default: no preset.
+    ///
+    /// A second click with other values in its body or query gets the first response, if it arrives while the first
+    /// request is running, or if it is a page navigation within 2 s of the first response. **Its values are ignored**,
+    /// even a corrected amount, and the layer logs the warning `form_changes_ignored`.
+    ///
+    /// A click with another method or path is rejected. The exception is a first response whose path is unknown,
+    /// because a recovery, an operator or a version before 0.1.13 has stored it. Another path then counts as another
+    /// value.
+    ///
+    /// Both presets store the same records, so you can switch between them in a running service.
+    ///
+    /// # Panics
+    ///
+    /// Panics in the same cases as [`strict_form`](Self::strict_form).
+    #[must_use]
+    #[track_caller]
     pub fn form(self, field: &str) -> Self {
-        self.preset(Preset::Form(KeySource::form(field)))
+        self.preset(Preset::Form { field: KeySource::form(field), is_strict: false })
     }
 
     #[track_caller]

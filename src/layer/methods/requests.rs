@@ -27,7 +27,7 @@ impl<S> IdempotencyLayer<S> {
     /// visitor is not signed in. Default: no scope.
     ///
     /// A request without the cookie is rejected with 401. Set the cookie to a random value, such as a UUID, when you
-    /// render a [form](Self::form). Anyone who knows the value is treated as that browser.
+    /// render a [form](Self::strict_form). Anyone who knows the value is treated as that browser.
     ///
     /// Do not use a session cookie. Its value changes at login, which changes the scope, so the same key would run
     /// again.

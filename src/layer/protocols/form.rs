@@ -1,38 +1,50 @@
 //! The stamp: an internal header on a form's stored response, used to handle resubmissions.
 //!
-//! No client receives the stamp. It records when the response was created, and the browser's cookies before the
-//! response changed them.
+//! No client receives the stamp. It records when the response was created, the browser's cookies before the response
+//! changed them, and the form's action: its method and path.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 
-use crate::{fingerprint::Digest, run::clock};
+use crate::{fingerprint::Digest, layer::request::fingerprinter::sent_uri, run::clock};
 
-/// The milliseconds since 1970, and then a digest for each line of `Set-Cookie`, with spaces between them.
+/// The milliseconds since 1970, and then a digest for each line of `Set-Cookie`, with spaces between them. A second
+/// line has the digest of the action. Versions up to 0.1.12 read only the first line, and remove both.
 static STAMP: HeaderName = HeaderName::from_static("idempotent-form");
 
 /// How many milliseconds after a response the browser may still show the form and accept a second click. Going back and
 /// editing the form takes longer.
 const DOUBLE_CLICK: u64 = 2000;
 
-/// The `Cookie` and `Accept` lines of a form whose handler is running.
-pub(crate) struct FormHeaders(Box<HeaderMap>);
+/// What the stamp needs of a form whose handler is running.
+pub(crate) struct Submission {
+    /// Only `Cookie` and `Accept`.
+    headers: HeaderMap,
+    action: String,
+}
 
-impl FormHeaders {
-    pub(crate) fn of(request: &HeaderMap) -> Self {
-        let lines = request.iter().filter(|(name, _)| matches!(**name, header::COOKIE | header::ACCEPT));
-        Self(Box::new(lines.map(|(name, line)| (name.clone(), line.clone())).collect()))
+impl Submission {
+    /// Returns a box, because the future of every guarded request has room for this value.
+    pub(crate) fn of(request: &Parts) -> Box<Self> {
+        let lines = request.headers.iter().filter(|(name, _)| matches!(**name, header::COOKIE | header::ACCEPT));
+        let headers = lines.map(|(name, line)| (name.clone(), line.clone())).collect();
+        Box::new(Self { headers, action: action_digest(request) })
     }
 
-    /// Adds the stamp to the response of the handler, if a later request can need it.
+    /// Adds the stamp to the response of the handler.
     pub(crate) fn stamp(self, response: &mut HeaderMap) {
-        let Self(request) = self;
-        if !is_navigation(&request) && !response.contains_key(header::SET_COOKIE) {
-            return;
-        }
+        let Self { headers: request, action } = self;
+        // The time 0 is never recent.
+        let made = if is_navigation(&request) || response.contains_key(header::SET_COOKIE) { clock::now() } else { 0 };
         let digests = response.get_all(header::SET_COOKIE).iter().map(|line| digest(&request, set_by(line).0));
-        let stamp = digests.fold(clock::now().to_string(), |stamp, digest| stamp + " " + &digest);
+        let stamp = digests.fold(made.to_string(), |stamp, digest| stamp + " " + &digest);
         response.insert(&STAMP, stamp.try_into().expect("it is printable"));
+        response.append(&STAMP, action.try_into().expect("it is printable"));
     }
+}
+
+/// Returns whether a response has a stamp. Each replay asks, and comparing a few names is cheaper than hashing one.
+pub(crate) fn has_stamp(response: &HeaderMap) -> bool {
+    response.keys().any(|name| *name == STAMP)
 }
 
 /// Removes the stamp from a response that is about to be sent. With the headers of a later request, it also removes
@@ -67,6 +79,17 @@ pub(crate) fn is_recent(response: &HeaderMap) -> bool {
     let made = response.get(&STAMP).and_then(|stamp| stamp.to_str().ok()?.split(' ').next()?.parse().ok());
     // The clock of another instance may be ahead.
     made.is_some_and(|made| clock::now().abs_diff(made) <= DOUBLE_CLICK)
+}
+
+/// Returns whether a response is known to be for another method or path than this request. The response of a recovery
+/// or of an older version has no action.
+pub(crate) fn is_other_action(response: &HeaderMap, request: &Parts) -> bool {
+    response.get_all(&STAMP).iter().nth(1).is_some_and(|action| *action != action_digest(request))
+}
+
+/// Omits the query, which can change between two clicks, as the values can.
+fn action_digest(request: &Parts) -> String {
+    Digest::of_two(request.method.as_str().as_bytes(), sent_uri(request).path().as_bytes()).digits(16)
 }
 
 /// Returns the name and the value of the cookie in a line of `Set-Cookie`.

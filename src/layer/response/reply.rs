@@ -10,7 +10,7 @@ use crate::{
         config::shared::Shared,
         framing::frame,
         outcome::Outcome,
-        protocols::form::remove_stamp,
+        protocols::form::{has_stamp, remove_stamp},
         response::rejection::{OtherRun, RequestInfo},
     },
     observe,
@@ -32,7 +32,8 @@ pub(crate) fn reply_with(
         Reply::Stored(stored) => {
             let (response, trailers) = stored.decode();
             let (mut head, data) = response.into_parts();
-            if shared.rules.protocol.serves_browsers {
+            // The layer that stored the response may have had another preset.
+            if has_stamp(&head.headers) {
                 remove_stamp(&mut head.headers, request);
             }
             let data = frame(&mut head, data, info.is_head);

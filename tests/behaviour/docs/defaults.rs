@@ -49,6 +49,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("agentic_commerce", "no preset"),
     ("grpc", "no preset"),
     ("form", "no preset"),
+    ("strict_form", "no preset"),
     ("rejection_response", "problem documents"),
 ];
 

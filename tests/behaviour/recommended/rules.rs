@@ -109,7 +109,7 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
         final_statuses: AllBut5xx; rejection_format: FlatJson";
     let grpc = "request_limit: 4194309; reads_grpc_status: true; distrusts_503: true; rejection_format: GrpcStatus";
     let form = "key_source: Form(\"key\"); require_key: true; never_replay: []; \
-        serves_browsers: true; rejection_format: Html; warns_of_lost_cookies: false";
+        serves_browsers: true; replays_changed_forms: true; rejection_format: Html; warns_of_lost_cookies: false";
     // Each row lists parts of the values. A later entry replaces an earlier one.
     let table: [(&[Setter], &[&str]); 14] = [
         (&[WITHOUT_PURGE, WITHOUT_SEARCH], &[]),

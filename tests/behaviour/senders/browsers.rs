@@ -7,7 +7,7 @@ use axum::{
 };
 use support::log::Log;
 use tokio::time::{sleep, timeout};
-use tower_idempotency::MemoryStore;
+use tower_idempotency::{IdempotencyKey, KeySource, KeyStatus, MemoryStore, store::RecordId};
 
 use super::*;
 
@@ -108,6 +108,57 @@ async fn a_second_click_with_other_values_runs_only_if_the_first_has_freed_the_k
     let (app, _) = shop(form().max_waiters(0), SECOND);
     first_click(&app, "key=k&item=tea").await;
     assert_eq!(submit(&app, &[], "", "key=k&item=milk").await.0, 409);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_click_needs_the_same_action_and_is_logged() {
+    for (method, uri, expected) in [
+        ("POST", "/save?b=2&a=1", 200),
+        ("POST", "/delete?a=1&b=2", 400),
+        ("POST", "/save?a=1&b=3", 200),
+        ("PATCH", "/save?a=1&b=2", 400),
+    ] {
+        let (log, _guard) = Log::start();
+        let routes = Router::new().fallback(|| sleep(SECOND)).layer(form().scope(caller));
+        let app = Router::new().nest("/save", routes.clone()).nest("/delete", routes);
+        let click = |method, uri, body| {
+            app.clone().oneshot(Request::builder().method(method).uri(uri).body(Body::from(body)).unwrap())
+        };
+        assert!(timeout(SECOND / 5, click("POST", "/save?a=1&b=2", "key=k&card=t1")).await.is_err());
+        assert_eq!(click(method, uri, "key=k&card=t2").await.unwrap().status(), expected, "{method} {uri}");
+        assert_eq!(log.events("form_changes_ignored", &["WARN"]).len(), usize::from(expected == 200));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_strict_form_replays_only_the_same_values() {
+    for (first, status, total) in [("tea", 303, 1), ("milk", 400, 1), ("bad", 303, 2)] {
+        let layer = IdempotencyLayer::new(MemoryStore::new()).strict_form("key").scope_cookie("visitor");
+        let (app, runs) = shop(layer, SECOND);
+        first_click(&app, &format!("key=k&item={first}")).await;
+        let click = || submit(&app, &[NAVIGATION], "", "key=k&item=tea");
+        let (second, third) = tokio::join!(click(), click());
+        assert_eq!((second.0, third.0, runs.total()), (status, status, total), "{first}");
+        assert!(second.1.contains("cart=") && second.2.contains("/thanks") == (status == 400), "{second:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_of_a_form_has_no_stamp() {
+    let layer = form().scope(caller);
+    submit(&shop(layer.clone(), Duration::ZERO).0, &[], "", "key=k&item=tea").await;
+    let status = layer.status(&RecordId::new("tenant".into(), IdempotencyKey::new("k").unwrap())).await;
+    assert!(matches!(status, Ok(KeyStatus::Completed(first)) if !first.headers().contains_key("idempotent-form")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_layer_that_no_longer_has_the_preset_replays_no_stamp() {
+    let layer = IdempotencyLayer::new(MemoryStore::new()).recommended().scope(caller);
+    let (with_preset, _) = shop(layer.clone().form("key"), Duration::ZERO);
+    let (without, runs) = shop(layer.key_source(KeySource::form("key")), Duration::ZERO);
+    let first = submit(&with_preset, &[], "", "key=k&item=tea").await;
+    // `submit` fails if a response has the stamp.
+    assert_eq!((submit(&without, &[], "", "key=k&item=tea").await, runs.total()), (first, 0));
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use std::{process::Command, time::Duration};
 use axum::{
     Router,
     extract::{Path, Request, State},
-    middleware::map_request,
+    middleware::{from_fn, map_request},
     response::{Html, IntoResponse, Redirect, Response},
     routing::{get, post},
 };
@@ -26,12 +26,16 @@ use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, KeySource, MemoryStore, Rejection};
 use tower_sessions::{Session, SessionManagerLayer};
 
+type Sessions = SessionManagerLayer<tower_sessions::MemoryStore>;
+
 const FORM: &str = "application/x-www-form-urlencoded";
 const ANNA: &str = "theme=dark; __Host-visitor=anna";
 
 fn page(hidden_field: &str, error: &str) -> Html<String> {
     let fields = r#"<input name="item"><input type="file" name="photo"><button>Order</button>"#;
-    Html(format!(r#"<!doctype html><h1>Checkout{error}</h1><form method="post">{hidden_field}{fields}</form>"#))
+    Html(format!(
+        r#"<!doctype html><h1>Checkout{error}</h1><form method="post" action="/checkout">{hidden_field}{fields}</form>"#
+    ))
 }
 
 async fn order(State(orders): State<Charges>, attempt: Attempt, session: Session, body: String) -> Response {
@@ -53,9 +57,13 @@ async fn show_order(Path(number): Path<usize>, session: Session) -> Result<Html<
 
 /// Returns the server, and the number of submissions that have reached it.
 async fn open(orders: &Charges) -> (Server, Runs) {
+    open_with(orders, |forms, sessions| recipe::guard(forms, MemoryStore::new(), sessions)).await
+}
+
+async fn open_with(orders: &Charges, guard: fn(Router, Sessions) -> Router) -> (Server, Runs) {
     let sessions = SessionManagerLayer::new(tower_sessions::MemoryStore::default());
     let checkout = get(async || page(&recipe::hidden_field(), "")).post(order);
-    let forms = Router::new().route("/checkout", checkout).with_state(orders.clone());
+    let forms = Router::new().route("/checkout", checkout).route("/gift", post(order)).with_state(orders.clone());
     let submissions = Runs::default();
     let count = map_request({
         let submissions = submissions.clone();
@@ -77,7 +85,7 @@ async fn open(orders: &Charges) -> (Server, Runs) {
         .route("/running/{number}", get(running))
         .route("/finish/{number}", get(finish))
         .with_state((orders.clone(), submissions.clone()))
-        .merge(recipe::guard(forms, MemoryStore::new(), sessions).layer(count));
+        .merge(guard(forms, sessions).layer(count));
     (serve(app).await, submissions)
 }
 
@@ -92,7 +100,6 @@ fn cookies(response: &Answer) -> String {
     Vec::from_iter(lines.map(|line| line.to_str().unwrap().split(';').next().unwrap())).join("; ")
 }
 
-/// Returns the title of a refusal.
 /// Returns whether this is a page with a heading and the name of this problem.
 fn is_page_for(response: &Answer, problem: &str) -> bool {
     assert_eq!(response.headers["content-type"], "text/html; charset=utf-8");
@@ -207,12 +214,25 @@ fn the_example_of_the_guide_is_the_one_that_is_tested() {
 async fn a_guest_who_double_clicks_in_chromium_sees_one_order() {
     let orders = Charges::held();
     let (server, submissions) = open(&orders).await;
-    browse("checkout.mjs", &server).await;
-    assert_eq!((orders.runs.total(), submissions.total()), (4, 14));
+    browse("checkout.mjs", &server, &["strict_form"]).await;
+    assert_eq!((orders.runs.total(), submissions.total()), (7, 24));
 }
 
-async fn browse(script: &str, server: &Server) {
+#[tokio::test]
+#[ignore = "needs Chromium; `scripts/check servers` runs it"]
+async fn with_form_a_second_click_in_chromium_may_have_other_values_but_no_other_path() {
+    let orders = Charges::held();
+    let (server, submissions) = open_with(&orders, |forms, sessions| {
+        let layer = IdempotencyLayer::new(MemoryStore::new()).form("key").scope_cookie("__Host-visitor");
+        forms.route_layer(sessions).route_layer(layer).route_layer(from_fn(recipe::mark_visitor))
+    })
+    .await;
+    browse("checkout.mjs", &server, &["form"]).await;
+    assert_eq!((orders.runs.total(), submissions.total()), (7, 24));
+}
+
+async fn browse(script: &str, server: &Server, arguments: &[&str]) {
     let mut node = Command::new("node");
-    node.arg(root().join("checks/senders/clients").join(script)).arg(server.uri(""));
+    node.arg(root().join("checks/senders/clients").join(script)).arg(server.uri("")).args(arguments);
     assert!(tokio::task::spawn_blocking(move || node.status()).await.unwrap().unwrap().success());
 }

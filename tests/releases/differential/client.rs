@@ -4,7 +4,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 
 use axum::body::Body;
 use futures_util::FutureExt;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderMap, Method};
 use http_body_util::BodyExt;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -179,13 +179,7 @@ impl Client {
 }
 
 pub(crate) fn sorted(headers: &HeaderMap) -> Vec<String> {
-    let line = |(name, value): (&HeaderName, &HeaderValue)| {
-        let value = value.to_str().unwrap();
-        // The stored response of a form starts this header with the time of day.
-        let value = if name == "idempotent-form" { value.trim_start_matches(char::is_numeric) } else { value };
-        format!("{name}: {value}")
-    };
-    let mut lines = Vec::from_iter(headers.iter().map(line));
+    let mut lines = Vec::from_iter(headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())));
     lines.sort();
     lines
 }

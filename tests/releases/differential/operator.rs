@@ -69,7 +69,11 @@ pub(crate) async fn note_records(world: &World) {
         let key = if is_random(&id) { "(random)" } else { id.key().as_str() };
         let state = match &record.state {
             State::Completed(stored) => {
-                let content = stored.to_response().map(|response| (sorted(response.headers()), response.into_body()));
+                let content = stored.to_response().map(|mut response| {
+                    // No client sees the stamp of a form, which has the time of day and differs between releases.
+                    response.headers_mut().remove("idempotent-form");
+                    (sorted(response.headers()), response.into_body())
+                });
                 format!("completed with {} {content:?}", stored.status().as_u16())
             }
             State::Abandoned { .. } => "abandoned".to_owned(),

@@ -41,6 +41,8 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         kind if kind.starts_with("payout-") => super::payouts::configure(layer, kind),
         #[cfg(not(feature = "before-0.1.8"))]
         "keyed" => layer.keyed_fingerprint(),
+        #[cfg(not(feature = "before-0.1.13"))]
+        "strict-form" => layer.strict_form("id"),
         _ => layer,
     })
 }
@@ -72,7 +74,11 @@ pub(super) fn record_id(headers: &HeaderMap) -> RecordId {
 }
 
 pub(super) fn mark(response: Builder, headers: &HeaderMap) -> Builder {
-    if text(headers, "x-options").contains("status-only") { response.extension(StatusOnly) } else { response }
+    text(headers, "x-options").split(' ').fold(response, |response, option| match option {
+        "status-only" => response.extension(StatusOnly),
+        "sets-cookie" => response.header("set-cookie", "cart=new"),
+        _ => response,
+    })
 }
 
 /// Runs into the trouble that `x-ending` names, before the usual work.

@@ -85,7 +85,9 @@ impl Shared {
         let has_permits = |own| other.max_runs.as_ref().is_some_and(|other| Arc::ptr_eq(own, other));
         let has_fingerprint = !fingerprints.is_empty() || !before_preset.fingerprints.is_empty();
         let fingerprint = |layer: &Self| format!("{:?}", layer.rules.fingerprint);
+        let is_strict_form = self.rules.protocol.serves_browsers && !self.rules.protocol.replays_changed_forms;
         let options = [
+            ("strict_form", is_strict_form && outer.rules.protocol.replays_changed_forms),
             ("recommended", *set_up == SetUp::Recommended && !outer.rules.resumes_after_failure),
             ("transactional", self.engine.transactions.is_some() && outer.engine.transactions.is_none()),
             ("commit_when", commit_when.is_some() && outer.rules.deprecated.commit_when.is_none()),

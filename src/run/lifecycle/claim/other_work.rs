@@ -10,13 +10,13 @@ use crate::{
 
 /// The state of the other request's work.
 pub(crate) struct OtherWork {
-    /// `None` if the record is absent.
+    /// `None` if the record is absent, or now belongs to a copy of this request.
     pub(crate) state: Option<State>,
     pub(crate) was_in_flight: bool,
 }
 
 impl PendingClaim {
-    /// Waits as a retry does while the record is in flight, whatever its fingerprint. It changes nothing.
+    /// Waits as a retry does while the record is in flight with another fingerprint. It changes nothing.
     pub(crate) async fn wait_for_other_work(&mut self) -> Result<OtherWork, StoreError> {
         self.must_finish.clear();
         // A drain waits for this caller, because it may yet run.
@@ -28,6 +28,7 @@ impl PendingClaim {
         let deadline = Instant::now() + coordinator.policy.wait.unwrap_or_default();
         loop {
             let record = coordinator.current_record(&self.id).await?;
+            let record = record.filter(|record| record.fingerprint != self.claim.fingerprint);
             match record.as_ref().filter(|record| matches!(record.state, State::InFlight { .. })) {
                 Some(owner)
                     if Instant::now() < deadline

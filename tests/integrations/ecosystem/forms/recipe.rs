@@ -19,7 +19,7 @@ pub fn guard(
     sessions: SessionManagerLayer<impl SessionStore + Clone>,
 ) -> Router {
     let idempotency = IdempotencyLayer::new(store)
-        .form("key")
+        .strict_form("key")
         .scope_cookie(VISITOR)
         .lease(Duration::from_secs(180))
         .wait(Duration::from_secs(25));
@@ -36,7 +36,7 @@ pub fn hidden_field() -> String {
 }
 
 /// Gives a new browser its visitor cookie, and sets a default `Cache-Control`.
-async fn mark_visitor(request: Request, next: Next) -> Response {
+pub async fn mark_visitor(request: Request, next: Next) -> Response {
     let cookies = request.headers().get_all(header::COOKIE);
     let is_known = cookies
         .iter()
