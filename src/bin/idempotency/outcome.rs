@@ -24,6 +24,11 @@ const SAMPLE: usize = 100;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
+/// The subtypes of `application` whose body is one JSON value. The suffix `+json` is not enough, because gRPC-Web and
+/// Connect use it for framed bodies.
+const JSON_SUBTYPES: [&str; 6] =
+    ["json", "problem+json", "vnd.api+json", "hal+json", "ld+json", "graphql-response+json"];
+
 pub(crate) fn response(settlement: &Settlement) -> Result<Response<Bytes>, Failure> {
     let body = settlement.result.as_deref().map_or_else(|| read_body(&settlement.body), read_result)?;
     let mut response = Response::new(Bytes::from(body));
@@ -87,7 +92,7 @@ pub(crate) async fn check_json(
     let reason = match headers.get(CONTENT_TYPE) {
         _ if parse_json(body).is_ok() => return Ok(None),
         _ if is_once => "the key belongs to Once",
-        Some(kind) if kind == JSON && !body.is_empty() && !headers.contains_key(CONTENT_ENCODING) => {
+        Some(kind) if is_declared_json(kind, body) && !body.is_empty() && !headers.contains_key(CONTENT_ENCODING) => {
             "the content-type is JSON"
         }
         None if response.status() == StatusCode::OK => {
@@ -111,6 +116,17 @@ fn is_result(stored: &StoredResponse) -> bool {
         && stored
             .to_response()
             .is_some_and(|response| has_only_type(response.headers()) && parse_json(response.body()).is_ok())
+}
+
+/// Returns whether a body of this type is broken unless it parses as JSON in UTF-8.
+fn is_declared_json(content_type: &HeaderValue, body: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(content_type.as_bytes()).to_ascii_lowercase().replace([' ', '\t', '"'], "");
+    let mut parts = text.split(';');
+    let subtype = parts.next().and_then(|essence| essence.strip_prefix("application/")).unwrap_or_default();
+    let is_utf_8 = matches!(parts.find_map(|part| part.strip_prefix("charset=")), None | Some("utf-8" | "utf8"));
+    // In another charset, only printable ASCII reads as it does in UTF-8.
+    let is_ascii = || body.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+    JSON_SUBTYPES.contains(&subtype) && (is_utf_8 || is_ascii())
 }
 
 fn parse_json(body: &[u8]) -> serde_json::Result<serde_json::Value> {

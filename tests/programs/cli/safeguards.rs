@@ -75,6 +75,53 @@ async fn a_body_that_may_be_meant_for_once_gets_a_warning_unless_it_has_a_type()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn broken_json_is_not_stored_however_its_type_is_written() {
+    const VALID: &str = r#"{"id":"ch_7"}"#;
+    let (program, store, folder) = on_sqlite().await;
+    let file = folder.path().join("body");
+    let body = format!("@{}", file.display());
+    let utf16 = Vec::from_iter(format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes));
+    let typo = br#"{"id":"ch_7",}"#.as_slice();
+    let framed = b"\0\0\0\0\x02{}".as_slice();
+    let types: [(&str, &[&[u8]], &[u8]); 9] = [
+        ("application/json; charset=utf-8", &[typo, &utf16], VALID.as_bytes()),
+        ("Application/JSON ;Charset=\"UTF8\"; version=2", &[typo, &utf16], VALID.as_bytes()),
+        ("application/json;odata.metadata=minimal", &[typo, &utf16], VALID.as_bytes()),
+        ("application/problem+json", &[typo, &utf16], b""),
+        ("application/vnd.api+json", &[typo], VALID.as_bytes()),
+        ("application/json; charset=iso-8859-1", &[typo], b"\"M\xfcller\""),
+        ("application/json; charset=utf-16le", &[typo], &utf16[2..]),
+        ("application/grpc-web+json", &[], framed),
+        ("application/connect+json", &[], framed),
+    ];
+    for (number, (kind, broken, valid)) in types.into_iter().enumerate() {
+        let key = number.to_string();
+        claimed(&store, &id("", &key), Duration::ZERO).await;
+        let header = format!("content-type: {kind}");
+        let settle = ["settle", &key, "--status", "201", "--yes", "--header", &header, "--body", &body];
+        for content in broken {
+            fs::write(&file, content).unwrap();
+            program.refuses(&settle, 2, &["JSON"]);
+        }
+        fs::write(&file, valid).unwrap();
+        program.says(&settle);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn show_omits_the_internal_header_of_a_form() {
+    let (program, store, _folder) = on_sqlite().await;
+    let layer = IdempotencyLayer::new(store).strict_form("key").scope(|_| Some("anna".into()));
+    let layer = layer.store_timeout(support::sockets::PATIENCE);
+    let app = axum::Router::new().fallback(async || [("set-cookie", "order=1")]).layer(layer);
+    tower::ServiceExt::oneshot(app, http::Request::post("/").body("key=k".to_owned()).unwrap()).await.unwrap();
+    for format in [&[][..], &["--json"]] {
+        let shown = program.says(&[&["show", "k", "--scope", "anna"], format].concat());
+        assert!(shown.contains("set-cookie") && !shown.contains("idempotent-form"), "{shown}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_name_without_its_at_sign_is_not_stored_as_the_body() {
     let (program, store, folder) = on_sqlite().await;
     claimed(&store, &id("", "k"), Duration::ZERO).await;
