@@ -90,7 +90,10 @@ impl Attempt {
     /// step or item within one attempt once a step inside it has finished, because that uses the inner name twice.
     ///
     /// If your handler takes another path after a failure, such as a second gateway, return that failure from `work` as
-    /// an `Ok` value. The failure is then saved, and the next attempt takes the same path.
+    /// an `Ok` value. The failure is then saved, and the next attempt takes the same path. Do that only if the failure
+    /// proves that no call of this step has taken effect, as a decline does, or both gateways can charge. A timeout or
+    /// a refused connection does not prove that, because an earlier attempt or an earlier try of your HTTP client may
+    /// have arrived. To avoid a gateway that is down, choose the gateway in [`decide`](Self::decide).
     ///
     /// In resumable work, and with [`recommended`](crate::IdempotencyLayer::recommended) or
     /// [`recover`](crate::IdempotencyLayer::recover), a step's intent is recorded before `work` runs. From then on the
