@@ -88,12 +88,17 @@ async fn poem(charges: &Charges) -> SocketAddr {
             Ok::<_, poem::Error>(text.with_status(poem::http::StatusCode::CREATED))
         }
     });
-    let guarded = in_poem::guard(&IdempotencyLayer::new(MemoryStore::new()), Route::new().at("/pay", post(charge)));
-    tokio::spawn(PoemServer::new_with_acceptor(PoemAcceptor::from_tokio(listener).unwrap()).run(guarded));
+    let charge = Arc::new(charge);
+    let layer = IdempotencyLayer::new(MemoryStore::new());
+    let guarded = || in_poem::guard(&layer, Route::new().at("/pay", post(Arc::clone(&charge))));
+    let routes = Route::new().at("/pay", guarded()).nest("/orders", guarded()).nest("/refunds", guarded());
+    tokio::spawn(PoemServer::new_with_acceptor(PoemAcceptor::from_tokio(listener).unwrap()).run(routes));
     address
 }
 
-async fn salvo(router: Router) -> SocketAddr {
+async fn salvo(route: impl Fn() -> Router) -> SocketAddr {
+    let nested = |prefix| Router::with_path(prefix).push(route());
+    let router = Router::new().push(route()).push(nested("orders")).push(nested("refunds"));
     let (listener, address) = bind().await;
     let acceptor = TcpAcceptor::try_from(listener).unwrap();
     tokio::spawn(SalvoServer::new(acceptor).serve(router));
@@ -101,27 +106,31 @@ async fn salvo(router: Router) -> SocketAddr {
 }
 
 async fn salvo_hoop(charges: &Charges) -> SocketAddr {
-    let hoop = in_salvo::hoop(&IdempotencyLayer::new(MemoryStore::new()));
-    salvo(Router::with_path("pay").hoop(hoop).post(charges.clone())).await
+    let layer = IdempotencyLayer::new(MemoryStore::new());
+    salvo(|| Router::with_path("pay").hoop(in_salvo::hoop(&layer)).post(charges.clone())).await
 }
 
 async fn salvo_goal(charges: &Charges) -> SocketAddr {
+    let layer = IdempotencyLayer::new(MemoryStore::new());
     let charges = charges.clone();
-    let goal = in_salvo::goal(&IdempotencyLayer::new(MemoryStore::new()), move |request| {
+    let charge = move |request: http::Request<bytes::Bytes>| {
         let charges = charges.clone();
         async move {
             let text = charges.charge(request.extensions()).await;
             http::Response::builder().status(201).body(text).unwrap()
         }
-    });
-    salvo(Router::with_path("pay").post(goal)).await
+    };
+    salvo(|| Router::with_path("pay").post(in_salvo::goal(&layer, charge.clone()))).await
 }
 
 /// Sends a charge over a connection of its own.
 async fn begin(server: SocketAddr, key: &str, body: &str) -> TcpStream {
+    begin_at(server, "/pay", &format!("idempotency-key: {key}"), body).await
+}
+
+async fn begin_at(server: SocketAddr, path: &str, headers: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(server).await.unwrap();
-    let head =
-        format!("POST /pay HTTP/1.1\r\nhost: a.example\r\nidempotency-key: {key}\r\ncontent-length: {}", body.len());
+    let head = format!("POST {path} HTTP/1.1\r\nhost: a.example\r\n{headers}\r\ncontent-length: {}", body.len());
     stream.write_all(format!("{head}\r\nconnection: close\r\n\r\n{body}").as_bytes()).await.unwrap();
     stream
 }
@@ -208,4 +217,22 @@ async fn a_client_that_leaves_a_hoop_of_salvo_interrupts_the_run_and_the_next_at
     assert_eq!(rest(go_away(server, &charges).await).await, "", "salvo has let go of the request");
     charges.gate.add_permits(1);
     assert_answer(&retry(server, "k").await, 201, false, "charge 2, attempt 2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_another_nested_route_nor_another_caller_gets_the_response() {
+    let charges = Charges::held();
+    charges.gate.add_permits(3);
+    for server in [poem(&charges).await, salvo_hoop(&charges).await, salvo_goal(&charges).await] {
+        for (path, caller, status, is_replay, text) in [
+            ("/orders/pay", "\r\nauthorization: anna", 201, false, "attempt 1"),
+            ("/orders/pay", "\r\nauthorization: anna", 201, true, "attempt 1"),
+            ("/refunds/pay", "\r\nauthorization: anna", 400, false, ":key-reused"),
+            ("/orders/pay", "\r\nauthorization: ben", 400, false, ":key-reused"),
+            ("/orders/pay", "", 400, false, ":key-reused"),
+        ] {
+            let request = begin_at(server, path, &format!("idempotency-key: k{caller}"), "{}").await;
+            assert_answer(&rest(request).await, status, is_replay, text);
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Sends API Gateway events locally through the adapter that `lambda_http::run` uses.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{convert::identity, future::pending, sync::Arc, time::Duration};
 
 use axum::{Router, routing::post};
 use lambda_http::{Adapter, Context, LambdaEvent, request::LambdaRequest};
@@ -47,8 +47,8 @@ fn is_replay(response: &Value) -> bool {
 
 #[tokio::test]
 async fn a_retry_is_replayed_although_lambda_http_reorders_its_query() {
-    let layer = || IdempotencyLayer::new(MemoryStore::new());
-    for (app, is_recipe) in [(routes().route_layer(layer()), false), (for_lambda(routes(), layer(), TIMEOUT), true)] {
+    let plain = routes().route_layer(IdempotencyLayer::new(MemoryStore::new()));
+    for (app, is_recipe) in [(plain, false), (for_lambda(routes(), MemoryStore::new(), TIMEOUT, identity), true)] {
         let mut replays = 0;
         for _ in 0..=20 {
             replays += u32::from(is_replay(&invoke(&app).await));
@@ -63,13 +63,13 @@ fn a_failed_write_is_repeated_before_the_instance_freezes() {
         let store = Arc::new(Faulty::new(MemoryStore::new()));
         (0..3).for_each(|_| store.fail_next(Operation::Complete, Fault::BeforeEffect));
         let layer = || IdempotencyLayer::new(Arc::clone(&store));
-        let recipe = || for_lambda(routes(), layer(), TIMEOUT);
+        let recipe = || for_lambda(routes(), Arc::clone(&store), TIMEOUT, identity);
         let semantic = tower_idempotency::Fingerprinter::new().semantic();
         let app = if is_recipe { recipe() } else { routes().route_layer(layer().fingerprint(semantic)) };
         let frozen = instance();
         assert_eq!(frozen.block_on(invoke(&app))["body"], "attempt 1");
         // With a short timeout, the retry does not wait long for the frozen instance.
-        let retry = for_lambda(routes(), layer(), Duration::from_secs(1));
+        let retry = for_lambda(routes(), Arc::clone(&store), Duration::from_secs(1), identity);
         assert_eq!(is_replay(&instance().block_on(invoke(&retry))), is_recipe);
     }
 }
@@ -78,7 +78,7 @@ fn a_failed_write_is_repeated_before_the_instance_freezes() {
 fn after_an_outage_only_the_next_invocation_stores_the_response_of_a_frozen_instance() {
     for is_invoked_again in [false, true] {
         let store = Arc::new(Faulty::new(MemoryStore::new()));
-        let recipe = || for_lambda(routes(), IdempotencyLayer::new(Arc::clone(&store)), TIMEOUT);
+        let recipe = || for_lambda(routes(), Arc::clone(&store), TIMEOUT, identity);
         let app = recipe();
         let frozen = instance();
         store.fail_all(Operation::Complete, Fault::BeforeEffect);
@@ -102,7 +102,7 @@ fn after_an_outage_only_the_next_invocation_stores_the_response_of_a_frozen_inst
 #[test]
 fn the_key_of_a_stopped_invocation_is_taken_over_after_its_lease() {
     let (store, started) = (Arc::new(MemoryStore::new()), Arc::new(Notify::new()));
-    let app = |routes| for_lambda(routes, IdempotencyLayer::new(Arc::clone(&store)), Duration::from_secs(1));
+    let app = |routes| for_lambda(routes, Arc::clone(&store), Duration::from_secs(1), identity);
     let signal = Arc::clone(&started);
     let hang = move || {
         signal.notify_one();
@@ -126,7 +126,7 @@ fn the_key_of_a_stopped_invocation_is_taken_over_after_its_lease() {
 #[tokio::test(start_paused = true)]
 async fn a_scheduled_function_purges_expired_records() {
     let store = Arc::new(MemoryStore::new());
-    invoke(&for_lambda(routes(), IdempotencyLayer::new(Arc::clone(&store)), TIMEOUT)).await;
+    invoke(&for_lambda(routes(), Arc::clone(&store), TIMEOUT, identity)).await;
     let purge = lambda_http::service_fn(|_: LambdaEvent<Value>| async { Purge::new(Arc::clone(&store)).run().await });
     for (hours, purged) in [(23, 0), (2, 1)] {
         tokio::time::advance(Duration::from_secs(hours * 3600)).await;

@@ -2,6 +2,7 @@
 
 use std::{
     process::Command,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -66,12 +67,35 @@ async fn check(layer: IdempotencyLayer<MemoryStore>, sign: fn(&str, u64, &str) -
 
 #[tokio::test(start_paused = true)]
 async fn a_standard_webhook_is_booked_once() {
-    check(standard(MemoryStore::new(), Webhook::new(SECRET).unwrap()), sign_standard).await;
+    check(standard(MemoryStore::new(), "webhook/bank", Webhook::new(SECRET).unwrap()), sign_standard).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_event_of_stripe_is_booked_once() {
-    check(stripe(MemoryStore::new(), SECRET.to_owned()), sign_stripe).await;
+    check(stripe(MemoryStore::new(), "webhook/stripe", SECRET.to_owned()), sign_stripe).await;
+}
+
+/// The scope is the endpoint's name as it is, so passing the scope of an earlier recipe keeps its stored events.
+async fn check_endpoints(
+    recipe: fn(Arc<MemoryStore>, &str) -> IdempotencyLayer<Arc<MemoryStore>>,
+    sign: fn(&str, u64, &str) -> Builder,
+) {
+    let store = Arc::new(MemoryStore::new());
+    let event = r#"{"id":"evt_1"}"#;
+    let delivery = sign(SECRET, UNIX_EPOCH.elapsed().unwrap().as_secs(), event).body(event.to_owned()).unwrap();
+    for (endpoint, is_replay) in [("webhook/billing", false), ("webhook/shipping", false), ("webhook/billing", true)] {
+        let scope = post(async |attempt: Attempt| attempt.scope().as_str().to_owned());
+        let app = Router::new().route("/", scope).route_layer(recipe(Arc::clone(&store), endpoint));
+        let response = app.oneshot(delivery.clone()).await.unwrap();
+        assert_eq!(response.headers().contains_key("idempotent-replayed"), is_replay);
+        assert_eq!(to_bytes(response.into_body(), 1000).await.unwrap(), endpoint);
+    }
+}
+
+#[tokio::test]
+async fn two_endpoints_on_one_store_each_handle_an_event() {
+    check_endpoints(|store, name| standard(store, name, Webhook::new(SECRET).unwrap()), sign_standard).await;
+    check_endpoints(|store, name| stripe(store, name, SECRET.to_owned()), sign_stripe).await;
 }
 
 async fn check_failover(recipe: fn(Link) -> IdempotencyLayer<Link>, sign: fn(&str, u64, &str) -> Builder) {
@@ -89,10 +113,10 @@ async fn check_failover(recipe: fn(Link) -> IdempotencyLayer<Link>, sign: fn(&st
 
 #[tokio::test(start_paused = true)]
 async fn a_standard_webhook_survives_a_failover() {
-    check_failover(|link| standard(link, Webhook::new(SECRET).unwrap()), sign_standard).await;
+    check_failover(|link| standard(link, "webhook/bank", Webhook::new(SECRET).unwrap()), sign_standard).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_event_of_stripe_survives_a_failover() {
-    check_failover(|link| stripe(link, SECRET.to_owned()), sign_stripe).await;
+    check_failover(|link| stripe(link, "webhook/stripe", SECRET.to_owned()), sign_stripe).await;
 }

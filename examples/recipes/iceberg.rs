@@ -3,6 +3,8 @@
 //! Iceberg's Java client treats a 409 as proof that its commit failed, so the layer itself must never send a 409. An
 //! interrupted commit must not run again either, because it may conflict with its own first attempt. So its retry gets
 //! 500, which makes the client keep its files.
+//!
+//! Pass a layer that has your scope. Like a preset, the function replaces any earlier value of the options that it sets.
 
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::json;
@@ -10,7 +12,7 @@ use tower_idempotency::{IdempotencyLayer, KeySyntax, OnAbandoned, Outcome};
 
 pub fn iceberg<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
     layer
-        .methods([Method::POST, Method::DELETE])
+        .methods([Method::POST, Method::PATCH, Method::PUT, Method::DELETE])
         .key_syntax(KeySyntax::new().uuid_only())
         .on_abandoned(OnAbandoned::Refuse)
         .outcome(|response| {

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, combinators::BoxBody};
 use poem::{
     Endpoint, EndpointExt, Request, RequestParts,
     endpoint::TowerCompatExt,
-    http::uri::Scheme,
+    http::uri::{Scheme, Uri},
     web::{LocalAddr, RemoteAddr},
 };
 use tower::{Layer, ServiceExt, service_fn};
@@ -27,11 +27,12 @@ pub fn guard<S: Store>(
         let endpoint = Arc::clone(&endpoint);
         async move {
             let (mut head, body) = request.into_parts();
-            let (local, remote) = head
+            let (local, remote, nested) = head
                 .extensions
-                .remove::<(LocalAddr, RemoteAddr)>()
+                .remove::<(LocalAddr, RemoteAddr, Uri)>()
                 .expect("`before` adds them");
-            let head = RequestParts::from((head, local, remote, Scheme::HTTP));
+            let mut head = RequestParts::from((head, local, remote, Scheme::HTTP));
+            head.uri = nested;
             // poem's errors, such as 404, must become responses. An error of the
             // service would interrupt the run.
             let response = endpoint
@@ -48,8 +49,15 @@ pub fn guard<S: Store>(
         .layer(service)
         .map_response(|response| response.map(|body| body.map_err(io::Error::other)));
     service.compat().before(|mut request| async move {
-        let addresses = (request.local_addr().clone(), request.remote_addr().clone());
-        request.extensions_mut().insert(addresses);
+        let local = request.local_addr().clone();
+        let remote = request.remote_addr().clone();
+        let nested = request.uri().clone();
+        request.extensions_mut().insert((local, remote, nested));
+        // `nest` removes its prefix, without which two routes could look alike to the
+        // layer. A request from `Request::builder` has only "/" as its original path.
+        if request.original_uri().path() != "/" {
+            *request.uri_mut() = request.original_uri().clone();
+        }
         Ok(request)
     })
 }

@@ -3,16 +3,19 @@
 mod agentic_commerce;
 mod browsers;
 mod deliveries;
+mod event_batches;
 mod failover;
 mod grpc_protocols;
 mod iceberg;
 mod key_source;
 mod lambda_crashes;
+mod lambda_options;
 mod lambda_retries;
 mod option_pairs;
 mod second_clicks;
 mod semantic;
 mod status;
+mod status_route;
 mod unread_keys;
 mod webhooks;
 

@@ -9,20 +9,25 @@ const LEASE: Duration = Duration::from_secs(180);
 
 pub fn standard<S: Store>(
     store: S,
+    endpoint: &str,
     secret: standardwebhooks::Webhook,
 ) -> IdempotencyLayer<S> {
     let id = KeySource::header(HeaderName::from_static("webhook-id"));
     IdempotencyLayer::new(store)
-        .webhook("webhook/bank", id, move |head, body| {
+        .webhook(endpoint, id, move |head, body| {
             secret.verify(body, &head.headers).is_ok()
         })
         .lease(LEASE)
 }
 
-pub fn stripe<S: Store>(store: S, secret: String) -> IdempotencyLayer<S> {
+pub fn stripe<S: Store>(
+    store: S,
+    endpoint: &str,
+    secret: String,
+) -> IdempotencyLayer<S> {
     let id = KeySource::json("/id");
     IdempotencyLayer::new(store)
-        .webhook("webhook/stripe", id, move |head, body| {
+        .webhook(endpoint, id, move |head, body| {
             verify(&secret, &head.headers, body) == Some(true)
         })
         .lease(LEASE)

@@ -111,7 +111,7 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
         ("docs/behaviour.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
         ("docs/existing.md", &["checks/drivers/existing/guide.rs", "checks/drivers/existing/shared.rs"]),
         ("docs/observability.md", &["tests/behaviour/layer/subscribers.rs"]),
-        ("docs/payments.md", &["examples/postgres/main.rs"]),
+        ("docs/payments.md", &["examples/postgres/main.rs", "examples/postgres/fingerprint.rs"]),
         ("docs/production.md", &["examples/production.rs", "tests/behaviour/docs/advice/production/example_test.rs"]),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/sessions.md", &["tests/behaviour/docs/advice/production/printed.rs"]),

@@ -90,9 +90,32 @@ async fn a_delivery_that_axum_accepts_is_not_too_large() {
 
 #[tokio::test]
 async fn one_route_books_an_event_once_for_each_tenant() {
-    let shop = Shop::open(per_team(webhook(in_header()))).await;
-    for (path, is_replay) in [("/hooks/review", false), ("/hooks/deploy", false), ("/hooks/deploy", true)] {
-        assert_eq!(shop.send("POST", path, &[("webhook-id", "1")], "").await.is_replay(), is_replay);
+    let teams = per_team(webhook(in_header()), "webhook/github", "/");
+    let shop = Shop::with(|routes| {
+        let routes = routes.route_layer(teams);
+        routes.clone().nest("/red", routes.clone()).nest("/blue", routes)
+    })
+    .await;
+    for is_replay in [false, true] {
+        for path in ["/hooks/review", "/hooks/deploy", "/a/hook", "/b/hook", "/a/", "/b/", "/red/hook", "/blue/hook"] {
+            assert_eq!(shop.send("POST", path, &[("webhook-id", "1"), FORGED], "").await.status, 400);
+            let response = shop.send("POST", path, &[("webhook-id", "1")], "").await;
+            assert_eq!((response.status.as_u16(), response.is_replay()), (201, is_replay), "{path}");
+        }
     }
-    assert_eq!(shop.runs.total(), 2);
+    assert_eq!(shop.runs.total(), 8);
+}
+
+#[tokio::test]
+async fn a_team_at_the_end_of_the_path_keeps_its_stored_scope_and_a_wrong_prefix_runs_nothing() {
+    let layer = webhook(in_header());
+    let deliver = async |layer| {
+        let shop = Shop::with(|routes| Router::new().nest("/v1", routes.route_layer(layer))).await;
+        (shop.send("POST", "/v1/hooks/m%C3%BCller", &[("webhook-id", "1")], "").await, shop.runs.total())
+    };
+    assert_eq!(deliver(layer.clone().scope(|_| Some("webhook/github/m%C3%BCller".into()))).await.1, 1);
+    assert!(deliver(per_team(layer.clone(), "webhook/github", "/v1/hooks/")).await.0.is_replay());
+    assert!(deliver(per_team(layer.clone(), "webhook/github", "/v1/hooks")).await.0.is_replay());
+    assert_eq!(deliver(per_team(layer.clone(), "webhook/github", "/hooks/")).await.0.problem(), "unknown-caller");
+    assert_eq!(deliver(per_team(layer, "webhook/gitlab", "/v1/hooks/")).await.1, 1);
 }

@@ -9,18 +9,19 @@ use tower_idempotency::{EncryptedStore, EncryptionKeys, Once, OnceError};
 
 use super::{lambda::for_lambda, recipes::status::with_status, *};
 
-async fn with_production_layer(recipe: impl Fn(Router, IdempotencyLayer<EncryptedStore<Link>>) -> Router) -> Retries {
+type Layer = IdempotencyLayer<EncryptedStore<Link>>;
+
+fn production(layer: Layer) -> Layer {
     let page = read("docs/production.md");
+    layer.recommended().keyed_fingerprint().lease(printed(&page, "lease")).wait(printed(&page, "wait")).scope(caller)
+}
+
+async fn retries_with(recipe: impl Fn(Router, EncryptedStore<Link>) -> Router) -> Retries {
     let start = async |link, work: Work| {
-        let layer = IdempotencyLayer::new(EncryptedStore::new(link, EncryptionKeys::new(1, [7; 32])))
-            .recommended()
-            .keyed_fingerprint()
-            .lease(printed(&page, "lease"))
-            .wait(printed(&page, "wait"))
-            .scope(caller);
-        let app = recipe(Router::new().route("/", post(move || work.run())), layer);
+        let store = EncryptedStore::new(link, EncryptionKeys::new(1, [7; 32]));
+        let app = recipe(Router::new().route("/", post(move || work.run())), store);
         async move || {
-            let request = Request::post("/").header(KEY.0, KEY.1).extension(Scope::new("anna"));
+            let request = Request::post("/").header(KEY.0, KEY.1).extension(Scope::new("tenant"));
             app.clone().oneshot(request.body(String::new()).unwrap()).await.unwrap().status().as_u16()
         }
     };
@@ -31,14 +32,17 @@ async fn with_production_layer(recipe: impl Fn(Router, IdempotencyLayer<Encrypte
 #[tokio::test(start_paused = true)]
 async fn a_lambda_function_with_a_short_timeout_survives_a_failover() {
     let timeout = Duration::from_secs(6);
-    let retries = with_production_layer(|routes, layer| for_lambda(routes, layer, timeout)).await;
+    let retries = retries_with(|routes, store| for_lambda(routes, store, timeout, production)).await;
     assert!(retries.slowest < timeout, "{retries:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_with_a_status_route_survives_a_failover() {
-    let retries = with_production_layer(|routes, layer| with_status(routes, layer, Duration::from_secs(10))).await;
-    assert!(retries.rejections.iter().all(|status| *status == 202), "{retries:?}");
+    let limit = Duration::from_secs(10);
+    let retries = retries_with(|routes, store| with_status(routes, production(Layer::new(store)), limit)).await;
+    // Only the retry that takes the key over starts the work, so only that one gets 202.
+    let (takeover, waiting) = retries.rejections.split_last().unwrap();
+    assert!(*takeover == 202 && waiting.iter().all(|status| *status == 409), "{retries:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,3 +43,12 @@ async fn a_conflict_of_the_catalog_is_replayed() {
     assert_eq!(code(&shop.post(&[KEY], "").await), 400);
     assert_eq!(json(&shop.post(&[], "").await)["run"], 2);
 }
+
+#[tokio::test]
+async fn the_recipe_keeps_guarding_the_other_routes_of_its_layer() {
+    let shop = Shop::open(iceberg(layer().scope(caller).methods([http::Method::PUT, http::Method::PATCH]))).await;
+    for method in ["PUT", "PUT", "PATCH", "PATCH"] {
+        assert_eq!(shop.send(method, "/roles/1", &[UUID, ("x-caller", method)], "").await.status, 201);
+    }
+    assert_eq!(shop.runs.total(), 2);
+}

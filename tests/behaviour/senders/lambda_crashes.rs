@@ -17,9 +17,9 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 #[tokio::test(start_paused = true)]
 async fn the_key_of_a_stopped_invocation_outlasts_the_purge_until_another_process_scans() {
     let store = Arc::new(MemoryStore::new());
-    let options = || layer_on(&store).recommended().scope(caller);
+    let options = |layer: IdempotencyLayer<_>| layer.recommended().scope(caller);
     let routes = || Router::new().route("/", post(pending::<()>));
-    let function = for_lambda(routes(), options(), Duration::from_secs(30));
+    let function = for_lambda(routes(), Arc::clone(&store), Duration::from_secs(30), options);
     // The end of its runtime stops the invocation.
     let invoke = move || {
         Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
@@ -34,7 +34,7 @@ async fn the_key_of_a_stopped_invocation_outlasts_the_purge_until_another_proces
     assert_eq!(Purge::new(Arc::clone(&store)).run().await.unwrap(), 0);
     assert!(store.lookup(&id).await.unwrap().is_some());
 
-    let _long_running = routes().route_layer(options());
+    let _long_running = routes().route_layer(options(layer_on(&store)));
     fast_forward(DAY).await;
     assert!(store.lookup(&id).await.unwrap().is_none());
 }

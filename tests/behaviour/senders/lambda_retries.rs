@@ -20,8 +20,8 @@ async fn invoke(memory: &Arc<MemoryStore>, runs: &Runs, work: Duration) -> Optio
         runs.count();
         sleep(if attempt.is_rerun() { work } else { 2 * TIMEOUT }).await;
     };
-    let layer = IdempotencyLayer::new(Arc::clone(&store)).recommended().scope(caller);
-    let app = for_lambda(Router::new().route("/", post(handler)), layer, TIMEOUT);
+    let routes = Router::new().route("/", post(handler));
+    let app = for_lambda(routes, Arc::clone(&store), TIMEOUT, |layer| layer.recommended().scope(caller));
     let request = Request::post("/").header(KEY.0, KEY.1).body(String::new()).unwrap();
     let response = timeout(TIMEOUT, app.oneshot(request)).await;
     // A stopped invocation never reaches the store again.

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use axum::{body::Body, response::IntoResponse, routing::post};
+use axum::{Extension, body::Body, response::IntoResponse, routing::post};
 use http::Response;
 use tower_idempotency::{Fingerprinter, KeySource, MemoryStore, Outcome, Profile};
 
@@ -24,6 +24,7 @@ const WEBHOOK: Setter =
 const AGENTIC_COMMERCE: Setter = ("agentic_commerce", |layer| layer.agentic_commerce(caller));
 const GRPC: Setter = ("grpc", Layer::grpc);
 const FORMS: Setter = ("form", |layer| layer.form("key"));
+const STRICT_FORMS: Setter = ("strict_form", |layer| layer.strict_form("key"));
 const ICEBERG: Setter = ("iceberg", iceberg);
 
 const OPTIONS: [Setter; 10] = [
@@ -35,7 +36,7 @@ const OPTIONS: [Setter; 10] = [
     ("scope", |layer| layer.scope(caller)),
     ("scope_async", |layer| layer.scope_async(async |_| Ok::<_, Response<String>>("tenant".into()))),
     ("scope_cookie", |layer| layer.scope_cookie("visitor")),
-    ("per_team", per_team),
+    ("per_team", |layer| per_team(layer, "webhook/github", "/")),
     ("semantic", |layer| layer.fingerprint(Fingerprinter::new().semantic())),
     ("guard_keyless", Layer::guard_keyless),
     ("profile", |layer| layer.profile(Profile::Stripe)),
@@ -43,8 +44,8 @@ const OPTIONS: [Setter; 10] = [
 
 const MOUNTS: [Mount; 3] = [
     ("route_layer", |routes, layer| routes.route_layer(layer)),
-    ("for_lambda", |routes, layer| for_lambda(routes, layer, MINUTE)),
-    ("with_status", |routes, layer| with_status(routes, layer, MINUTE)),
+    ("for_lambda", |routes, layer| for_lambda(routes, MemoryStore::new(), MINUTE, |_| layer)),
+    ("with_status", |routes, layer| with_status(routes, layer.scope(caller), MINUTE)),
 ];
 
 /// A request: its type, its body and the handler's status. Then what it has to get, as [`send`] writes it.
@@ -62,7 +63,7 @@ async fn handler(attempt: Attempt, headers: HeaderMap) -> impl IntoResponse {
 /// Returns the status or gRPC code, and then the attempt and what was replayed, or the type of a refusal.
 async fn send(app: &Router, (kind, body, status, _): Exchange) -> String {
     let mut request = Request::post("/pay").header(KEY.0, "017f22e2-79b0-7cc3-98c4-dc0c0c07398f");
-    request = request.header(JSON.0, kind).header("cookie", "visitor=v").extension(Scope::new("tenant"));
+    request = request.header(JSON.0, kind).header("cookie", "visitor=v");
     request = request.header(if status == "forged" { "x-bad" } else { "x-status" }, status);
     let response = app.clone().oneshot(request.body(body.to_owned()).unwrap()).await.unwrap();
     let (status, header) = (response.status(), |name| response.headers().get(name).map(|line| line.to_str().unwrap()));
@@ -76,13 +77,15 @@ async fn send(app: &Router, (kind, body, status, _): Exchange) -> String {
 }
 
 async fn check(preset: Setter, exchanges: &[Exchange]) {
+    // The scope that `with_status` expects from the authentication.
+    let scope = Scope::new(if preset.0 == AGENTIC_COMMERCE.0 { "/pay tenant" } else { "tenant" });
     let pairs = OPTIONS.into_iter().flat_map(|one| OPTIONS.map(|other| (one, other)));
     for order in pairs.flat_map(|(a, b)| [[preset, a, b], [a, preset, b], [a, b, preset]]) {
         // A recipe that mounts the layer takes the place of one option.
         let mounts = if order.iter().any(|(name, _)| *name == "nothing") { &MOUNTS[..] } else { &MOUNTS[..1] };
         for (mounted, mount) in mounts {
             let layer = order.iter().fold(Layer::new(MemoryStore::new()).scope(caller), |layer, (_, set)| set(layer));
-            let app = mount(Router::new().route("/pay", post(handler)), layer);
+            let app = mount(Router::new().route("/pay", post(handler)), layer).layer(Extension(scope.clone()));
             for exchange in exchanges {
                 assert_eq!(send(&app, *exchange).await, exchange.3, "{:?}, {mounted}", order.map(|(name, _)| name));
             }
@@ -137,6 +140,7 @@ async fn a_form_keeps_its_rules_in_every_combination() {
         (FORM, "key=k&item=8", "303", "400 text/html; charset=utf-8"),
     ];
     check(FORMS, &exchanges).await;
+    check(STRICT_FORMS, &exchanges).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,7 +150,7 @@ async fn an_iceberg_commit_in_doubt_never_gets_409_in_any_combination() {
 
 #[tokio::test]
 async fn two_presets_on_one_layer_panic_in_either_order() {
-    let presets = [WEBHOOK, AGENTIC_COMMERCE, GRPC, FORMS];
+    let presets = [WEBHOOK, AGENTIC_COMMERCE, GRPC, FORMS, STRICT_FORMS];
     for (first, second) in presets.into_iter().flat_map(|one| presets.map(|other| (one, other))) {
         let layer = first.1(Layer::new(MemoryStore::new()));
         let panic = catch_unwind(AssertUnwindSafe(|| second.1(layer))).unwrap_err();

@@ -1,13 +1,12 @@
 //! Looking up a key's status.
 
-use axum::{body::Body, middleware::map_request};
-use support::calls::{DAY, claimed, id, until};
+use support::calls::{DAY, claimed, id};
 use tower_idempotency::{
     KeyStatus, Once, Outcome, StoredResponse,
     testing::{Fault, Faulty, Operation},
 };
 
-use super::{recipes::status::with_status, *};
+use super::*;
 
 #[tokio::test]
 async fn the_layer_reports_each_state_of_a_key_and_changes_nothing() {
@@ -50,24 +49,4 @@ async fn a_record_that_cannot_be_read_is_an_error_and_never_unknown() {
     assert!(layer_on(&store).status(&id("k")).await.unwrap_err().is_damaged());
     store.fail_all(Operation::Lookup, Fault::BeforeEffect);
     assert!(layer_on(&store).status(&id("k")).await.unwrap_err().is_unavailable());
-}
-
-#[tokio::test]
-async fn slow_work_gets_202_and_only_its_caller_can_fetch_the_response() {
-    let authenticate = map_request(async |request: Request<Body>| {
-        let (mut head, body) = request.into_parts();
-        head.extensions.insert(caller(&head).unwrap());
-        Request::from_parts(head, body)
-    });
-    let shop = Shop::with(|routes| with_status(routes, layer(), Duration::from_millis(20)).layer(authenticate)).await;
-    let accepted = shop.post(&[KEY, HOLD], "").await;
-    assert_eq!(accepted.status, 202);
-    let ask =
-        |caller| shop.send("GET", accepted.headers["location"].to_str().unwrap(), &[KEY, ("x-caller", caller)], "");
-    shop.runs.reach(1).await;
-    assert_eq!(ask("tenant").await.status, 202);
-    shop.gate.notify_one();
-    let done = until("the response", || async { Some(ask("tenant").await).filter(|it| it.status != 202) }).await;
-    assert!(done.status == 201 && json(&done)["run"] == 1 && done.headers["cache-control"] == "no-store", "{done:?}");
-    assert_eq!(ask("another").await.text(), "resend with the same key");
 }

@@ -134,3 +134,23 @@ async fn events_that_were_booked_without_the_preset_stay_booked() {
         assert!(shop.post(&[(ID.0, id), SIGNED], "second").await.is_replay());
     }
 }
+
+#[tokio::test]
+async fn a_webhook_by_get_runs_only_for_a_signed_get_if_head_has_its_own_handler() {
+    for (has_head_handler, unverified_runs) in [(true, 0), (false, 2)] {
+        let runs = Runs::default();
+        let counter = runs.clone();
+        let route = axum::routing::get(async move || counter.count().to_string());
+        let route = if has_head_handler { route.head(async || ()) } else { route };
+        let layer = webhook(layer()).methods([http::Method::GET, http::Method::POST]);
+        let shop = Shop::with(|_| Router::new().route("/", route).route_layer(layer)).await;
+        for lines in [&[ID][..], &[ID, SIGNED]] {
+            assert_eq!(shop.send("HEAD", "/", lines, "").await.status, 200);
+        }
+        assert_eq!(shop.send("GET", "/", &[ID], "").await.problem(), "bad-signature");
+        assert_eq!(runs.total(), unverified_runs);
+        for _ in 0..2 {
+            assert_eq!(shop.send("GET", "/", &[ID, SIGNED], "").await.text(), (unverified_runs + 1).to_string());
+        }
+    }
+}

@@ -19,4 +19,6 @@ async fn main() {
         let response = schema.execute(request.data(Customer(customer))).await;
         assert_eq!(response.into_result().unwrap().data, value!({ "book": customer }));
     }
+    assert!(schema.execute(r#"mutation { book(key: "7001", item: "chair for GraphQL") }"#).await.is_err());
+    assert_eq!(recipes_check::bookings("chair for GraphQL"), 2);
 }

@@ -6,14 +6,20 @@ example!();
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     use tower_idempotency::MemoryStore;
     let once = Once::new(MemoryStore::new());
-    let mut jobs = MemoryStorage::new();
-    for _ in 0..2 {
-        jobs.push_task(TaskBuilder::new("chair for apalis".to_owned()).task_id(TaskId::from_int(7001)).build()).await?;
-    }
-    let worker = WorkerBuilder::new("invoices").backend(jobs).data(once).build(send_invoice);
-    tokio::select! {
-        ended = worker.run() => ended?,
-        () = recipes_check::booked("chair for apalis") => {}
+    // Two queues number their tasks alike.
+    for queue in ["invoices", "reminders"] {
+        let last = format!("the end of {queue}");
+        let mut jobs = MemoryStorage::new();
+        for (id, item) in [(7001, queue), (7001, queue), (7002, &last)] {
+            jobs.push_task(TaskBuilder::new(item.to_owned()).task_id(TaskId::from_int(id)).build()).await?;
+        }
+        let scope = tower_idempotency::Scope::new(queue);
+        let worker = WorkerBuilder::new(queue).backend(jobs).data(once.clone()).data(scope).build(send_invoice);
+        tokio::select! {
+            ended = worker.run() => ended?,
+            _ = async { (recipes_check::booked(queue).await, recipes_check::booked(&last).await) } => {}
+        }
+        assert_eq!(recipes_check::bookings(queue), 1);
     }
     Ok(())
 }
