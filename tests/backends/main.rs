@@ -28,6 +28,8 @@ mod stores {
     #[cfg(feature = "postgres")]
     mod postgres_pooler;
     #[cfg(feature = "postgres")]
+    mod postgres_repairs;
+    #[cfg(feature = "postgres")]
     mod postgres_standby;
     #[cfg(feature = "redis")]
     mod redis;

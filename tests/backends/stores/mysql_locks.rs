@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use sqlx::MySqlPool;
 use support::{
     calls::{LONG, claimed, id, until},
-    mysql::Server,
+    mysql::{IN_TRANSACTION, Server},
     proxy::Proxy,
     sockets::PATIENCE,
     sql::{Home, Kind, SqlPool},
@@ -51,6 +51,27 @@ async fn a_migration_succeeds_if_another_instance_has_made_its_change_first() {
     migrate_beside_a_transaction("add key (scope, idempotency_key), drop primary key", 2).await;
 }
 
+/// Writes queue behind a change that waits. But an index build needs the lock again at its end, so on a busy table a
+/// build that did not wait would be wasted.
+#[tokio::test]
+async fn on_mariadb_only_an_index_build_waits_for_its_lock_at_the_first_try() {
+    let database = Server::shared().database().await;
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    let pool = MySqlPool::connect_lazy_with(MySqlStore::options(database.url()).unwrap().port(proxy.port()));
+    let store = MySqlStore::new(pool.clone()).own_connections(0);
+    store.migrate_receipts().await.unwrap();
+    for (damage, waits) in [
+        ("idempotency_keys drop key purge_at", true),
+        ("idempotency_keys_receipts drop foreign key idempotency_keys_record", Server::is_mysql()),
+    ] {
+        pool.run(&format!("alter table {damage}")).await;
+        let sent = proxy.round_trips(async { store.migrate().await.unwrap() }).await;
+        let mut texts = sent.iter().map(|bytes| String::from_utf8_lossy(bytes));
+        let first_try = texts.find(|text| text.contains("alter table")).unwrap();
+        assert!(first_try.contains(&format!("session lock_wait_timeout = {}", u8::from(waits))), "{first_try}");
+    }
+}
+
 #[tokio::test]
 async fn a_locked_record_delays_the_other_writes_of_its_batch_by_one_lock_wait() {
     let database = Server::shared().database().await;
@@ -93,4 +114,23 @@ async fn a_renewal_that_ends_a_lease_is_not_sent_again_while_it_waits() {
     let sent = proxy.round_trips(async { _ = store.renew(&id("k"), token, ended, None).await.unwrap_err() }).await;
     locker.close().await;
     assert_eq!(sent.iter().filter(|bytes| String::from_utf8_lossy(bytes).contains("lease_until =")).count(), 1);
+}
+
+#[tokio::test]
+async fn a_purge_that_cannot_read_the_rows_it_has_locked_leaves_no_transaction_in_the_pool() {
+    let database = Server::shared().database().await;
+    let pool = database.pool(1).await;
+    let store = MySqlStore::new(pool.clone()).own_connections(0);
+    store.migrate().await.unwrap();
+    claimed(&store, "k").await;
+    pool.run("update idempotency_keys set expires_at = '2020-01-01', purge_at = '2020-01-01'").await;
+
+    // The statement succeeds, but the driver cannot parse a number in this encoding.
+    pool.run("set character_set_results = utf16").await;
+    let error = store.purge(1).await.unwrap_err();
+    assert!(error.is_damaged(), "{error:?}");
+
+    pool.run("set character_set_results = utf8mb4").await;
+    assert_eq!(pool.number(&format!("select {IN_TRANSACTION}")).await, 0);
+    until("the record is unlocked", async || (store.purge(1).await.unwrap() == 1).then_some(())).await;
 }
