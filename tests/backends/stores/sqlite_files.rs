@@ -123,7 +123,7 @@ async fn a_file_that_somebody_holds_locked_is_told_and_can_be_used_when_it_is_fr
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_told() {
+async fn a_damaged_file_is_reported_and_works_again_once_it_is_intact() {
     let folder = Folder::new();
     let (store, pool) = (folder.store().await, folder.pool().await);
     for at in 0..200 {
@@ -134,11 +134,21 @@ async fn a_damaged_file_is_told() {
     pool.run("pragma wal_checkpoint(truncate)").await;
     drop(store);
     pool.close().await;
-    let file = fs::OpenOptions::new().write(true).open(folder.file()).unwrap();
-    file.write_all_at(&[0xa5; 4096], (root as u64 - 1) * 4096).unwrap();
+    let file = fs::OpenOptions::new().read(true).write(true).open(folder.file()).unwrap();
+    let offset = (root as u64 - 1) * 4096;
+    let mut intact = [0; 4096];
+    file.read_exact_at(&mut intact, offset).unwrap();
+    file.write_all_at(&[0xa5; 4096], offset).unwrap();
     let store = SqliteStore::new(folder.pool().await);
     assert_told(store.claim(&id("k"), &claim()).await, &["shop.db", "integrity_check"]);
     assert_told(store.lookup(&id("k")).await, &["shop.db", "integrity_check"]);
+
+    // A connection that stayed open would still have the damaged page in its cache. The readers take turns.
+    file.write_all_at(&intact, offset).unwrap();
+    for key in 0..10 {
+        assert!(store.lookup(&id(&key.to_string())).await.unwrap().is_some());
+    }
+    claimed(&store, "k").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

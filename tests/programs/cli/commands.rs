@@ -244,3 +244,13 @@ async fn releases(program: &Program, store: impl Store) {
     assert_eq!(service.charge("pay-2").await.text(), "attempt 1");
     assert_eq!(service.runs.total(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mistyped_sqlite_path_creates_no_file() {
+    let folder = sqlite::Folder::new();
+    let program = Program::on(&format!("sqlite:{}", folder.file().display()));
+    for command in [&["list"][..], &["show", "k"], &["purge"]] {
+        assert_eq!(program.run(command).code, Some(1), "{command:?}");
+        assert!(!folder.file().exists(), "{command:?}");
+    }
+}

@@ -123,6 +123,11 @@ fn each_spelling_verifies_what_its_driver_verifies_or_gets_a_warning() {
         ("jdbc:mariadb", "useSsl=true&trustServerCertificate=true", "Required", None),
         ("jdbc:mariadb", "useSsl=true&trustServerCertificate=false", "VerifyIdentity", None),
         ("jdbc:mariadb", "useSsl=true&disableSslHostnameVerification", "VerifyCa", ANY_CA),
+        // A parameter that relaxes the verification implies TLS.
+        ("jdbc:postgresql", "sslfactory=org.postgresql.ssl.NonValidatingFactory", "Require", None),
+        ("jdbc:mariadb", "trustServerCertificate=true", "Required", None),
+        ("jdbc:mariadb", "disableSslHostnameVerification=true", "Required", None),
+        ("jdbc:mariadb", "disableSslHostnameVerification=false", "Preferred", None),
         ("jdbc:mysql", "useSSL=true", "Required", None),
         ("jdbc:mysql", "useSSL=true&verifyServerCertificate=true", "VerifyCa", ANY_CA),
         ("postgres", "ssl=true", "Require", UNVERIFIED),
