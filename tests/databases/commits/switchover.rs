@@ -110,6 +110,33 @@ async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
     assert_eq!(failed, [0; 3]);
 }
 
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn a_commit_stops_reconnecting_while_mysql_stays_read_only_and_its_retry_books_once() {
+    use sqlx::MySql;
+    use support::{databases::Hosted, mysql};
+
+    let server = mysql::Server::of(MySql::program(false));
+    let database = server.database().await;
+    let root = database.pool(4).await;
+    let mut shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;
+    root.run(&format!("create user seller; grant all on {}.* to seller", database.name)).await;
+    let (pool, opened) = full_pool::<MySql>(&database.url().replace("root@", "seller@")).await;
+    shop.pool = Arc::new(pool);
+    server.demote().await;
+
+    let flood = until("the commit ends", async || (opened.load(Relaxed) > 5 * CONNECTIONS).then_some(()));
+    tokio::select! {
+        // The shop responds to each database error with 422.
+        status = shop.book("k", vec![Insert("seat")]) => assert_eq!(status, 422),
+        () = flood => panic!("the commit keeps reconnecting"),
+    }
+
+    root.run("set global read_only = 0").await;
+    assert_eq!(shop.book("k", vec![Insert("seat")]).await, 201);
+    assert_eq!(shop.take_rows().await, ["seat"]);
+}
+
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_saturated_postgres_pool_leaves_the_old_primary_after_one_failed_request() {

@@ -1,14 +1,16 @@
 //! When `begin` hands out a guard, how long it waits for an earlier one, and when it fails.
 use std::time::Duration;
 
-use http::Extensions;
+use http::{Extensions, StatusCode};
 use support::{calls::id, sockets::PATIENCE, sqlite::Folder};
 use tokio::time::{self, Instant, sleep};
 use tower::BoxError;
 use tower_idempotency::{
-    MemoryStore, Once, SqliteTransaction,
+    Attempt, IdempotencyLayer, MemoryStore, Once, SqliteTransaction,
     store::{Token, TransactionalStore},
 };
+
+use crate::request::send;
 
 async fn once(folder: &Folder) -> Once {
     Once::transactional(folder.store().await).store_timeout(PATIENCE).lease(10 * PATIENCE)
@@ -49,6 +51,22 @@ async fn begin_fails_after_two_seconds_if_its_caller_holds_the_guard() {
         Ok((has_failed, waited.as_secs()))
     });
     assert_eq!(ran.await.unwrap().into_result(), (true, 2));
+}
+
+#[tokio::test]
+async fn the_error_response_after_a_failed_second_begin_is_not_stored() {
+    let folder = Folder::new();
+    let layer = IdempotencyLayer::transactional(folder.store().await).store_timeout(PATIENCE).lease(10 * PATIENCE);
+    let deadlocks = async |attempt: Attempt| {
+        let transaction = attempt.transaction::<SqliteTransaction>().unwrap();
+        let _first = transaction.begin().await.unwrap();
+        time::pause();
+        assert!(transaction.begin().await.is_err());
+        time::resume();
+        StatusCode::INTERNAL_SERVER_ERROR
+    };
+    assert_eq!(send(layer.clone(), "k", deadlocks).await, 500);
+    assert_eq!(send(layer, "k", async |_| StatusCode::CREATED).await, 201);
 }
 
 #[tokio::test]
