@@ -112,3 +112,11 @@ async fn an_error_that_is_stored_after_a_step_is_logged_but_not_one_after_a_deci
         assert_eq!(log.events("error_stored_over_steps", &[]).len(), warnings, "{script:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_commit_waits_up_to_a_second_for_another_branch_to_replay_the_step_that_followed_it() {
+    const MAIL: Action = Step("mail", OK);
+    const FIRST: (Script, &str) = (&[Join(&[Commit("book", FAILS)], &[Sleep(900), MAIL])], "book mail 500");
+    check(Recommended, &[FIRST, (&[Join(&[BOOK], &[Sleep(900), MAIL])], "book +book 201")]).await;
+    check(Recommended, &[FIRST, (&[Join(&[BOOK], &[Sleep(1100), MAIL])], "book book:changed 500")]).await;
+}

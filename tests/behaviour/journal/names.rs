@@ -71,3 +71,24 @@ async fn a_slow_run_does_not_get_the_result_that_a_retry_has_saved_in_another_pl
     let slow = &[Try(&[Step("book", FAILS)]), Retry(&[Item("two", &[BOOK]), Fail(500)]), Item("mail", OK), BOOK];
     check(Plain, &[(slow, "book [two book 500] mail book:changed 500")]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_operators_result_is_valid_although_the_name_of_the_unfinished_step_was_used_twice() {
+    const TIMES_OUT: Action = Step("a", &[Sleep(2000), Fail(500)]);
+    let shop = check(Resumable, &[(&[Join(&[TIMES_OUT], &[Sleep(1000), A])], "a a:changed 500")]).await;
+    assert_eq!(shop.operator().settle_step(&id("k"), "a", &()).await.unwrap(), Settled::Done);
+    assert_eq!(shop.attempt(Resumable, &[A]).await, "201");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_is_too_long_leaves_nothing_that_blocks_the_corrected_handler() {
+    let name = "n".repeat(256).leak();
+    let report = format!("a {name}:changed 500");
+    let crashes = vec![A, Try(vec![Step(name, OK)].leak()), Crash].leak();
+    let fails = vec![A, Step(name, OK)].leak();
+    for set_up in [Plain, Recommended, Resumable] {
+        for first in [&*crashes, &*fails] {
+            check(set_up, &[(first, &report), (&[A, Step("b", OK)], "b 201")]).await;
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::pending, panic::AssertUnwindSafe};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use support::prelude::*;
+use support::{log::Log, prelude::*};
 use tower_idempotency::{KeyError, Once, OnceError, OnceFuture, Ran, Rejection};
 
 /// A result with more than one field.
@@ -242,4 +242,14 @@ async fn one_key_in_two_scopes_stays_separate_in_every_operation_of_once() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_result_that_is_too_large_to_be_stored_is_logged() {
+    for (length, warnings) in [(98, 0), (99, 1)] {
+        let (log, _guard) = Log::start();
+        let once = Once::from(IdempotencyLayer::new(MemoryStore::new()).response_limit(100));
+        drop(keep(&once, "k", "x".repeat(length)).await);
+        assert_eq!(log.events("result_not_stored", &["WARN"]).len(), warnings, "{length}");
+    }
 }

@@ -94,6 +94,25 @@ async fn a_retry_or_a_recovery_finishes_the_work_of_the_inner_layer() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_recover_function_of_the_inner_layer_gets_the_record_even_if_the_outer_layer_has_one() {
+    let with_function: Change = |layer| layer.recover("others", async |_| Err("this is not its record".into()));
+    for outer in [SAME, with_function] {
+        let layer = plain();
+        let charges = Runs::default();
+        let own = charges.clone();
+        let inner = layer.clone().resumable().recover("orders", async move |attempt| {
+            step(&attempt, "charge", &own).await.unwrap();
+            Ok(http::Response::default())
+        });
+        let app = stack(&outer(layer), inner, buy(&charges, 500));
+        assert_eq!(pay(&app).await, 500);
+        sleep(10 * MINUTE).await;
+        // The handler would respond with 201.
+        assert_eq!((pay(&app).await, charges.total()), (200, 2));
+    }
+}
+
 #[tokio::test]
 async fn each_store_lets_the_recovery_of_the_inner_layer_find_the_record() {
     let (layer, charges) = (on(fresh_store()), Runs::default());

@@ -25,9 +25,9 @@ async fn a_step_around_one_that_has_used_the_transaction_runs_again_after_a_roll
 
 #[tokio::test]
 async fn a_step_within_a_nested_run_fails_if_it_uses_the_outer_transaction() {
-    for is_outer_step in [false, true] {
+    for (is_outer_step, is_transactional) in [(false, false), (true, false), (true, true)] {
         let ledger = Ledger::new();
-        let nested = if is_outer_step { Once::transactional(Ledger::new()) } else { Once::new(MemoryStore::new()) };
+        let nested = if is_transactional { Once::transactional(Ledger::new()) } else { Once::new(MemoryStore::new()) };
         let booked = Arc::new(Mutex::new(None));
         let own = Arc::clone(&booked);
         let ordered = Once::transactional(ledger.clone()).key("tenant", "k").run(async move |outer| {
