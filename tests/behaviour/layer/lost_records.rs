@@ -76,3 +76,27 @@ async fn a_response_is_stored_although_its_reclaim_fails_once_or_is_sent_twice()
         assert!(charge(&layer, "k", &Charges::free()).await.is_replay());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_stored_although_interrupted_retries_win_both_tries_of_its_reclaim() {
+    let charges = Charges::held();
+    let store = Watched::new();
+    let layer = IdempotencyLayer::new(Arc::clone(&store));
+    let interrupt_a_retry = async || {
+        take_over(&*store.inner, "k").await;
+        end_lease(&*store.inner, "k").await;
+    };
+    let run = charges.begin(charge(&layer, "k", &charges)).await;
+    interrupt_a_retry().await;
+    let first_try = store.hold_next(Operation::Claim, Gate::AfterEffect);
+    tokio::join!(run.end(), async {
+        store.reach(Operation::Claim, 2).await;
+        interrupt_a_retry().await;
+        drop(first_try);
+    });
+
+    assert_eq!(layer.drain(PATIENCE).await, 0);
+    // The run's own claim, and two reclaims of two tries each.
+    assert_eq!(store.calls(Operation::Claim), 5);
+    assert!(charge(&layer, "k", &Charges::free()).await.is_replay());
+}

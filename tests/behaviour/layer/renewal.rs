@@ -205,3 +205,12 @@ async fn a_run_that_was_interrupted_is_remembered_for_a_minute_however_short_the
     sleep(Duration::from_secs(59)).await;
     assert_eq!(charge(&layer, "k", &Charges::free()).await.headers["x-attempt"], "2");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_run_is_remembered_for_ten_leases_however_short_the_retention_is() {
+    let lease = Duration::from_secs(30);
+    let layer = IdempotencyLayer::new(MemoryStore::new()).lease(lease).retention(Duration::from_secs(1));
+    interrupt(&layer, "k").await;
+    sleep(10 * lease - Duration::from_secs(1)).await;
+    assert_eq!(charge(&layer, "k", &Charges::free()).await.headers["x-attempt"], "2");
+}

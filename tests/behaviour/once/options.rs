@@ -14,6 +14,21 @@ async fn hang(_: Attempt) -> Result<u32, &'static str> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_crash_a_call_waits_at_most_a_minute_and_never_runs_before_the_lease_ends() {
+    let store = Arc::new(MemoryStore::new());
+    let once = Once::new(Arc::clone(&store));
+    let lease = Lease { term: Duration::from_secs(90), unsettled: PATIENCE };
+    let dead = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease);
+    let _ = store.claim(&once.key("orders", "k").id().unwrap(), &dead).await.unwrap();
+    let start = Instant::now();
+
+    assert!(matches!(once.key("orders", "k").run(number).await, Err(OnceError::Refused(Rejection::InFlight))));
+    assert_eq!(start.elapsed().as_secs(), 60);
+    assert_eq!(once.key("orders", "k").run(number).await.unwrap(), Ran::Now(2));
+    assert!(start.elapsed() >= lease.term);
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_a_crash_a_call_waits_for_the_lease_or_tells_how_long_it_lasts() {
     let store = Arc::new(MemoryStore::new());
     let once = Once::new(Arc::clone(&store));

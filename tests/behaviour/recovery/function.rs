@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use futures_util::future::join_all;
 use support::log::Log;
 use tokio::time::Instant;
 use tower_idempotency::{Outcome, Ran, StepError};
@@ -211,4 +212,39 @@ async fn the_response_of_a_recovery_obeys_the_response_limit() {
         sleep(7 * MINUTE).await;
         assert_eq!(send(&app, "k").await.0, status);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_function_that_hangs_blocks_its_key_for_30_minutes_unless_a_run_timeout_is_set() {
+    let default = layer(MemoryStore::new());
+    let patient = layer(MemoryStore::new()).run_timeout(HOUR);
+    for (layer, limit) in [(default, 30 * MINUTE), (patient, HOUR)] {
+        let layer = layer.recover("payments", |_| pending());
+        pay(&layer, "k").await;
+        // The function starts after five minutes.
+        sleep(limit + 3 * MINUTE).await;
+        assert_eq!(pay(&layer, "k").await.0, 409);
+        sleep(4 * MINUTE).await;
+        assert_eq!(pay(&layer, "k").await.0, 201);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_order_that_a_retry_books_while_its_recovery_is_queued_is_not_refunded() {
+    let refunds = Runs::default();
+    let own = refunds.clone();
+    let layer = layer(MemoryStore::new()).recover("payments", async move |attempt| {
+        sleep(5 * MINUTE).await;
+        refund(attempt, own).await
+    });
+    let pay_all = async || {
+        let keys = Vec::from_iter((0..20).map(|key| key.to_string()));
+        let responses = join_all(keys.iter().map(|key| pay(&layer, key))).await;
+        [201, 409, 410].map(|status| responses.iter().filter(|response| response.0 == status).count())
+    };
+    pay_all().await;
+    sleep(8 * MINUTE).await;
+    assert_eq!(pay_all().await, [4, 16, 0]);
+    sleep(15 * MINUTE).await;
+    assert_eq!((pay_all().await, refunds.total()), ([4, 0, 16], 16));
 }

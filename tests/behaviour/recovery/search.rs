@@ -213,3 +213,20 @@ async fn a_failed_recovery_is_repeated_when_its_backoff_ends_and_not_with_the_ne
     sleep(2 * SECOND).await;
     assert_eq!(calls.total(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_record_is_recovered_once_although_later_pages_fail_until_they_are_skipped() {
+    let mut store = Paged::new(MemoryStore::new(), 2);
+    store.fails = |call| call < 30 && call % 6 >= 3;
+    let store = Arc::new(store);
+    let (layer, refunds) = refunding(layer(store.clone()), "payments");
+    for key in 0..20 {
+        pay(&layer, &key.to_string()).await;
+    }
+    sleep(30 * MINUTE).await;
+    for key in 0..20 {
+        assert_eq!(pay(&layer, &key.to_string()).await.0, 410, "{key}");
+    }
+    assert_eq!(refunds.total(), 20);
+    assert!(store.pages.load(SeqCst) > 30);
+}
