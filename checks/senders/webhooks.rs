@@ -120,3 +120,9 @@ async fn a_standard_webhook_survives_a_failover() {
 async fn an_event_of_stripe_survives_a_failover() {
     check_failover(|link| stripe(link, "webhook/stripe", SECRET.to_owned()), sign_stripe).await;
 }
+
+#[test]
+#[should_panic = "secret"]
+fn an_empty_secret_is_a_mistake() {
+    let _ = stripe(MemoryStore::new(), "webhook/stripe", String::new());
+}

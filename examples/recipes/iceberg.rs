@@ -4,7 +4,7 @@
 //! interrupted commit must not run again either, because it may conflict with its own first attempt. So its retry gets
 //! 500, which makes the client keep its files.
 //!
-//! Pass a layer that has your scope. Like a preset, the function replaces any earlier value of the options that it sets.
+//! Pass a layer that has your scope. Like a preset, the function replaces earlier values of the options that it sets.
 
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::json;

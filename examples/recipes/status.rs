@@ -1,9 +1,9 @@
 //! A status route for slow requests.
 //!
 //! A POST that takes longer than `limit` gets 202 while its handler continues, and the client then polls the response's
-//! `Location` with the same key header. Until its handler has started, a request gets no 202, so a duplicate waits as
-//! usual. Set `limit` and the layer's `wait` below the timeout of your proxy. Requests are not stored, so after a crash
-//! the client has to send its request again.
+//! `Location` with the same `Idempotency-Key` header. A request gets no 202 until its handler has started, or if its
+//! key is not in that header. Set `limit` and the layer's `wait` below the timeout of your proxy. Requests are not
+//! stored, so after a crash the client has to send its request again.
 //!
 //! The status route finds the caller's keys by a `Scope` that your authentication, outside of this router, puts into
 //! the request's extensions. Give the layer the same scope, for example with
@@ -81,8 +81,9 @@ async fn start(work: Extension<Arc<Work>>, request: Request, next: Next) -> Resp
             let error = StatusCode::INTERNAL_SERVER_ERROR;
             return (error, Outcome::NothingDone, text).into_response();
         }
-        // A run that has failed open has no record for the status route to find.
-        if attempt.is_protected() {
+        // The status route has to find the record. A run that has failed open has none.
+        let has_key = key(request.headers()).as_ref() == Some(attempt.key());
+        if has_key && attempt.is_protected() {
             work.started.notify_one();
         }
     }
@@ -95,9 +96,7 @@ async fn status<S: Store>(
     headers: HeaderMap,
 ) -> Response {
     let Some(scope) = scope else { return StatusCode::UNAUTHORIZED.into_response() };
-    let Ok(key) =
-        IdempotencyKey::parse(headers.get_all("idempotency-key"), Profile::Default)
-    else {
+    let Some(key) = key(&headers) else {
         return StatusCode::BAD_REQUEST.into_response();
     };
     let response = match layer.status(&RecordId::new(scope.0, key)).await {
@@ -108,4 +107,8 @@ async fn status<S: Store>(
         Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     };
     ([("cache-control", "no-store")], response).into_response()
+}
+
+fn key(headers: &HeaderMap) -> Option<IdempotencyKey> {
+    IdempotencyKey::parse(headers.get_all("idempotency-key"), Profile::Default).ok()
 }

@@ -47,7 +47,7 @@ pub fn webhook(store: impl Store, endpoint: &str, secret: &str) -> MethodRouter 
     let once = Once::new(store)
         .recommended()
         .lease(Duration::from_secs(180)) // Outlasts a database failover.
-        .wait(Duration::from_secs(10))
+        .no_wait() // The waits for several events would add up.
         .retention(Duration::from_secs(35 * 24 * 3600)); // Outlasts the redeliveries.
     post(receive).with_state(Endpoint { once, scope: Scope::new(endpoint), mac })
 }

@@ -31,7 +31,6 @@ mod recipes {
     pub(super) mod iceberg;
     #[path = "../../../../examples/recipes/status.rs"]
     pub(super) mod status;
-    pub(super) mod scripts;
     pub(super) mod teams;
 }
 

@@ -4,8 +4,10 @@ use std::{cell::RefCell, io};
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
+use support::calls::{LONG, id};
 use tower_idempotency::{
-    MemoryStore, Once,
+    Fingerprint, MemoryStore, Once,
+    store::{Claim, Token},
     testing::{Fault, Faulty, Operation},
 };
 
@@ -108,6 +110,18 @@ async fn each_endpoint_has_its_own_events_and_finds_those_of_the_earlier_recipe(
         assert_eq!(deliver(&app(Arc::clone(&store), endpoint), &["a"]).await, 200);
         assert_eq!(calls().len(), total);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_a_dead_instance_holds_does_not_delay_the_others() {
+    let store = MemoryStore::new();
+    let dead = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), LONG);
+    let _ = store.claim(&id("a"), &dead).await.unwrap();
+    let app = app(store, "tenant");
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), deliver(&app, &["a", "b"])).await.unwrap(), 503);
+    tokio::time::sleep(2 * LONG.term).await;
+    assert_eq!(deliver(&app, &["a", "b"]).await, 200);
+    assert_eq!(calls(), ["b", "a"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use futures_util::stream;
 use support::calls::until;
 use tokio::time::sleep;
 use tower_idempotency::{
-    MemoryStore, OnOutage,
+    KeySource, MemoryStore, OnOutage,
     testing::{Fault, Faulty, Operation},
 };
 
@@ -125,4 +125,10 @@ async fn inside_nest_the_location_leads_to_the_response() {
         sleep(60 * LIMIT).await;
         assert_eq!(send(&app, "GET", "/shops/7/status", "").await.status(), 201);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_the_status_route_would_not_read_gets_the_response_instead_of_202() {
+    let (app, _) = slow(unscoped().scope(caller).key_source(KeySource::json("/id")));
+    assert_eq!(send(&app, "POST", "/pay", r#"{"id":"order-7"}"#).await.status(), 201);
 }

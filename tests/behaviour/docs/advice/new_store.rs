@@ -2,9 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{Router, body::Body, extract::Request, http::StatusCode, response::IntoResponse, routing::post};
+use axum::{
+    Router,
+    body::Body,
+    extract::{Path, Request},
+    http::StatusCode,
+    middleware::map_request,
+    response::IntoResponse,
+    routing::{Route, any, post},
+};
 use support::prelude::Runs;
-use tower::ServiceExt;
+use tower::{Layer as _, ServiceExt, layer::layer_fn};
 use tower_idempotency::{
     Attempt, IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Outcome, Settled, StepError, Store,
     store::RecordId,
@@ -32,20 +40,23 @@ fn while_emptying(
     new: IdempotencyLayer<impl Store>,
     old_id: fn(&Request) -> Option<RecordId>,
 ) -> Router {
-    let both = during_migration(routes.clone(), old.clone(), new.clone());
-    let only_new = routes.route_layer(new);
-    Router::new().fallback(async move |request: Request| {
-        let status = match old_id(&request) {
-            Some(id) => old.status(&id).await,
-            None => Ok(KeyStatus::Unknown),
-        };
-        let app = match status {
-            Ok(KeyStatus::Unknown) => only_new,
-            Ok(_) => both,
-            Err(_) => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
-        };
-        app.oneshot(request).await.into_response()
-    })
+    let copying = new.clone().outcome(|_| Outcome::Done);
+    routes.route_layer(layer_fn(move |route: Route| {
+        let both = copying.layer(old.layer(route.clone()));
+        let alone = new.layer(route);
+        let old = old.clone();
+        any(async move |request: Request| {
+            let status = match old_id(&request) {
+                Some(id) => old.status(&id).await,
+                None => Ok(KeyStatus::Unknown),
+            };
+            match status {
+                Ok(KeyStatus::Unknown) => alone.oneshot(request).await.into_response(),
+                Ok(_) => both.oneshot(request).await.into_response(),
+                Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+            }
+        })
+    }))
 }
 
 #[test]
@@ -167,5 +178,22 @@ async fn after_the_move_a_retry_runs_only_if_the_old_layer_would_have_run_it() {
                 assert_eq!((first, ran), (expected[0], expected[1].1), "{case}");
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn emptying_keeps_the_routes_for_an_outer_route_layer_a_fallback_and_a_merge() {
+    let layer = || IdempotencyLayer::new(MemoryStore::new());
+    let emptying = |path| {
+        let routes = Router::new().route(path, post(async |_: Path<u8>, _: Attempt| StatusCode::CREATED));
+        while_emptying(routes, layer(), layer(), |_| None)
+    };
+    let authenticate = map_request(async |request: Request| {
+        request.headers().contains_key("authorization").then_some(request).ok_or(StatusCode::UNAUTHORIZED)
+    });
+    let app = emptying("/orders/{id}").merge(emptying("/refunds/{id}")).route_layer(authenticate).fallback(async || ());
+    for (header, status) in [("x-guest", 401), ("authorization", 201)] {
+        let request = Request::post("/orders/7").header("idempotency-key", "k").header(header, "anna");
+        assert_eq!(app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status(), status);
     }
 }
