@@ -33,7 +33,7 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup toolchain install 1.95 --profile minimal
       - if: runner.os != 'Windows'
         run: ulimit -Sn 256 && cargo test --workspace
@@ -52,14 +52,14 @@ jobs:
       matrix:
         dependencies: [locked, newest]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - if: matrix.dependencies == 'newest'
         run: cargo update
         env:
           CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS: allow
       - run: scripts/test
       # The public vectors of RFC 8785 are not part of this repository.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           repository: cyberphone/json-canonicalization
           ref: 19d51d7fe467d4706a3ff08adf8a748f29fc21e0
@@ -80,7 +80,7 @@ jobs:
       matrix:
         group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, install, stores, upgrades, systems, lowest, newest]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # Several groups compare with earlier releases, or clone the repository. 0 fetches the whole history.
           fetch-depth: 0
@@ -88,14 +88,14 @@ jobs:
       - run: git config --global --add safe.directory '*'
       - run: rustup component add clippy rustfmt
       # The script uses it to fetch its tools, the newest servers, and older versions of Rust.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
           generate-run-shell: false
       # Debian's Node.js is too old for Playwright.
       - if: matrix.group == 'servers' || matrix.group == 'libraries'
-        uses: actions/setup-node@v4
+        uses: actions/setup-node@v6
         with:
           node-version: 20
       - run: scripts/check ${{ matrix.group }}
@@ -110,7 +110,7 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: nightly
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup toolchain install nightly --profile default
       - run: scripts/check docs
 
@@ -118,7 +118,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
