@@ -211,3 +211,10 @@ fn assert_golden(lines: &[String], golden: &str) {
     }
     assert_eq!(lines.len(), golden.lines().count());
 }
+
+/// A unit test of the encoding checks that the crate also writes these bytes.
+#[test]
+fn the_golden_response_of_the_first_format_can_be_read() {
+    let stored = tower_idempotency::StoredResponse::from_encoded(&include_bytes!("../golden/response-v1.bin")[..]);
+    assert!(stored.unwrap().to_response().unwrap().headers()["x-b"].is_sensitive());
+}
