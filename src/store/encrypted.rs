@@ -52,7 +52,7 @@ use cipher::RecordCipher;
 /// # Keys and rotation
 ///
 /// An encryption key is 32 random bytes, from a key management service or one of your deployment's secrets. Never
-/// derive it from a password. The guide shows [how to rotate keys](crate::guide::stores#encrypt-stored-responses).
+/// derive it from a password. The guide shows [how to rotate keys](crate::guide::stores#rotate-the-encryption-key).
 ///
 /// # Enable encryption in a running service
 ///

@@ -113,7 +113,14 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
         ("docs/forms.md", &["tests/integrations/ecosystem/forms/recipe.rs", "tests/behaviour/senders/form_scripts.rs"]),
         ("docs/observability.md", &["tests/behaviour/layer/subscribers.rs"]),
         ("docs/payments.md", &["examples/postgres/main.rs", "examples/postgres/fingerprint.rs"]),
-        ("docs/production.md", &["examples/production.rs", "tests/behaviour/docs/advice/production/example_test.rs"]),
+        (
+            "docs/production.md",
+            &[
+                "examples/production.rs",
+                "tests/behaviour/docs/advice/balance.rs",
+                "tests/behaviour/docs/advice/production/example_test.rs",
+            ],
+        ),
         ("docs/recipes.md", &["checks/senders/recipes/lambda.rs"]),
         ("docs/sessions.md", &["tests/behaviour/docs/advice/production/printed.rs"]),
         ("docs/stores.md", &["tests/behaviour/docs/advice/production/mysql_pool.rs"]),

@@ -60,10 +60,11 @@ impl Table {
         if WITHOUT_RESPONSE.contains(&ending) {
             return "interrupted";
         }
-        if column == "`recommended`" && before == NOTHING {
-            return if self.released.contains(ending) { "released" } else { "stored" };
-        }
         let row = self.row(before, ending).unwrap_or_else(|| panic!("no row has {ending} after \"{before}\""));
+        if column == "`recommended`" && before == NOTHING {
+            let on_production_page = if self.released.contains(ending) { "released" } else { "stored" };
+            assert_eq!(self.rows[row][column], on_production_page, "{ending}");
+        }
         &self.rows[row][column]
     }
 }

@@ -120,3 +120,19 @@ async fn a_failed_commit_waits_up_to_a_second_for_another_branch_to_replay_the_s
     check(Recommended, &[FIRST, (&[Join(&[BOOK], &[Sleep(900), MAIL])], "book +book 201")]).await;
     check(Recommended, &[FIRST, (&[Join(&[BOOK], &[Sleep(1100), MAIL])], "book book:changed 500")]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_omitted_unsent_call_blocks_the_work_after_a_crash_until_it_is_skipped_or_retracted() {
+    const HOLD: Action = Step("hold", OK);
+    const SHIP: Action = Step("ship", OK);
+    const BLOCKED: &[(Script, &str)] = &[
+        (&[HOLD, Step("mail", &[Retract("mail"), Fail(500)])], "hold mail 500"),
+        (&[HOLD, Step("ship", &[Crash])], "ship 500"),
+        (&[HOLD, SHIP], "ship 503"),
+    ];
+    assert_eq!(check(Resumable, BLOCKED).await.attempt(Resumable, &[HOLD, Skip("mail"), SHIP]).await, "201");
+
+    let shop = check(Resumable, BLOCKED).await;
+    assert_eq!(shop.operator().retract_step(&id("k"), "mail").await.unwrap(), Settled::Done);
+    assert_eq!(shop.attempt(Resumable, &[HOLD, SHIP]).await, "201");
+}

@@ -303,7 +303,7 @@ async fn it_may_not_leave_out_a_finished_step_after_its_decision() {
     assert_eq!(debits.total(), 0);
 }
 
-/// The recipe of docs/recovery.md, for a balance that covers one payout.
+/// The advice of docs/recovery.md on locks and task-locals, for a balance that covers one payout.
 #[tokio::test(start_paused = true)]
 async fn a_lock_and_a_tenant_in_the_shared_function_hold_for_a_recovery() {
     tokio::task_local!(static TENANT: String);

@@ -87,7 +87,7 @@ async fn extensions_that_are_used_again_after_a_success_get_a_new_key() {
     assert_eq!(till.charges.total(), 2);
 }
 
-/// What docs/behaviour.md says about reqwest-retry.
+/// What the documentation of `ReqwestMiddleware` says about reqwest-retry.
 #[tokio::test]
 async fn reqwest_retry_alone_does_what_the_guide_says() {
     let client = builder().with(theirs()).build();
