@@ -3,6 +3,7 @@
 pub mod calls;
 pub mod charges;
 pub mod concurrency;
+pub mod deadline;
 pub mod example;
 pub mod failing_store;
 pub mod fresh;
