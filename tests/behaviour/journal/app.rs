@@ -10,6 +10,7 @@ pub(super) use self::{Action::*, SetUp::*};
 use std::{collections::HashMap, sync::Mutex};
 
 use futures_util::future::{BoxFuture, join};
+use support::deadline::Deadline;
 use tower_idempotency::{
     Once, Receipt, StepError,
     store::{ReceiptStatement, Record},
@@ -38,6 +39,7 @@ pub(super) enum Action {
     Decide(Name, Script),
     /// Commits if its script succeeds.
     Commit(Name, Script),
+    CommitItem(Name, Script),
     Skip(Name),
     Retract(Name),
     /// Runs a nested, resumable `Once`.
@@ -118,6 +120,7 @@ pub(super) async fn check(set_up: SetUp, attempts: &[(Script, &str)]) -> Shop {
 
 impl Shop {
     pub(super) async fn attempt(&self, set_up: SetUp, script: Script) -> String {
+        let _deadline = Deadline::after(60 * SECOND, format!("{set_up:?}, {script:?}"));
         let instance = self.instance(set_up);
         let request = Request::post("/").header("idempotency-key", "k").body(axum::body::Body::empty()).unwrap();
         let status = instance.app(script).oneshot(request).await.unwrap().status();
@@ -217,7 +220,7 @@ impl Context {
                 let decide = || self.work(name, script).map(|done| done.map(|()| result));
                 self.end(name, attempt.decide(name, decide).await.map(drop))?;
             }
-            Commit(name, script) => {
+            Commit(name, script) | CommitItem(name, script) => {
                 let transaction = |receipt| {
                     let context = Self { commit: Some((name, receipt)), ..self.clone() };
                     async move {
@@ -226,7 +229,11 @@ impl Context {
                         context.execute(name).await
                     }
                 };
-                self.end(name, attempt.commit_once(name, transaction).await)?;
+                let result = match action {
+                    Commit(..) => attempt.commit_once(name, transaction).await,
+                    _ => attempt.commit_item(name, transaction).await,
+                };
+                self.end(name, result)?;
             }
             Skip(name) => attempt.skip_step(name),
             Retract(name) => attempt.retract_step(name),
