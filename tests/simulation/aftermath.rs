@@ -98,6 +98,7 @@ impl Service for Aftermath {
             (Limit::CommitAfterReaction, ledger.is_held_up),
             (Limit::NoDecision, lacks_decision),
             (Limit::RetractionTooLate, ledger.calls.is_overtaken),
+            ledger.dropped_result(),
         ];
         ledger.require_unless(!(has_given_up && can_finish), "the operator's findings let the work finish", &limits);
         if *id == self.setup.id() {

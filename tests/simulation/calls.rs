@@ -11,6 +11,8 @@ const DECISION_HOLDS: &str = "a decision on which a call depends never changes";
 pub(crate) struct Calls {
     /// For each step, the runs of its calls that may have arrived.
     sent: BTreeMap<String, Vec<usize>>,
+    /// The steps with a call that has sent nothing.
+    pub(super) retracted: BTreeSet<String>,
     /// The steps whose result has reached the record, even if their run has not learnt of that.
     pub(super) stored: BTreeSet<String>,
     /// What an operator finds for the steps of a handler that is no shop.
@@ -47,6 +49,11 @@ pub(crate) struct RunCalls {
 }
 
 impl Calls {
+    /// Returns whether a step was called, and the handler has retracted each call.
+    pub(super) fn is_unsent(&self, name: &str) -> bool {
+        self.retracted.contains(name) && !self.sent.contains_key(name)
+    }
+
     /// Notes that an operator has found no trace of a step, so it may be called once more, or never again.
     pub(super) fn retract(&mut self, name: &str) {
         self.sent.entry(name.to_owned()).and_modify(Vec::clear);

@@ -10,6 +10,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode;
+use tokio::time::Instant;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_idempotency::{
     Attempt, IdempotencyLayer, OnAbandoned, Once, OnceError, Outcome, Rejection, Scope, Verdict,
@@ -18,13 +19,14 @@ use tower_idempotency::{
 };
 
 use super::{
+    capacity::{TOO_MANY_RUNS, TOO_MANY_WAITERS},
     handler::{Failure, Run},
     ledger::Ledger,
     limits::Limit,
-    network::pause,
+    network::{OTHER_KEY, pause},
     recovery::{RECOVER_AFTER, fulfil, recover},
     setup::{Front, LOCKED, MEANT, Protocol, Setup},
-    world::World,
+    world::{LARGE_RESPONSE, LARGE_TRANSACTION, World},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +65,10 @@ impl Instance {
         if setup.waits {
             layer = layer.wait(Duration::from_secs(2));
         }
+        let capacity = world.ledger().lock().capacity;
+        layer = capacity.max_steps.into_iter().fold(layer, IdempotencyLayer::max_steps);
+        layer = capacity.max_waiters.into_iter().fold(layer, IdempotencyLayer::max_waiters);
+        layer = capacity.max_runs.into_iter().fold(layer, IdempotencyLayer::max_runs);
         layer = match setup.protocol {
             Protocol::Http => layer,
             Protocol::OutcomeFunction => {
@@ -100,9 +106,10 @@ impl Instance {
             (Some(_), Front::Once) => once = once.recover_after(RECOVER_AFTER).recover(&setup.key, function),
             (Some(_), _) => {
                 let ledger = world.ledger().clone();
+                let own_setup = Arc::clone(&setup);
                 let respond = move |run: usize| {
                     let status = if matches!(ledger.lock().runs[run].ending, Some(Ok(_))) { 200 } else { 410 };
-                    Response::builder().status(status).body(run.to_string().into()).unwrap()
+                    Response::builder().status(status).body(own_setup.body(run).into()).unwrap()
                 };
                 layer = layer
                     .recover_after(RECOVER_AFTER)
@@ -123,6 +130,43 @@ impl Instance {
             ledger.judge_untroubled(*run, answer, setup.front != Front::Once);
         }
         answer
+    }
+
+    /// Runs another key for so many milliseconds, unless `max_runs` rejects it.
+    pub(super) async fn occupy(self, milliseconds: u64) {
+        let key = format!("{OTHER_KEY}{milliseconds}");
+        let work = move || pause(milliseconds).map(Ok::<_, ()>);
+        if self.setup.front == Front::Once {
+            let _ = self.once.key("shop", key).run(move |_| work()).await;
+        } else {
+            let request = Request::post("/").header("idempotency-key", key).body(Body::empty()).unwrap();
+            let handler = service_fn(move |_| work().map_ok(|()| Response::new(Body::empty())));
+            let _ = self.layer.layer(handler).oneshot(request).await;
+        }
+    }
+
+    /// Notes which limit has rejected a call that was sent at this time.
+    fn note_rejection(&self, rejection: &Rejection, sent: Instant) {
+        let setup = &self.setup;
+        let mut ledger = self.world.ledger().lock();
+        // A recovery and an outer layer reject duplicates without a wait too.
+        let would_wait = setup.capacity.max_waiters.is_some() && setup.recovery.is_none() && !setup.has_outer_layer;
+        let event = match rejection {
+            Rejection::TooManyRuns if !ledger.runs.is_empty() => TOO_MANY_RUNS,
+            Rejection::InFlight if would_wait && sent.elapsed().is_zero() => TOO_MANY_WAITERS,
+            _ => return,
+        };
+        ledger.occurred.insert(event.to_owned());
+    }
+
+    fn check_replay(&self, body: &str) {
+        let Ok(run) = body.parse() else { return };
+        let mut ledger = self.world.ledger().lock();
+        ledger.require(body == self.setup.body(run), "a response is replayed unchanged");
+        if self.setup.payload_bytes > 0 {
+            let has_writes = ledger.rows.iter().any(|row| row.run == Some(run));
+            ledger.occurred.insert(if has_writes { LARGE_TRANSACTION } else { LARGE_RESPONSE }.to_owned());
+        }
     }
 
     /// Judges a sale by the shop's ledger, after a last request unless the client has given up or believes a refusal.
@@ -172,11 +216,12 @@ impl Instance {
                 (Limit::StepRenamed, ledger.occurred.contains("a deployment renames a step")),
                 (Limit::RerunRefused, ledger.refuses_reruns && (has_open_step || setup.recovery.is_none())),
                 (Limit::NoDecision, !has_retry && (lacks_decision || is_within_step)),
+                ledger.dropped_result(),
             ];
             let is_finished = !(is_resumable && is_half_done && (!gives_up || setup.recovery.is_some()));
             ledger.require_unless(is_finished, "a retry or a recovery in time finishes resumable work", &limits);
             let has_answer = !setup.program.sale().unwrap().is_repeatable() || last != Some(Answer::TryAgain);
-            let limits = [limits[0], limits[1], limits[2], (Limit::NoDecision, is_kept_out)];
+            let limits = [limits[0], limits[1], limits[2], (Limit::NoDecision, is_kept_out), ledger.dropped_result()];
             ledger.require_unless(has_answer, "once faults stop, a repeatable sale finishes", &limits);
             ledger.shop.was_refused || matches!(last, Some(Answer::RefusalOf(_))) && !ledger.shop.was_sold
         };
@@ -195,7 +240,8 @@ impl Instance {
 
     /// Sets `own` if the request leads to a run.
     async fn request(self, own: Arc<OnceLock<usize>>) -> Answer {
-        let Self { setup, world, layer, outer, .. } = self;
+        let Self { setup, world, layer, outer, .. } = self.clone();
+        let sent = Instant::now();
         let (is_grpc, has_outer_layer) = (setup.protocol == Protocol::Grpc, setup.has_outer_layer);
         let (frees_key, is_resumable, ledger) =
             (setup.is_recommended(), setup.program.is_resumable, world.ledger().clone());
@@ -233,7 +279,7 @@ impl Instance {
                     Err(Failure::Ours) => head.status(setup.catch_all),
                     Err(failure @ (Failure::Error | Failure::Panic)) => return Err(failure),
                 };
-                Ok(head.body(Body::from(run.number.to_string())).unwrap())
+                Ok(head.body(Body::from(setup.body(run.number))).unwrap())
             }
         };
         let service = layer.layer(service_fn(move |request: Request<_>| {
@@ -254,6 +300,11 @@ impl Instance {
         let (is_replay, has_trailers) = (header("idempotent-replayed").is_some(), body.trailers().is_some());
         let body = String::from_utf8(body.to_bytes().into()).unwrap();
         ledger.lock().require(!is_grpc || header(MEANT).is_none() || has_trailers, "a response keeps its trailers");
+        let rejection = [Rejection::TooManyRuns, Rejection::InFlight].into_iter().find(|it| body.contains(it.title()));
+        rejection.inspect(|rejection| self.note_rejection(rejection, sent));
+        if is_replay {
+            self.check_replay(&body);
+        }
         let message = header("grpc-message").map(|text| percent_decode(text.as_bytes()).decode_utf8_lossy());
         match status {
             _ if body.contains("outcome-unknown") => Answer::OutcomeUnknown,
@@ -270,7 +321,8 @@ impl Instance {
     }
 
     async fn message(self, own: Arc<OnceLock<usize>>) -> Answer {
-        let Self { setup, world, once, .. } = self;
+        let Self { setup, world, once, .. } = self.clone();
+        let sent = Instant::now();
         let is_resumable = setup.program.is_resumable;
         let work = once.key("shop", &setup.key).run(async move |attempt| {
             let run = Run::begin(world, attempt, false);
@@ -289,6 +341,10 @@ impl Instance {
             Err(OnceError::Failed((Failure::Refused(403..), run))) => Answer::RefusalOf(run),
             Ok(ran) => Answer::ResponseOf(ran.into_result()),
             Err(OnceError::Refused(Rejection::OutcomeUnknown)) => Answer::OutcomeUnknown,
+            Err(OnceError::Refused(rejection)) => {
+                self.note_rejection(&rejection, sent);
+                Answer::TryAgain
+            }
             Err(_) => Answer::TryAgain,
         }
     }

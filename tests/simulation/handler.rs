@@ -1,6 +1,7 @@
 //! Runs a generated program as a handler, and records its actions and the results that it saw in the ledger.
 
 mod calls;
+mod loops;
 mod shop;
 
 use std::{
@@ -15,7 +16,10 @@ use futures_util::future::{BoxFuture, join, try_join};
 use tokio::time::timeout;
 use tower_idempotency::{Attempt, Once, Ran};
 
-pub(super) use self::shop::{Saved, Selling};
+pub(super) use self::{
+    loops::{MANY_DECISIONS, loop_events},
+    shop::{Saved, Selling},
+};
 use super::{
     ledger::{Fate, Ledger},
     program::{Enclosure, Line, Mistake, Node, Program, Reaction},
@@ -189,6 +193,8 @@ impl Run {
                     }
                     rows = items(name).into();
                 }
+                Node::Payouts(name, payouts) => rows = self.pay_out(name, *payouts).await?,
+                Node::Decisions(name) => rows = self.commit_decisions(name).await?,
                 Node::Branch(name, paths) => rows = self.node(&paths[self.step(name).await?]).await?,
                 Node::Choice(name, paths) => rows = self.node(&paths[self.choose(name).await?]).await?,
                 Node::Sequence(nodes) => {
@@ -280,7 +286,7 @@ impl Run {
                             self.ledger.occurs("name used twice");
                         }
                         let result = if is_receipt {
-                            self.attempt.commit_once(name, |receipt| self.transact(row, 1, receipt)).await
+                            self.attempt.commit_once(name, |receipt| self.transact(row, 1, receipt)).await.map(drop)
                         } else {
                             self.attempt.step(name, |_| self.gateway(name)).await.map(drop)
                         };
@@ -297,7 +303,7 @@ impl Run {
                     write.await?;
                     self.transact(name, 1, receipt).await
                 });
-                self.reported(name, call.await).map(|()| vec![name.to_owned(), row])
+                self.reported(name, call.await).map(|_| vec![name.to_owned(), row])
             }
             Mistake::WriteInOnce { has_transaction, has_step } => {
                 let work = move |run: Arc<Self>| async move {

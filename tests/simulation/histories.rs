@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeSet,
-    iter,
     sync::{Arc, Mutex},
     thread,
     time::Duration,
@@ -25,13 +24,15 @@ use tower_idempotency::{
 
 use super::{
     aftermath::Aftermath,
+    capacity::{self, Capacity},
     client::{Answer, Instance},
+    handler::{MANY_DECISIONS, loop_events},
     ledger::Ledger,
     network::{LATE_COPY, Link, RESOLUTION, pause},
     operator::COMMANDS,
     program::Shape,
     recovery::{RECOVER_AFTER, Recovery},
-    report::{Report, seeds},
+    report::{Report, deadline, seeds},
     setup::Setup,
     shop_ledger::HOUR,
     transactions::{RECEIPT_TROUBLES, RUN_TROUBLES},
@@ -60,11 +61,17 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
     }
     setup.has_outer_layer = is_resumable && rng.u8(..4) == 0;
     let recovery = [Recovery::Finish, Recovery::Undo].get(rng.usize(..if is_sale { 4 } else { 6 })).copied();
+    setup.capacity = Capacity::generate(&mut Rng::with_seed(!seed));
+    setup.waits |= setup.capacity.max_waiters.is_some();
+    setup.payload_bytes = setup.capacity.longest_list.map_or(0, |longest| longest / 2);
     let setup = setup.recovering(recovery);
     let (setup, ledger, store) = (Arc::new(setup), Ledger::new(seed), Arc::new(MemoryStore::new()));
     ledger.lock().refuses_reruns = matches!(setup.policy, OnAbandoned::Refuse);
     ledger.lock().calls.consents = matches!(setup.policy, OnAbandoned::Ask(_)).then(BTreeSet::new);
     ledger.lock().is_resumable = is_resumable;
+    ledger.lock().capacity = setup.capacity;
+    ledger.lock().payload_bytes = setup.payload_bytes;
+    ledger.lock().is_calm = setup.program.has_long_loop() && rng.u8(..4) > 0;
     warnings::report_to(&ledger, &setup.id());
     let links = Mutex::new(Vec::new());
     let start = |number| {
@@ -84,7 +91,14 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
     // Where a function recovers the work, clients give up early.
     for _ in 0..rng.u8(if setup.recovery.is_some() || is_sale { 1..5 } else { 3..12 }) {
         let patience = Duration::from_millis(rng.u64(..8000));
-        tokio::spawn(timeout(patience, call(live(rng.usize(..count)), Arc::clone(&setup), ledger.clone())));
+        let instance = live(rng.usize(..count));
+        if setup.capacity.max_runs.is_some() && rng.bool() {
+            tokio::spawn(instance.clone().occupy(rng.u64(..2000)));
+        }
+        // One request runs, the next ones wait, and the last is one too many.
+        for _ in 0..setup.capacity.max_waiters.map_or(1, |most| rng.usize(1..=most + 2)) {
+            tokio::spawn(timeout(patience, call(instance.clone(), Arc::clone(&setup), ledger.clone())));
+        }
         pause(rng.u64(..1200)).await;
     }
     if setup.recovery.is_some() || is_sale {
@@ -99,6 +113,12 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
         (0..count).for_each(|number| drop(live(number).layer.layer(())));
         pause(rng.u64(..4000)).await;
     }
+    if setup.capacity.max_steps.is_some() {
+        ledger.note("all instances are killed, and restart without max_steps".to_owned());
+        links.lock().unwrap().iter().for_each(Link::kill);
+        ledger.lock().may_be_unknown = true;
+    }
+    ledger.lock().capacity = Capacity { max_steps: None, longest_list: None, ..setup.capacity };
     ledger.lock().is_healed = true;
     ledger.note("the faults stop".to_owned());
     for number in 0..count {
@@ -165,10 +185,11 @@ async fn is_left_to_recovery(setup: &Setup, store: &MemoryStore, ledger: &Ledger
 }
 
 fn simulate(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
-    on_paused_time(history(seed, is_resumable))
+    on_paused_time(seed, history(seed, is_resumable))
 }
 
-pub(super) fn on_paused_time<F: Future>(history: F) -> F::Output {
+pub(super) fn on_paused_time<F: Future>(seed: u64, history: F) -> F::Output {
+    let _deadline = deadline(seed, Duration::from_secs(60));
     Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(history)
 }
 
@@ -184,17 +205,20 @@ fn resumable_handlers_finish_every_key_once_the_faults_stop() {
 }
 
 /// Runs a thousand histories with the feature `full`, or so many in a thorough run. Each of the troubles has to occur.
-/// Other builds run only the first 250, which are too few to contain each rare event.
+/// Other builds run only the first 250, which are too few to contain each rare event, but have to cross each
+/// threshold.
 fn judge(thorough: u64, is_resumable: bool, troubles: Vec<String>) {
     let is_short = !cfg!(feature = "full") && !support::is_thorough();
     let report = for_each_seed(if is_short { 250 } else { 1_000 }, thorough, |seed, report| {
         let (setup, ledger) = simulate(seed, is_resumable);
         report.lock().unwrap().add(seed, &setup, &ledger);
     });
+    let thresholds = capacity::EVENTS.into_iter().chain(is_resumable.then_some(MANY_DECISIONS));
+    let thresholds = thresholds.map(str::to_owned).chain(loop_events());
     if is_short {
-        return report.require(iter::empty());
+        return report.require(thresholds);
     }
-    let troubles = troubles.into_iter().chain(RECEIPT_TROUBLES.map(|trouble| trouble.in_receipt()));
+    let troubles = thresholds.chain(troubles).chain(RECEIPT_TROUBLES.map(|trouble| trouble.in_receipt()));
     report.conclude(troubles.chain([LATE_COPY, RESOLUTION, "Finish"].into_iter().chain(COMMANDS).map(str::to_owned)));
 }
 
@@ -206,10 +230,13 @@ pub(super) fn for_each_seed(short: u64, thorough: u64, history: impl Fn(u64, &Mu
     thread::scope(|scope| {
         for first in 0..threads {
             let (seeds, report, history) = (seeds.clone(), &report, &history);
-            scope.spawn(move || {
+            let work = move || {
                 let _listening = warnings::listen();
                 seeds.skip(first).step_by(threads).for_each(|seed| history(seed, report));
-            });
+            };
+            // A deadline reports the name of its thread.
+            let name = thread::current().name().unwrap_or_default().to_owned();
+            thread::Builder::new().name(name).spawn_scoped(scope, work).unwrap();
         }
     });
     report.into_inner().unwrap()

@@ -11,6 +11,7 @@ use tower_idempotency::{StoredResponse, store::RecordId};
 
 use super::{
     calls::{Calls, RunCalls},
+    capacity::{Capacity, RESULT_DROPPED},
     client::Answer,
     handler::Failure,
     limits::Limit,
@@ -34,6 +35,11 @@ pub(crate) struct Entries {
     /// Whether the faults have stopped.
     pub(crate) is_healed: bool,
     pub(super) refuses_reruns: bool,
+    /// The limits that are in force.
+    pub(super) capacity: Capacity,
+    pub(crate) payload_bytes: usize,
+    /// Whether the network has fewer faults, so that a run can reach the end of a long loop.
+    pub(super) is_calm: bool,
     /// Whether an operator has let the work resume.
     pub(super) is_resumed: bool,
     /// What warnings have pointed to since the operator last looked.
@@ -153,6 +159,11 @@ impl Ledger {
         if entries.is_healed { 0 } else { entries.dice(place).u64(..sides) }
     }
 
+    /// Returns the result of a commit or of an enclosing step.
+    pub(crate) fn payload(&self) -> String {
+        "x".repeat(self.lock().payload_bytes)
+    }
+
     /// Returns one of these troubles in a third of all calls.
     pub(crate) fn trouble(&self, place: &str, troubles: &[Trouble]) -> Option<Trouble> {
         let count = troubles.len() as u64;
@@ -211,6 +222,10 @@ impl Entries {
         self.require(holds || excuse.is_some(), promise);
     }
 
+    pub(super) fn dropped_result(&self) -> (Limit, bool) {
+        (Limit::ResultTooLarge, self.occurred.contains(RESULT_DROPPED))
+    }
+
     /// Counts a store call. Returns whether there were so many that the engine must be in a loop without a pause.
     pub(super) fn is_spinning(&mut self) -> bool {
         self.store_calls += 1;
@@ -254,8 +269,12 @@ impl Entries {
         self.work_begins(run, name);
         if is_sent {
             self.sends(run, name);
+        } else {
+            self.calls.retracted.insert(name.to_owned());
         }
         self.runs[run].met.insert(name.to_owned());
+        let is_allowed = self.capacity.max_steps.is_none_or(|most| self.runs[run].met.len() <= most);
+        self.require(is_allowed || self.runs[run].is_nested, "no step starts beyond max_steps");
         self.require(!self.finished.contains_key(name), "a finished step never runs again");
     }
 
@@ -369,7 +388,11 @@ impl Entries {
         let is_reported = writers.all(|run| last == Answer::ResponseOf(run));
         self.require(is_reported, NO_WRITES);
         self.require(!self.has_passed_mistake, NO_MISTAKE);
-        let limits = [(Limit::RefundBegun, is_left_to_recovery), (Limit::CommitAfterReaction, self.is_held_up)];
+        let limits = [
+            (Limit::RefundBegun, is_left_to_recovery),
+            (Limit::CommitAfterReaction, self.is_held_up),
+            self.dropped_result(),
+        ];
         let has_finished = last != Answer::TryAgain || setup.program.has_mistake;
         self.require_unless(has_finished, "once faults stop, every key finishes", &limits);
         let is_refused = self.refuses_reruns || self.calls.consents.is_some();

@@ -25,10 +25,12 @@ pub(crate) enum Limit {
     RetractionTooLate = 15,
     /// The handler has reacted to `StepError::Store` with another step.
     StoreErrorIgnored = 16,
+    /// The store has rejected the list with the result, so the step has finished without it.
+    ResultTooLarge = 17,
 }
 
 impl Limit {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::UnsavedResponse,
         Self::FailureWithinStep,
         Self::StepTooOld,
@@ -45,6 +47,7 @@ impl Limit {
         Self::CommitAfterReaction,
         Self::RetractionTooLate,
         Self::StoreErrorIgnored,
+        Self::ResultTooLarge,
     ];
 }
 

@@ -4,6 +4,7 @@
 
 mod aftermath;
 mod calls;
+mod capacity;
 pub(crate) mod client;
 mod handler;
 mod histories;

@@ -41,7 +41,7 @@ const EVENTS: [&str; 9] = [
 #[test]
 fn nested_work_pays_everybody_once_however_its_attempts_fail() {
     let report = for_each_seed(400, 20_000, |seed, report| {
-        let (plan, ledger) = on_paused_time(simulate(seed));
+        let (plan, ledger) = on_paused_time(seed, simulate(seed));
         report.lock().unwrap().add_history(seed, &plan, &ledger);
     });
     report.require(EVENTS.into_iter().map(str::to_owned).chain(STARTS.map(|start| format!("{start:?}"))));

@@ -4,7 +4,7 @@ use std::{
     future::pending,
     iter::repeat_with,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -15,13 +15,16 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 use tower_idempotency::{IdempotencyKey, MemoryStore, StoredResponse, store::*};
 
-use super::ledger::Ledger;
+use super::{capacity::LIST_REJECTED, ledger::Ledger};
 
 /// The time limit of a store call, in milliseconds.
 pub(super) const STORE_TIMEOUT: u64 = 400;
 
 pub(super) const LATE_COPY: &str = "a write of steps arrives after its caller has seen it fail";
 pub(super) const RESOLUTION: &str = "a commit in doubt is resolved";
+
+/// The prefix of the keys that only take up a permit of `max_runs`.
+pub(super) const OTHER_KEY: &str = "other-";
 
 /// The record, token, hash of the name and content of a receipt.
 type Statement = (RecordId, Token, String, StoredResponse);
@@ -31,6 +34,8 @@ pub(super) struct Link {
     instance: usize,
     pub(super) ledger: Ledger,
     store: Arc<MemoryStore>,
+    /// The records of other keys, which neither the faults nor the operator reach.
+    others: Arc<OnceLock<Arc<MemoryStore>>>,
     /// The parameter of a statement is its position here.
     statements: Arc<Mutex<Vec<Statement>>>,
     is_reliable: bool,
@@ -44,6 +49,7 @@ impl Link {
             instance,
             ledger,
             store,
+            others: Arc::default(),
             statements: Arc::default(),
             is_reliable: false,
             is_dead: Arc::default(),
@@ -69,9 +75,15 @@ impl Link {
         if self.is_reliable { 0 } else { self.ledger.roll("network", sides) }
     }
 
+    /// Returns a number below 100, of which the highest stand for faults.
+    fn luck(&self) -> u64 {
+        let is_calm = self.ledger.lock().is_calm;
+        if is_calm && self.roll(10) > 0 { 0 } else { self.roll(100) }
+    }
+
     /// A moment at which the instance may crash or be cut off. A dead instance never gets past it.
     pub(super) async fn may_break(&self) {
-        let luck = self.roll(100);
+        let luck = self.luck();
         self.ledger.lock().troubles += usize::from(luck >= 96);
         match luck {
             _ if self.is_dead() => {}
@@ -102,12 +114,15 @@ impl Link {
         T: Send + 'static,
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
+        if id.key().as_str().starts_with(OTHER_KEY) {
+            return call(Arc::clone(self.others.get_or_init(Arc::default)), id.clone()).await;
+        }
         self.may_break().await;
         if self.ledger.lock().is_spinning() {
             pending::<()>().await;
         }
         let delay = self.roll(3 * STORE_TIMEOUT);
-        let luck = self.roll(100);
+        let luck = self.luck();
         let is_cut_off = Instant::now() < *self.cut_until.lock().unwrap();
         self.ledger.lock().troubles += usize::from(luck >= 82 || is_cut_off);
         let (before, after, has_reply) = match luck {
@@ -208,7 +223,18 @@ impl Store for Link {
     ) -> Result<Fenced, StoreError> {
         let what = if lease.term.is_zero() { "abandon" } else { steps.map_or("renew", |_| "save steps") };
         let steps = steps.cloned();
-        self.send(what, id, async move |store, id| store.renew(&id, token, lease, steps.as_ref()).await).await
+        let ledger = self.ledger.clone();
+        let renew = async move |store: Arc<MemoryStore>, id| {
+            let longest = ledger.lock().capacity.longest_list;
+            if steps.as_ref().zip(longest).is_some_and(|(steps, longest)| steps.as_encoded().len() > longest) {
+                ledger.occurs(LIST_REJECTED);
+                ledger.note(LIST_REJECTED.to_owned());
+                ledger.lock().troubles += 1;
+                return Err(StoreError::rejected("the list is too long"));
+            }
+            store.renew(&id, token, lease, steps.as_ref()).await
+        };
+        self.send(what, id, renew).await
     }
 
     async fn complete(

@@ -6,6 +6,9 @@ use fastrand::Rng;
 
 use super::sale::{Booking, Sale};
 
+/// The length of a long loop. A receipt names at most four other calls, and saves at most four decisions.
+pub(super) const LINES: usize = 6;
+
 /// What the place where a program runs allows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shape {
@@ -46,6 +49,10 @@ pub(super) enum Node {
     AllItems(String),
     /// A loop with a receipt for each item.
     CommitItems(String),
+    /// A long loop whose calls fail alike.
+    Payouts(String, Payouts),
+    /// A long loop of decisions, and a commit that depends on them.
+    Decisions(String),
     /// A step that is left out if it is known to be done.
     Skippable(String),
     /// A decision that takes a while to read, and may refuse.
@@ -72,6 +79,22 @@ pub(super) enum Node {
 pub(crate) struct Line {
     pub(crate) row: String,
     pub(crate) has_savepoint: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Payouts {
+    pub(super) mails: Mails,
+    /// Whether each line has a commit, after whose failure the loop continues. Otherwise one commit follows the loop.
+    pub(super) books_each: bool,
+}
+
+/// What a retry does with the optional call of each payout.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Mails {
+    Repeated,
+    Skipped,
+    /// Each call is inside an item, which the retry replays without entering it.
+    Omitted,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -102,6 +125,10 @@ pub(super) enum Mistake {
     WriteInOnce { has_transaction: bool, has_step: bool },
 }
 
+impl Mails {
+    pub(super) const ALL: [Self; 3] = [Self::Repeated, Self::Skipped, Self::Omitted];
+}
+
 impl Program {
     pub(crate) fn generate(rng: &mut Rng, shape: Shape) -> Self {
         let is_resumable = shape.is_resumable;
@@ -121,9 +148,17 @@ impl Program {
         let has_mistake = generator.rng.u8(..6) == 0 && !is_resumable;
         if has_mistake {
             let mistake = generator.mistake();
-            nodes.insert(rng.usize(..=before_writes), mistake);
+            nodes.insert(generator.rng.usize(..=before_writes), mistake);
+        } else if generator.rng.u8(..3) == 0 {
+            // Mostly the first node, because a loop shows little unless several attempts reach it.
+            let position = if generator.rng.u8(..3) == 0 { before_writes - 1 } else { 0 };
+            nodes[position] = generator.long_loop();
         }
         Self { has_transaction, has_mistake, is_resumable, root: Node::Sequence(nodes) }
+    }
+
+    pub(super) fn has_long_loop(&self) -> bool {
+        self.root.has_long_loop()
     }
 
     pub(crate) fn sale(&self) -> Option<&Sale> {
@@ -190,6 +225,20 @@ impl Generator<'_> {
         }
     }
 
+    fn long_loop(&mut self) -> Node {
+        let name = "l0".to_owned();
+        let node = if self.shape.is_resumable && self.rng.u8(..4) == 0 {
+            Node::Decisions(name)
+        } else {
+            Node::Payouts(name, Payouts { mails: self.rng.choice(Mails::ALL).unwrap(), books_each: self.rng.bool() })
+        };
+        match self.rng.u8(..6) {
+            0 => Node::Around(self.enclosure(), "l".to_owned(), Box::new(node)),
+            1 => Node::Join(Box::new([node, self.node("l1".to_owned())])),
+            _ => node,
+        }
+    }
+
     fn call(&mut self, name: String) -> Node {
         match self.rng.u8(..6) {
             0 | 1 => Node::Step(name),
@@ -247,6 +296,10 @@ impl Node {
             || !matches!(self, Self::Nested(..)) && self.children().iter().any(Self::may_write)
     }
 
+    fn has_long_loop(&self) -> bool {
+        matches!(self, Self::Payouts(..) | Self::Decisions(_)) || self.children().iter().any(Self::has_long_loop)
+    }
+
     fn children(&self) -> &[Self] {
         match self {
             Self::Around(.., node) | Self::Timeout(node) | Self::React(.., node) => std::slice::from_ref(node),
@@ -274,6 +327,8 @@ impl Node {
             Self::AllItems(name) => format!("item for each of {name}a to {name}c that is open, even after a failure"),
             Self::Decision(name) => format!("decision {name}"),
             Self::CommitItems(name) => format!("commit_item for each of {name}a to {name}c that is open"),
+            Self::Payouts(name, payouts) => format!("loop {name} of {LINES} {payouts:?}"),
+            Self::Decisions(name) => format!("loop {name} of {LINES} decisions, and commit_once {name}w"),
             Self::Skippable(name) => format!("step {name}, skipped if it is done"),
             Self::Branch(name, _) => format!("step {name} chooses one of:"),
             Self::Choice(name, _) => format!("decision {name} chooses one of:"),

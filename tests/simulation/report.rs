@@ -6,7 +6,10 @@ use std::{
     fmt::Display,
     io::{self, Write},
     ops::Range,
+    time::Duration,
 };
+
+use support::deadline::Deadline;
 
 use super::{
     handler::{INGREDIENTS, RESUMABLE_INGREDIENTS},
@@ -41,6 +44,11 @@ pub(crate) fn seeds(all: Range<u64>) -> Range<u64> {
     let Ok(text) = env::var(SEED) else { return all };
     let number = |text: &str| text.parse::<u64>().unwrap();
     text.split_once("..").map_or_else(|| number(&text)..number(&text) + 1, |(from, to)| number(from)..number(to))
+}
+
+/// Reports the seed if its history is still running after this much real time.
+pub(crate) fn deadline(seed: u64, limit: Duration) -> Deadline {
+    Deadline::after(limit, format!("{SEED}={seed} repeats the history"))
 }
 
 impl Report {

@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use tower_idempotency::{IdempotencyKey, OnAbandoned, store::RecordId};
 
 use super::{
+    capacity::Capacity,
     handler::Failure,
     program::{Program, Shape},
     recovery::Recovery,
@@ -33,6 +34,9 @@ pub(crate) struct Setup {
     pub(super) protocol: Protocol,
     /// Whether a plain layer with records of its own is around the resumable one.
     pub(super) has_outer_layer: bool,
+    pub(super) capacity: Capacity,
+    /// The size of each response body, and of the results of commits and enclosing steps.
+    pub(crate) payload_bytes: usize,
     pub(crate) program: Arc<Program>,
 }
 
@@ -69,6 +73,8 @@ impl Setup {
                 _ => Protocol::Http,
             },
             has_outer_layer: false,
+            capacity: Capacity::default(),
+            payload_bytes: 0,
         }
     }
 
@@ -94,6 +100,11 @@ impl Setup {
             || self.front == Front::Once && self.program.sale().is_some()
     }
 
+    /// Returns the number of the run, with leading zeros.
+    pub(super) fn body(&self, run: usize) -> String {
+        "0".repeat(self.payload_bytes) + &run.to_string()
+    }
+
     /// Returns the response of a resumable handler, which states no outcome.
     pub(super) fn respond(&self, run: usize, result: Result<(), Failure>) -> Response<Body> {
         let status = match result {
@@ -107,7 +118,7 @@ impl Setup {
             Err(Failure::Ours) => self.catch_all,
             Err(Failure::Unexpected | Failure::Error | Failure::Panic) => 500,
         };
-        let (head, body) = (Response::builder().header(MEANT, status), Body::from(run.to_string()));
+        let (head, body) = (Response::builder().header(MEANT, status), Body::from(self.body(run)));
         if self.protocol != Protocol::Grpc {
             return head.status(status).body(body).unwrap();
         }
@@ -135,6 +146,7 @@ impl fmt::Display for Setup {
         let mode = if program.is_resumable { "resumable " } else { mode };
         writeln!(f, "{mode}{front:?}, {policy:?}, waits: {waits}, a failure of the engine becomes {catch_all}")?;
         writeln!(f, "{protocol:?}, behind a plain layer: {has_outer_layer}")?;
+        writeln!(f, "{:?}, payloads of {} bytes", self.capacity, self.payload_bytes)?;
         recovery.iter().try_for_each(|recovery| writeln!(f, "its recovery: {recovery:?}"))?;
         program.fmt(f)
     }

@@ -10,6 +10,10 @@ use tower_idempotency::{
 
 use super::{handler::Failure, ledger::Ledger, program::Line};
 
+pub(crate) const LARGE_RESULT: &str = "a large result of a commit is replayed";
+pub(crate) const LARGE_RESPONSE: &str = "a large response is replayed";
+pub(crate) const LARGE_TRANSACTION: &str = "a large response has committed with its writes";
+
 #[async_trait]
 pub(crate) trait World: Send + Sync + 'static {
     fn ledger(&self) -> &Ledger;
@@ -49,7 +53,7 @@ pub(crate) trait World: Send + Sync + 'static {
 /// Creates the statement of a receipt.
 pub(crate) type Statement<'a> = &'a (dyn Fn() -> ReceiptStatement + Sync);
 
-pub(crate) type Booked = Result<Result<(), SoldOut>, StepError<Failure>>;
+pub(crate) type Booked = Result<Result<String, SoldOut>, StepError<Failure>>;
 
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct SoldOut;
@@ -66,8 +70,9 @@ pub(crate) async fn book_with_receipt(
         if is_sold_out() {
             return Ok(Err(SoldOut));
         }
+        let result = Ok(world.ledger().payload());
         // The error looks like a final refusal.
-        world.commit(run, row, &|| receipt.statement(&Ok(()))).await.then_some(Ok(())).ok_or(Failure::Declined)
+        world.commit(run, row, &|| receipt.statement(&result)).await.then_some(result).ok_or(Failure::Declined)
     });
     book.await
 }

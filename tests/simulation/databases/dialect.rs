@@ -22,11 +22,11 @@ pub(super) trait Dialect: Stored {
     async fn commit(attempt: &Attempt, pool: &Pool<Self>, closure: &dyn Closure<Self>) -> Committed;
 }
 
-type Committed = Result<Result<(), SoldOut>, StepError<sqlx::Error>>;
+type Committed = Result<Result<String, SoldOut>, StepError<sqlx::Error>>;
 
 #[async_trait]
 pub(super) trait Closure<DB: Dialect>: Sync {
-    async fn run(&self, connection: &mut DB::Connection) -> Result<(), SoldOut>;
+    async fn run(&self, connection: &mut DB::Connection) -> Result<String, SoldOut>;
 }
 
 macro_rules! dialect {

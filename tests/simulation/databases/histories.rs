@@ -12,22 +12,25 @@ use tower_idempotency::{KeyStatus, store::TransactionalStore};
 
 use super::{
     dialect::{Dialect, age, receipt_troubles, run_troubles, tables},
-    world::{Database, FAILED_SAVEPOINT, PATIENCE},
+    world::{Database, FAILED_SAVEPOINT, LARGE_COMMIT, PATIENCE},
 };
 use crate::{
     client::{Answer, Instance},
     ledger::Ledger,
     program::Shape,
     recovery::Recovery,
-    report::{Report, seeds},
+    report::{Report, deadline, seeds},
     setup::Setup,
     shop_ledger::HOUR,
     warnings,
-    world::World,
+    world::{LARGE_RESPONSE, LARGE_RESULT, LARGE_TRANSACTION, World},
 };
 
 /// How often a key is delivered while there are troubles, unless it gets a final response sooner.
 const TROUBLED_DELIVERIES: usize = 4;
+
+/// The stores inline values of up to 8 KiB in their SQL, and send larger ones by another protocol.
+const LARGE_BYTES: usize = 9 << 10;
 
 /// Skips the five seconds for which a sale that takes another path waits for the step that it has left out. If the store
 /// is only slow, that call may fail instead, which the ledger allows for such a sale.
@@ -120,11 +123,13 @@ async fn judge<DB: Dialect>(pool: Pool<DB>, is_resumable: bool) {
     let store: Arc<dyn TransactionalStore> = DB::store(pool.clone());
     let _listening = warnings::listen();
     if is_resumable {
+        let large = [LARGE_RESULT, LARGE_RESPONSE, LARGE_COMMIT].map(str::to_owned);
         // The long run repeats the seeds of the short one, because the others lack a rare event.
-        return report(&pool, &store, if is_thorough() { 0..400 } else { 0..200 }, true).await.conclude([]);
+        return report(&pool, &store, if is_thorough() { 0..400 } else { 0..200 }, true).await.conclude(large);
     }
     let troubles = run_troubles(DB::KIND).iter().map(|trouble| trouble.in_run());
     let troubles = troubles.chain(receipt_troubles(DB::KIND).iter().map(|trouble| trouble.in_receipt()));
+    let troubles = troubles.chain([LARGE_RESULT, LARGE_RESPONSE, LARGE_TRANSACTION].map(str::to_owned));
     let report = report(&pool, &store, if is_thorough() { 200..1000 } else { 0..200 }, false).await;
     report.conclude(troubles.chain((DB::KIND == Kind::Postgres).then(|| FAILED_SAVEPOINT.to_owned())));
 }
@@ -137,9 +142,12 @@ async fn report<DB: Dialect>(
 ) -> Report {
     let mut report = Report::default();
     for seed in seeds(all) {
+        let _deadline = deadline(seed, 3 * PATIENCE);
         let shape = Shape { has_clock: false, writes_last: DB::KIND == Kind::Sqlite, is_resumable };
         let (mut setup, ledger) = (Setup::generate(seed, shape), Ledger::new(seed));
         ledger.lock().is_resumable = is_resumable;
+        setup.payload_bytes = if seed % 3 == 0 { LARGE_BYTES } else { 0 };
+        ledger.lock().payload_bytes = setup.payload_bytes;
         setup.key += if is_resumable { "r" } else { "" };
         // A recovery takes real time, so few sales have one.
         let recovery = [Recovery::Finish, Recovery::Undo].get(seed as usize % 8).copied();

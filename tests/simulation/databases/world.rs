@@ -206,7 +206,7 @@ struct Booking<'a, DB: Dialect> {
 
 #[async_trait]
 impl<DB: Dialect> Closure<DB> for Booking<'_, DB> {
-    async fn run(&self, connection: &mut DB::Connection) -> Result<(), SoldOut> {
+    async fn run(&self, connection: &mut DB::Connection) -> Result<String, SoldOut> {
         let Self { database, row, trouble, is_sold_out } = self;
         let is_early = database.ledger.roll(row, 2) == 1;
         for is_before_write in [true, false] {
@@ -217,10 +217,11 @@ impl<DB: Dialect> Closure<DB> for Booking<'_, DB> {
                 let _ = DB::send(connection, &database.insert(&format!("{row}@"), *trouble)).await;
             }
         }
-        if is_sold_out() { Err(SoldOut) } else { Ok(()) }
+        if is_sold_out() { Err(SoldOut) } else { Ok(database.ledger.payload()) }
     }
 }
 
+pub(super) const LARGE_COMMIT: &str = "`commit` meets a trouble with a large result";
 pub(super) const FAILED_SAVEPOINT: &str = "a savepoint fails to begin in an aborted transaction";
 
 #[async_trait]
@@ -286,6 +287,9 @@ impl<DB: Dialect> World for Database<DB> {
         }
         let trouble = self.ledger.trouble(row, run_troubles(DB::KIND));
         self.ledger.note(format!("run {run} books {row} with {trouble:?}"));
+        if trouble.is_some() && self.ledger.lock().payload_bytes > 0 {
+            self.ledger.occurs(LARGE_COMMIT);
+        }
         let _turn = self.turn.lock().await;
         let booked = DB::commit(attempt, &self.pool, &Booking { database: self, row, trouble, is_sold_out }).await;
         booked.map_err(|error| match error {

@@ -5,7 +5,13 @@ use std::{fmt::Debug, slice};
 use serde::{Serialize, de::DeserializeOwned};
 use tower_idempotency::{Receipt, StepError};
 
-use super::{super::world::SoldOut, Enclosure, Failure, Line, Rows, Run, items};
+use super::{
+    super::{
+        capacity::{LIST_REJECTED, RESULT_DROPPED, TOO_MANY_STEPS},
+        world::{LARGE_RESULT, SoldOut},
+    },
+    Enclosure, Failure, Line, Rows, Run, items,
+};
 
 impl Run {
     pub(super) async fn around(
@@ -19,14 +25,14 @@ impl Run {
         let work = |_| {
             self.ledger.lock().step_begins(self.number, name, true);
             self.ledger.lock().may_be_unknown = true;
-            inner
+            async { Ok((inner.await?, self.ledger.payload())) }
         };
         self.ledger.lock().call_begins(self.number, name, matches!(enclosure, Enclosure::Item));
         let result = match enclosure {
             Enclosure::Step => self.attempt.step(name, work).await,
             Enclosure::Item => self.attempt.item(name, work).await,
         };
-        match result {
+        match result.inspect(|(_, payload)| self.check_payload(payload)).map(|(rows, _)| rows) {
             // It counts only with the commit.
             Ok(rows) if may_write => {
                 self.ledger.occurs(format!("write within {enclosure:?}"));
@@ -60,19 +66,29 @@ impl Run {
     }
 
     /// The closure of a receipt.
-    pub(super) async fn transact(&self, row: &str, tries: u8, receipt: Receipt<()>) -> Result<(), Failure> {
-        self.ledger.lock().may_be_unknown = true;
-        self.ledger.lock().work_begins(self.number, row);
+    pub(super) async fn transact(&self, row: &str, tries: u8, receipt: Receipt<String>) -> Result<String, Failure> {
+        self.transaction_begins(row);
+        let payload = self.ledger.payload();
         for index in 0..tries {
             if index > 0 {
                 self.ledger.occurs("retry within a receipt");
             }
             self.world.work().await;
-            if self.world.commit(self.number, row, &|| receipt.statement(&())).await {
-                return Ok(());
+            if self.world.commit(self.number, row, &|| receipt.statement(&payload)).await {
+                return Ok(payload);
             }
         }
         Err(self.failure(row))
+    }
+
+    pub(super) fn transaction_begins(&self, row: &str) {
+        self.ledger.lock().may_be_unknown = true;
+        self.ledger.lock().work_begins(self.number, row);
+    }
+
+    fn check_payload(&self, payload: &str) {
+        let is_intact = payload == self.ledger.payload();
+        self.ledger.lock().require(is_intact, "a result is replayed unchanged");
     }
 
     /// Awaits the call of a receipt.
@@ -80,11 +96,15 @@ impl Run {
         &self,
         name: &str,
         is_item: bool,
-        call: impl Future<Output = Result<(), StepError<Failure>>>,
+        call: impl Future<Output = Result<String, StepError<Failure>>>,
     ) -> Rows {
         self.ledger.lock().runs[self.number].denied.remove(name);
         self.ledger.lock().call_begins(self.number, name, is_item);
-        let result = call.await;
+        let is_replay = self.ledger.lock().has_row(name);
+        let result = call.await.map(|payload| self.check_payload(&payload));
+        if is_replay && result.is_ok() && self.ledger.lock().payload_bytes > 0 {
+            self.ledger.occurs(LARGE_RESULT);
+        }
         if matches!(result, Err(StepError::Failed(_))) {
             self.ledger.lock().runs[self.number].denied.insert(name.to_owned());
         }
@@ -132,7 +152,7 @@ impl Run {
                 self.ledger.lock().call_ends(self.number, "book", true);
                 Ok(false)
             }
-            booked => self.committed("book", false, async { booked.map(drop) }).await.map(|_| true),
+            booked => self.committed("book", false, async { booked.map(Result::unwrap) }).await.map(|_| true),
         }
     }
 
@@ -209,6 +229,14 @@ impl Run {
             }
             Err(StepError::Failed(failure)) => Err(failure),
             Err(error) => {
+                if matches!(error, StepError::TooMany(_)) {
+                    ledger.occurred.insert(TOO_MANY_STEPS.to_owned());
+                }
+                if matches!(&error, StepError::Changed(why) | StepError::BadResult(why) if why.contains("too large")) {
+                    let has_reason = ledger.occurred.contains(LIST_REJECTED);
+                    ledger.require(has_reason, "a result is dropped only if the store rejects it");
+                    ledger.occurred.insert(RESULT_DROPPED.to_owned());
+                }
                 // It would commit beside the refund or the other payment that has replaced it.
                 let is_replaced =
                     matches!(&error, StepError::Changed(why) if why.contains("commit") && why.contains("skip_step"));

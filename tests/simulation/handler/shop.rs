@@ -108,7 +108,7 @@ impl<'a> Selling<'a> {
         let is_booked = match self.sale.booking {
             Booking::Transaction => false,
             Booking::Receipt | Booking::Commit => {
-                attempt.step_result::<()>("book").await.map_err(|_| Failure::Ours)?.is_some()
+                attempt.step_result::<String>("book").await.map_err(|_| Failure::Ours)?.is_some()
             }
             Booking::Step | Booking::Bare => {
                 attempt.skip_step("book");

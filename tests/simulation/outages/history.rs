@@ -64,7 +64,7 @@ struct Outage {
 }
 
 pub(super) fn simulate(seed: u64) -> (Plan, Ledger) {
-    on_paused_time(async {
+    on_paused_time(seed, async {
         let mut rng = Rng::with_seed(seed).fork();
         let (plan, ledger) = (Plan::generate(seed, &mut rng), Ledger::new(seed));
         warnings::report_to(&ledger, &id());
