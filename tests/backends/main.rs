@@ -44,6 +44,8 @@ mod stores {
         mod busy_batches;
         mod concurrency;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
+        mod connection_limits;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod connections;
         mod dropped_calls;
         mod fences;

@@ -6,7 +6,8 @@
 //! 1. The stores on one pool share a fixed number of connections, and the last one is reserved for renewals.
 //! 2. All connections are replaced together, as a [`Generation`]. That happens when one of them breaks or does not
 //!    respond, and when the pool gets new connect options.
-//! 3. A call that cannot get one of these connections quickly borrows a connection from the pool.
+//! 3. A call that cannot get one of these connections quickly borrows a connection from the pool. At the server's
+//!    connection limit, it [waits](application) for an open connection of either kind.
 //! 4. The connections close with the pool, or with the last store.
 //! 5. If the stores [move](crate::store::home) to their dedicated thread, the connections are opened there.
 //! 6. After a write, a connection is [`kept`] out of its pool briefly, which saves a ping.
@@ -30,6 +31,7 @@ use tokio::{
 use super::retries::MAX_TRIES;
 use crate::{store::home::Home, task::to_end};
 
+mod application;
 mod diagnosis;
 mod generation;
 mod kept;
@@ -39,7 +41,7 @@ use diagnosis::Diagnosis;
 pub(crate) use diagnosis::with_advice;
 #[cfg(feature = "mysql")]
 pub(crate) use generation::close_idle;
-use generation::{Generation, PING_TIMEOUT, tested};
+use generation::{Generation, tested};
 pub(crate) use session::Session;
 
 /// The default connection limit. Usually only two or three connections are in use.
@@ -248,15 +250,7 @@ impl<DB: Database> Connections<DB> {
 
     async fn borrow_working(&self) -> Result<Session<DB>, Error> {
         loop {
-            // Not cancellable, because sqlx closes a connection whose login or ping is cancelled.
-            let acquired = match to_end(timeout(PING_TIMEOUT, self.application.acquire())).await {
-                Ok(acquired) => acquired?,
-                // The pool is busy, or its connections are unresponsive.
-                Err(_) => {
-                    self.current().test_application();
-                    self.application.acquire().await?
-                }
-            };
+            let acquired = self.acquire_from_application().await?;
             let is_tested = self.application.options().get_test_before_acquire();
             let working = if is_tested { Some(acquired) } else { to_end(tested(acquired)).await };
             if let Some(connection) = working {

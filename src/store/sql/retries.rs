@@ -30,6 +30,20 @@ pub(crate) fn is_broken(error: &Error) -> bool {
     }
 }
 
+/// Returns whether a login may have been refused because the server or a pooler allows no more connections. This is
+/// never true for wrong credentials, because repeating those can lock the account.
+pub(crate) fn is_connection_limit(error: &Error) -> bool {
+    #[cfg(feature = "mysql")]
+    if let Some(number) = mysql_number(error) {
+        // The limits of the server, of its memory and threads, of every user, and of one account.
+        return matches!(number, 1040 | 1041 | 1135 | 1203 | 1226);
+    }
+    // PgBouncer reports each refusal as 08P01, and Supabase's pooler uses XX000, so only the message tells them apart.
+    let message = error.to_string().to_lowercase();
+    code(error).is_some_and(|code| ["08", "53", "XX"].contains(&&code[..2]))
+        && !["authentication", "password"].iter().any(|word| message.contains(word))
+}
+
 /// Returns whether a write was rejected because the server or the session is read-only.
 pub(crate) fn is_read_only(error: &Error) -> bool {
     #[cfg(feature = "mysql")]

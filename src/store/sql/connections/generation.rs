@@ -132,6 +132,11 @@ impl<DB: Database> Generation<DB> {
         self.has_connected.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether this pool or the application's pool has a connection, or is opening one.
+    pub(super) fn has_open(&self) -> bool {
+        self.application.size() > 0 || self.pool().is_some_and(|pool| pool.size() > 0)
+    }
+
     pub(super) fn has_idle(&self) -> bool {
         !self.kept.is_empty() || self.pool().is_some_and(|pool| pool.num_idle() > 0)
     }

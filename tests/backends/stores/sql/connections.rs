@@ -57,7 +57,7 @@ on_each_server! {
 }
 
 /// The settings that both stores have.
-trait Configured: Hosted + Stored {
+pub(super) trait Configured: Hosted + Stored {
     fn store_with_statement_time(pool: Pool<Self>, time: Duration) -> Arc<dyn SqlStore>;
     fn store_with_own_connections(pool: Pool<Self>, limit: u32) -> Arc<dyn SqlStore>;
     fn store_with_transaction_pool(pool: Pool<Self>, handlers: Pool<Self>) -> Arc<dyn SqlStore>;

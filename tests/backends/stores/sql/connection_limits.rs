@@ -1,0 +1,233 @@
+//! At a connection limit, calls wait for an open connection. Other refused logins fail a call at once.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use sqlx::{Connection, Pool, pool::PoolOptions};
+use support::{
+    calls::{DAY, answer, assert_mentions, claim, id, told, until},
+    databases::{Database, Hosted, Server},
+    proxy::Proxy,
+    sockets::eventually,
+    sql::SqlPool,
+};
+use tower_idempotency::store::{Fenced, StoreError, Token};
+
+use super::connections::Configured;
+
+/// How long a call waits for an open connection after a refused login.
+const LIMIT_WAIT: Duration = Duration::from_secs(2);
+
+#[cfg(feature = "mysql")]
+mod mysql {
+    use sqlx::MySql;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn open_connections_serve_all_calls_at_the_limits_of_an_account() {
+        for limit in ["max_user_connections", "max_connections_per_hour"] {
+            let account = Account::on(Server::<MySql>::shared()).await;
+            account.alter(&format!("with {limit} 4")).await;
+            account.serves_at_the_limit(limit).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn open_connections_serve_all_calls_at_the_limits_of_the_server() {
+        // MariaDB can change this limit only if it has started with one.
+        let mut program = MySql::program(false);
+        program.iter_mut().for_each(|program| program.arguments[2].push(" --max-user-connections=100"));
+        let server = Server::<MySql>::of(program);
+        for (limits, refusal) in
+            [("max_user_connections = 8", "1203"), ("max_user_connections = 100, global max_connections = 16", "1040")]
+        {
+            let account = Account::on(&server).await;
+            account.admin.run(&format!("set global {limits}")).await;
+            account.serves_at_the_limit(refusal).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_wrong_password_or_a_locked_account_fails_a_call_at_once() {
+        for (change, refusal) in [("identified by 'new'", "1045"), ("account lock", "locked")] {
+            let account = Account::on(Server::<MySql>::shared()).await;
+            let pool = account.pool();
+            let _busy = pool.acquire().await.unwrap();
+            account.alter(change).await;
+            account.fails_at_once(&pool, refusal).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_fails_with_the_refusal_if_no_connection_becomes_free_and_at_once_if_none_is_open() {
+        let account = Account::on(Server::<MySql>::shared()).await;
+        account.alter("with max_user_connections 1").await;
+        let pool = account.pool();
+        let _busy = pool.acquire().await.unwrap();
+        assert_mentions(&told(&pool.store().lookup(&id("k")).await.unwrap_err()), &["1226"]);
+        account.fails_at_once(&account.pool(), "1226").await;
+    }
+}
+
+#[cfg(feature = "postgres")]
+mod postgres {
+    use sqlx::Postgres;
+    use support::postgres::PgBouncer;
+    use tower_idempotency::PostgresStore;
+
+    use super::*;
+
+    fn pooler(account: &Account<Postgres>, settings: &str) -> PgBouncer {
+        let pooler = PgBouncer::with_settings(&account.database, &format!("pool_mode = session\n{settings}"));
+        account.proxy.lead_to(([127, 0, 0, 1], PostgresStore::options(pooler.url()).unwrap().get_port()).into());
+        pooler
+    }
+
+    #[tokio::test]
+    async fn open_connections_serve_all_calls_at_the_limit_of_a_role_or_a_database() {
+        for object in ["role", "database"] {
+            let account = Account::on(Server::<Postgres>::shared()).await;
+            let name = if object == "role" { &account.user } else { &account.database.name };
+            account.admin.run(&format!("alter {object} {name} connection limit 5")).await;
+            account.serves_at_the_limit(object).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn open_connections_serve_all_calls_at_the_limit_of_a_pooler() {
+        let account = Account::on(Server::<Postgres>::shared()).await;
+        let _pooler = pooler(&account, "max_client_conn = 4");
+        account.serves_at_the_limit("max_client_conn").await;
+    }
+
+    #[tokio::test]
+    async fn a_role_that_may_not_log_in_fails_a_call_at_once() {
+        let account = Account::on(Server::<Postgres>::shared()).await;
+        let pool = account.pool();
+        let _busy = pool.acquire().await.unwrap();
+        account.alter("nologin").await;
+        account.fails_at_once(&pool, "not permitted").await;
+    }
+
+    /// PgBouncer reports a wrong password with the same SQLSTATE as its limit.
+    #[tokio::test]
+    async fn a_wrong_password_for_a_pooler_fails_a_call_at_once() {
+        let account = Account::on(Server::<Postgres>::shared()).await;
+        let passwords = std::env::temp_dir().join(&account.user);
+        std::fs::write(&passwords, format!("\"{}\" \"right\"\n", account.user)).unwrap();
+        // PgBouncer may run as another user.
+        std::fs::set_permissions(&passwords, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
+        let _pooler = pooler(&account, &format!("auth_type = plain\nauth_file = {}", passwords.display()));
+        let pool = account.pool();
+        let use_password = |password| pool.set_connect_options((*pool.connect_options()).clone().password(password));
+        use_password("right");
+        let _busy = pool.acquire().await.unwrap();
+        use_password("wrong");
+        account.fails_at_once(&pool, "authentication").await;
+        std::fs::remove_file(passwords).unwrap();
+    }
+}
+
+/// A user of a database with the table, behind a proxy that counts logins.
+struct Account<DB: Hosted> {
+    user: String,
+    admin: Pool<DB>,
+    proxy: Proxy,
+    database: Database<DB>,
+}
+
+impl<DB: Configured> Account<DB>
+where
+    Pool<DB>: SqlPool,
+{
+    async fn on(server: &Server<DB>) -> Self {
+        let database = server.database().await;
+        let admin = database.pool(1).await;
+        let user = database.name[..24].to_owned();
+        admin.run(&admin.store().ddl()).await;
+        admin.run(&format!("create user {user}; grant all on idempotency_keys to {user}")).await;
+        Self { user, admin, proxy: Proxy::before(([127, 0, 0, 1], database.port).into()).await, database }
+    }
+
+    async fn alter(&self, change: &str) {
+        self.admin.run(&format!("alter user {} {change}", self.user)).await;
+    }
+
+    fn url(&self) -> String {
+        format!("{}://{}@127.0.0.1:{}/{}", DB::URL_SCHEMES[0], self.user, self.proxy.port(), self.database.name)
+    }
+
+    fn pool(&self) -> Pool<DB> {
+        PoolOptions::new().max_connections(50).connect_lazy(&self.url()).unwrap()
+    }
+
+    /// Leaves one connection to an application's pool, and one to a store on another pool.
+    async fn serves_at_the_limit(&self, refusal: &str) {
+        let pool = self.pool();
+        pool.run("select 1").await;
+        let store = self.pool().store();
+        store.lookup(&id("k")).await.unwrap();
+        let mut others = Vec::new();
+        let error = loop {
+            match DB::Connection::connect(&self.url()).await {
+                Ok(connection) => others.push(connection),
+                Err(error) => break error,
+            }
+        };
+        assert_mentions(&error.to_string(), &[refusal]);
+
+        let client = async |_| {
+            for _ in 0..3 {
+                let key = id(&Token::random().as_uuid().to_string());
+                let claim = claim();
+                let _ = store.claim(&key, &claim).await?;
+                assert_eq!(store.complete(&key, claim.token, &answer("paid"), DAY).await?, Fenced::Applied);
+                assert_eq!(store.lookup(&key).await?.unwrap().token, claim.token);
+            }
+            Ok(())
+        };
+        in_three_tries(async || try_join_all((0..8).map(client)).await.map(drop).map_err(|error| told(&error))).await;
+        // By its fourth login, a store with its own connections has also tried to borrow one.
+        for (own_connections, logins) in [(0, 1), (5, 4)] {
+            in_three_tries(async || self.borrows_a_returned_connection(&pool, own_connections, logins).await).await;
+        }
+    }
+
+    /// One call arrives while the pool is busy, and another one once it is idle again.
+    async fn borrows_a_returned_connection(&self, pool: &Pool<DB>, own: u32, logins: usize) -> Result<(), String> {
+        let store = DB::store_with_own_connections(pool.clone(), own);
+        let busy = until("the connection is idle", async || pool.try_acquire()).await;
+        let before = self.proxy.opened();
+        let start = Instant::now();
+        let call = async |key| store.claim(&id(key), &claim()).await.map(drop);
+        let later = async {
+            eventually(|| self.proxy.opened() >= before + logins).await;
+            drop(busy);
+            call("later").await
+        };
+        tokio::try_join!(call("first"), later).map_err(|error: StoreError| told(&error))?;
+        if start.elapsed() < LIMIT_WAIT { Ok(()) } else { Err("the calls have ignored the idle connection".to_owned()) }
+    }
+
+    async fn fails_at_once(&self, pool: &Pool<DB>, refusal: &str) {
+        in_three_tries(async || {
+            let before = self.proxy.opened();
+            let start = Instant::now();
+            assert_mentions(&told(&pool.store().lookup(&id("k")).await.unwrap_err()), &[refusal]);
+            let logins = self.proxy.opened() - before;
+            let time = start.elapsed();
+            if logins <= 6 && time < LIMIT_WAIT { Ok(()) } else { Err(format!("{logins} logins in {time:?}")) }
+        })
+        .await;
+    }
+}
+
+/// Repeats a test, because a busy machine may stall for as long as a call waits.
+async fn in_three_tries(test: impl AsyncFn() -> Result<(), String>) {
+    let mut failures = Vec::new();
+    while let Err(failure) = test().await {
+        failures.push(failure);
+        assert!(failures.len() < 3, "{failures:#?}");
+    }
+}
