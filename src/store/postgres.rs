@@ -264,7 +264,8 @@ impl PostgresStore {
     ///
     /// This option protects only the store's statements, so **give the store a dedicated pool**. sqlx prepares each of
     /// your own queries in one round trip and executes it in another, even with `statement_cache_capacity(0)`. If the
-    /// pooler switches server connections in between, your values are bound to another client's statement.
+    /// pooler switches server connections in between, your values are bound to another client's statement. Inside
+    /// `commit` or transactional mode, call `.persistent(false)` on each of your queries.
     ///
     /// The statement text contains scopes, keys and responses in hexadecimal. The store keeps that text out of sqlx's
     /// log, but the server may log it.

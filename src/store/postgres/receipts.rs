@@ -30,6 +30,10 @@ use crate::{
     },
 };
 
+/// Marks a receipt's statement that must not be prepared under a name, because a pooler would lose it. The mark is in
+/// the text, so that it survives a wrapper of the store that builds a new statement from that text.
+const UNNAMED: &str = " /* unnamed */";
+
 const FIND_CITUS: &str = "select extname::text from pg_extension where extname = 'citus'";
 
 /// If a transaction has written to only one worker, Citus commits on that worker first, and then on the coordinator.
@@ -56,8 +60,9 @@ impl Table {
         let records = self.name();
         let receipts = self.receipts_name();
         let (scope, key) = identity(id);
+        let unnamed = if self.dialect.protocol == Protocol::Prepared { "" } else { UNNAMED };
         let start = format!(
-            "{TAG} with added as (
+            "{TAG}{unnamed} with added as (
     insert into {receipts} (scope, idempotency_key, created_at, token, name_hash, receipt)
     select t.scope, t.idempotency_key, t.created_at, t.token, decode(m.p ->> 3, 'hex'), decode(m.p ->> 4, 'hex')
     from (select "
@@ -140,6 +145,10 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
 }
 
 impl ReceiptStatement {
+    pub(super) fn is_unnamed(&self) -> bool {
+        self.sql.contains(UNNAMED)
+    }
+
     /// Returns an equivalent call of the receipt function, if that function exists. The parameter must be safe to
     /// inline.
     pub(super) fn as_call(&self) -> Option<String> {
@@ -177,5 +186,23 @@ impl ReceiptTable for Arc<Table> {
             return rows.map_err(|error| self.failed(error));
         }
         self.fetch(&mut self.acquire_untested(Purpose::General).await?, &self.statements().receipts, &values).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{IdempotencyKey, PostgresStore, Scope, Store};
+
+    #[tokio::test]
+    async fn a_statement_that_a_wrapper_has_rebuilt_stays_unnamed() {
+        let store = PostgresStore::new(sqlx::PgPool::connect_lazy("postgres:").unwrap());
+        let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new("k").unwrap());
+        let receipt = StoredResponse::not_replayable(http::StatusCode::OK);
+        for (store, is_unnamed) in [(store.clone(), false), (store.without_prepared_statements(), true)] {
+            let inner = store.receipt_statement(&id, Token::random(), &"0".repeat(32), &receipt).unwrap();
+            let rebuilt = ReceiptStatement::new(format!("/* traced */ {}", inner.sql), inner.parameter);
+            assert_eq!(rebuilt.is_unnamed(), is_unnamed);
+        }
     }
 }

@@ -1,19 +1,24 @@
 //! Each documented PgBouncer configuration, with the application's queries running alongside the store's.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
-use http::Extensions;
+use http::{Extensions, Response};
 use sqlx::{ConnectOptions, PgPool, postgres::PgPoolOptions};
 use support::{
     calls::{DAY, answer, claimed, completed, id, kept, told},
     postgres::{PgBouncer, Server},
+    prelude::call,
     proxy::Proxy,
     sockets::PATIENCE,
     sql::SqlPool,
 };
 use tokio::time::timeout;
 use tower_idempotency::{
-    PostgresStore, PostgresTransaction,
+    Attempt, CachedStore, EncryptedStore, EncryptionKeys, IdempotencyLayer, Isolation, PostgresStore,
+    PostgresTransaction, Store,
     store::{Committed, TransactionalStore},
+    testing::Faulty,
 };
 
 const REFUND: &str = "insert into refunds (account) values ($1) returning state";
@@ -91,6 +96,61 @@ async fn a_direct_connection_is_not_probed_for_a_pooler_and_gets_only_text_witho
     let store = store.without_prepared_statements();
     let sent = proxy.round_trips(async { _ = claimed(&store, "k").await }).await;
     assert!(!sent.iter().any(|message| message.starts_with(b"P")), "a statement is parsed separately");
+}
+
+#[tokio::test]
+async fn without_prepared_statements_a_commit_needs_none_for_a_large_or_hidden_result() {
+    let database = Server::shared().database().await;
+    let pooler = PgBouncer::without_prepared_statements(&database, "server_reset_query_always = 1");
+    let pool = PgPoolOptions::new().max_connections(1).connect_lazy(pooler.url()).unwrap();
+    let store = PostgresStore::new(pool_behind(&pooler)).without_prepared_statements();
+    store.migrate_receipts().await.unwrap();
+    let encrypted = EncryptedStore::new(Faulty::new(store.clone()), EncryptionKeys::new(1, [1; 32]));
+    let stores: [Arc<dyn Store>; 5] = [
+        Arc::new(store.clone()),
+        Arc::new(store.clone().hide_values()),
+        Arc::new(store.isolation(Isolation::Serializable)),
+        Arc::new(CachedStore::new(encrypted)),
+        Arc::new(PostgresStore::connect(pooler.url()).await.unwrap()),
+    ];
+    for store in stores {
+        // A named statement is missing when it is used for the second time.
+        for bytes in [100, 100, 9000, 9000] {
+            commit(Arc::clone(&store), &pool, bytes).await;
+        }
+    }
+    assert_eq!(pool.number("select count(*) from idempotency_keys_receipts").await, 20);
+}
+
+/// An unnamed statement would cost a round trip on poolers that keep prepared statements.
+#[tokio::test]
+async fn by_default_the_statement_of_a_receipt_stays_prepared_behind_a_pooler() {
+    let database = Server::shared().database().await;
+    let pooler = PgBouncer::with_settings(&database, "pool_mode = session");
+    let store = PostgresStore::new(database.pool(1).await).hide_values();
+    store.migrate_receipts().await.unwrap();
+    for url in [database.url(), pooler.url()] {
+        let pool = PgPoolOptions::new().max_connections(1).connect_lazy(url).unwrap();
+        commit(Arc::new(store.clone()), &pool, 100).await;
+        let prepared = "select count(*) from pg_prepared_statements where statement like '%_receipts%'";
+        assert_eq!(pool.number(prepared).await, 1, "{url}");
+    }
+}
+
+/// Sends a request that commits a result of this size.
+async fn commit(store: Arc<dyn Store>, pool: &PgPool, bytes: usize) {
+    let pool = pool.clone();
+    let layer = IdempotencyLayer::new(store).store_timeout(PATIENCE).lease(10 * PATIENCE);
+    let answer = call(&layer, &uuid::Uuid::new_v4().to_string(), move |request| {
+        let attempt = request.extensions().get::<Attempt>().unwrap().clone();
+        let pool = pool.clone();
+        async move {
+            let result = attempt.commit("book", &pool, async |_| Ok::<_, sqlx::Error>("x".repeat(bytes))).await;
+            Ok(Response::new(result.unwrap().into()))
+        }
+    })
+    .await;
+    assert_eq!(answer.unwrap().text(), "x".repeat(bytes));
 }
 
 fn pool_behind(pooler: &PgBouncer) -> PgPool {

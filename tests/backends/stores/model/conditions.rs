@@ -146,6 +146,31 @@ async fn a_write_needs_its_token_and_state_and_changes_no_other_record_on_postgr
     }
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn without_prepared_statements_no_call_names_a_statement_or_needs_one_after_its_transaction() {
+    use support::{
+        postgres::{PgBouncer, Server},
+        proxy::Proxy,
+        sockets::PATIENCE,
+    };
+    use tower_idempotency::PostgresStore;
+
+    for vary in [|store| store, PostgresStore::hide_values] {
+        let database = Server::shared().database().await;
+        // This pooler discards all statements after each transaction.
+        let pooler = PgBouncer::without_prepared_statements(&database, "server_reset_query_always = 1");
+        let options = PostgresStore::options(pooler.url()).unwrap();
+        let proxy = Proxy::before(([127, 0, 0, 1], options.get_port()).into()).await;
+        let store = PostgresStore::new(sqlx::PgPool::connect_lazy_with(options.port(proxy.port())));
+        let store = vary(store.schema("public").unwrap().without_prepared_statements().statement_time(PATIENCE));
+        let sent = proxy.round_trips(async { check(Subject::sql(store, database.pool(4).await).await).await }).await;
+        // The name follows the type and the length of a `Parse` message.
+        let names = Vec::from_iter(sent.iter().filter(|message| message[0] == b'P').map(|message| message[5]));
+        assert_eq!(names.iter().max(), Some(&0));
+    }
+}
+
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn a_write_needs_its_token_and_state_and_changes_no_other_record_on_mysql() {
