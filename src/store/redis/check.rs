@@ -15,7 +15,7 @@ use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{Claim, Fenced, Filter, Inspect, Lease, RecordId, Store, StoreError, Token},
+    store::{Claim, Claimed, Fenced, Filter, Inspect, Lease, RecordId, State, Store, StoreError, Token},
 };
 
 /// The oldest version that supports `SET … NX GET`.
@@ -116,8 +116,8 @@ impl fmt::Display for RedisWarning {
 impl<C: RedisConnection> RedisStore<C> {
     /// Checks that the server, or each primary of the cluster, is suitable for this store.
     ///
-    /// Call this at startup to get a clear error early. The check also claims, renews, completes and then deletes a
-    /// test record, and tries a listing. It returns warnings about settings that can break one of this crate's
+    /// Call this at startup to get a clear error early. The check also claims, renews, completes, replays and deletes
+    /// a test record, and tries a listing. It returns warnings about settings that can break one of this crate's
     /// guarantees. It does not log them, so log them yourself.
     ///
     /// # Errors
@@ -126,6 +126,7 @@ impl<C: RedisConnection> RedisStore<C> {
     ///
     /// * The server is unreachable or rejects the password.
     /// * The server is older than Redis 7.0, or is a replica, a sentinel or Dragonfly.
+    /// * The server does not return the test record's response to a retry.
     /// * The user lacks a privilege. The error names it. The privileges for listing are optional, because a layer
     ///   without a recovery scan does not need them.
     /// * The server belongs to a cluster, but the store was created for one server.
@@ -138,7 +139,7 @@ impl<C: RedisConnection> RedisStore<C> {
         let id = RecordId::new(Scope::new("tower-idempotency-check"), key);
         self.check_rights(&id).await?;
         // Missing replicas and a full server are only warnings, because both are temporary and replays still work.
-        match self.clone().change(|writes| writes.wait = None).check_writes(&id).await {
+        match self.check_writes(&id).await {
             Err(error) if error.is_full() => _ = warnings.insert(RedisWarning::OutOfMemory),
             written => written?,
         }
@@ -200,16 +201,29 @@ impl<C: RedisConnection> RedisStore<C> {
     }
 
     async fn check_writes(&self, id: &RecordId) -> Result<(), StoreError> {
+        let store = self.clone().change(|writes| writes.wait = None);
         // If the check is interrupted, its record expires without ever looking abandoned.
         let lease = Lease { term: Duration::from_secs(60), unsettled: Duration::ZERO };
         let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease);
         let response = StoredResponse::not_replayable(StatusCode::OK);
-        let _ = self.claim(id, &claim).await?;
-        let renewed = self.renew(id, claim.token, lease, None).await?;
-        let completed = self.complete(id, claim.token, &response, lease.term).await?;
+        let _ = store.claim(id, &claim).await?;
+        let renewed = store.renew(id, claim.token, lease, None).await?;
+        let completed = store.complete(id, claim.token, &response, lease.term).await?;
+        let mut retry = Claim::new(Token::random(), claim.fingerprint, lease);
+        // A store that waits for replicas sends every claim as a script, as other stores send only a takeover.
+        retry.replaces = self.writes.wait.map(|_| claim.token);
+        // The second retry shows whether the first has overwritten the record.
+        let retries = [store.claim(id, &retry).await?, store.claim(id, &retry).await?];
         self.query(redis::cmd("DEL").arg(record::name(&self.writes.prefix, id))).await.map_err(store_error)?;
         if [renewed, completed].contains(&Fenced::Lost) {
             return Err(StoreError::unavailable("the server lost a record that was just written"));
+        }
+        let stored = State::Completed(response);
+        if !retries.iter().all(|claimed| matches!(claimed, Claimed::Existing(record) if record.state == stored)) {
+            return Err(StoreError::unavailable(
+                "the server did not return a stored response, so retries would run again; use a server on which SET \
+                 with NX and GET keeps and returns an existing value, such as Redis or Valkey",
+            ));
         }
         Ok(())
     }

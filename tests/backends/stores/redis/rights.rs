@@ -1,14 +1,14 @@
 //! `check` verifies the Redis user's privileges and the server's configuration.
 
 use redis::{
-    Cmd, Pipeline, RedisFuture, Value,
+    Arg, Cmd, Pipeline, RedisFuture, Value,
     aio::{ConnectionLike, ConnectionManager},
 };
 use support::{
-    calls::{LONG, told},
+    calls::{LONG, assert_mentions, claim, claimed, id, told},
     redis_server::{Cluster, Server},
 };
-use tower_idempotency::{RedisStore, RedisWarning};
+use tower_idempotency::{RedisStore, RedisWarning, Store, store::Claimed};
 
 /// The rights that the documentation lists.
 fn documented_rights() -> Vec<String> {
@@ -63,19 +63,39 @@ async fn a_right_that_any_one_node_of_a_cluster_lacks_is_found() {
     assert_eq!(store.check().await.unwrap(), [RedisWarning::InfoRefused]);
 }
 
-/// A connection to a hosted server, whose `INFO` lacks the lines that begin in this way.
+/// A connection to a hosted server that differs from Redis.
 #[derive(Clone)]
-struct Hosted(ConnectionManager, &'static str);
+struct Hosted(ConnectionManager, Difference);
+
+#[derive(Debug, Clone, Copy)]
+enum Difference {
+    /// `INFO` lacks the lines that begin in this way.
+    Hides(&'static str),
+    /// `SET … NX GET` replies with null although the key exists.
+    RepliesWithNull,
+    /// `SET … NX GET` returns the old value, but replaces it.
+    Overwrites,
+}
 
 impl ConnectionLike for Hosted {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        let is_claim = command.args_iter().any(|word| matches!(word, Arg::Simple(b"NX")));
+        let mut sent = Cmd::new();
+        for word in command.args_iter() {
+            match (word, self.1) {
+                (Arg::Simple(b"NX"), Difference::Overwrites) => {}
+                (Arg::Simple(word), _) => _ = sent.arg(word),
+                _ => unreachable!("the store sends its cursors as text"),
+            }
+        }
         Box::pin(async move {
-            Ok(match self.0.req_packed_command(command).await? {
-                Value::BulkString(text) if text.starts_with(b"# Server") => {
+            Ok(match (self.0.req_packed_command(&sent).await?, self.1) {
+                (Value::BulkString(text), Difference::Hides(start)) if text.starts_with(b"# Server") => {
                     let lines = str::from_utf8(&text).unwrap().split_inclusive('\n');
-                    Value::BulkString(String::from_iter(lines.filter(|line| !line.starts_with(self.1))).into())
+                    Value::BulkString(String::from_iter(lines.filter(|line| !line.starts_with(start))).into())
                 }
-                reply => reply,
+                (_, Difference::RepliesWithNull) if is_claim => Value::Nil,
+                (reply, _) => reply,
             })
         })
     }
@@ -102,9 +122,30 @@ async fn a_server_that_does_not_report_its_eviction_or_persistence_gets_a_warnin
         ("maxmemory", Some(RedisWarning::EvictionUnknown)),
         ("aof_", Some(RedisWarning::PersistenceUnknown)),
     ] {
-        let store = RedisStore::new(Hosted(server.connect_patiently().await, hidden));
+        let store = RedisStore::new(Hosted(server.connect_patiently().await, Difference::Hides(hidden)));
         assert_eq!(store.check().await.unwrap(), Vec::from_iter(expected));
     }
+}
+
+#[tokio::test]
+async fn a_check_fails_if_a_retry_would_not_get_the_stored_response() {
+    let server = Server::start(&[]);
+    for difference in [Difference::RepliesWithNull, Difference::Overwrites] {
+        let store = RedisStore::new(Hosted(server.connect_patiently().await, difference));
+        assert_mentions(&told(&store.check().await.expect_err(&format!("{difference:?}"))), &["NX", "GET"]);
+        assert_eq!(server.command::<u32>(&["DBSIZE"]), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_waits_for_replicas_claims_with_a_script_and_passes_the_check_on_such_a_server() {
+    let server = Server::start(&["--appendonly", "yes"]);
+    let _replica = server.replica();
+    let connection = Hosted(server.connect_patiently().await, Difference::RepliesWithNull);
+    let store = RedisStore::new(connection.clone()).wait_for_replicas(1, LONG.term, connection);
+    let token = claimed(&store, "k").await;
+    assert!(matches!(store.claim(&id("k"), &claim()).await, Ok(Claimed::Existing(record)) if record.token == token));
+    assert_eq!(store.check().await.unwrap(), []);
 }
 
 #[tokio::test]
