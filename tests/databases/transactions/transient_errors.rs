@@ -60,3 +60,28 @@ async fn on_sqlite_a_locked_or_full_file_is_transient_and_a_violated_constraint_
     let _writer = pool.hold("pragma busy_timeout = 60000; insert into charges values ('k')").await;
     assert!(is_transient("pragma busy_timeout = 0; insert into charges values ('k')").await);
 }
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn on_mysql_a_transient_error_of_a_handler_or_of_the_store_is_not_a_final_response() {
+    use support::sql::{Home, Kind};
+
+    let home = Home::on(Kind::MySql).await;
+    let app = super::app::App::on(&home).await;
+    let fail = |number| format!("signal sqlstate 'HY000' set mysql_errno = {number}");
+    let numbers = [1615, 1135, 1461, 1613, 1614, 1637, 1689, 3058, 3101, 3572];
+    for number in numbers {
+        let steps = format!("charge\n{}", fail(number));
+        let send = async || app.send(&number.to_string(), &steps).await.status;
+        assert_eq!([send().await, send().await], [503, 201], "{number}");
+    }
+    // These fail the claim and the completion.
+    for (event, status) in [("insert", "STARTED"), ("update", "COMPLETED")] {
+        let body = format!("if new.status = '{status}' then {}; end if", fail(1615));
+        app.pool.run(&format!("create trigger fail before {event} on idempotency_keys for each row {body}")).await;
+        assert_eq!(app.send(event, "charge").await.status, 503, "{event}");
+        app.pool.run("drop trigger fail").await;
+        assert_eq!(support::prelude::retry(async || app.send(event, "charge").await).await.status, 201, "{event}");
+    }
+    assert_eq!(app.charges().await, numbers.len() as i64 + 2);
+}
