@@ -59,6 +59,8 @@ mod stores {
         mod rows;
         mod tables;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
+        mod takeover_races;
+        #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod time_limits;
         #[cfg(any(feature = "mysql", feature = "postgres"))]
         mod triggers;

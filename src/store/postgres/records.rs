@@ -164,12 +164,16 @@ impl Table {
     /// Claims one record outside of a batch, with statements that also replace an expired or abandoned record.
     async fn claim_one(&self, session: &mut Session, call: &Call, claim: &Claim, lock_timeout: i64) -> WriteResult {
         let values = claim_parameters(call, claim, lock_timeout);
-        for _ in 0..MAX_TRIES {
+        for tries in 1..=MAX_TRIES {
             let mut rows = self.fetch(session, &self.statements().insert, &values[..values.len() - 1]).await?;
             if rows.is_empty() {
                 rows = self.fetch(session, &self.statements().replace, &values).await?;
             }
             if let Some(claimed) = rows.first().map_or(Ok(None), claimed)? {
+                // A takeover that has lost a race still reads the abandoned record from its snapshot.
+                if claim.may_take_over(&claimed) && tries < MAX_TRIES {
+                    continue;
+                }
                 return self.confirm_claim(session, call, claimed).await;
             }
             let [scope, key] = identities(iter::once(&call.id));
