@@ -37,6 +37,27 @@ struct Counts {
     losses: AtomicUsize,
     /// The first bytes of each round trip, while they are recorded.
     round_trips: Mutex<Option<Vec<Vec<u8>>>>,
+    /// The messages in both directions, while they are recorded.
+    messages: Mutex<Option<Vec<Message>>>,
+}
+
+/// All that one side of a connection has sent before the other side sent anything.
+#[derive(Debug)]
+pub struct Message {
+    pub bytes: Vec<u8>,
+    pub is_reply: bool,
+    client: Option<SocketAddr>,
+}
+
+impl Counts {
+    fn record(&self, part: impl FnOnce() -> Message) {
+        let Some(messages) = &mut *self.messages.lock().unwrap() else { return };
+        let part = part();
+        match messages.iter_mut().rfind(|message| message.client == part.client) {
+            Some(last) if last.is_reply == part.is_reply => last.bytes.extend(part.bytes),
+            _ => messages.push(part),
+        }
+    }
 }
 
 /// Takes one, if there is one.
@@ -112,6 +133,19 @@ impl Proxy {
         *self.counts.round_trips.lock().unwrap() = Some(Vec::new());
         work.await;
         self.counts.round_trips.lock().unwrap().take().unwrap()
+    }
+
+    /// Returns the messages that reach the proxy during some work.
+    pub async fn messages(&self, work: impl Future<Output = ()>) -> Vec<Message> {
+        *self.counts.messages.lock().unwrap() = Some(Vec::new());
+        work.await;
+        self.counts.messages.lock().unwrap().take().unwrap()
+    }
+
+    /// Returns whether a reply among the [`messages`](Self::messages) so far is short and has this error text.
+    pub fn has_seen_error(&self, text: &str) -> bool {
+        let has_text = |bytes: &[u8]| bytes.len() < 4096 && String::from_utf8_lossy(bytes).contains(text);
+        self.counts.messages.lock().unwrap().iter().flatten().any(|it| it.is_reply && has_text(&it.bytes))
     }
 
     /// How many connections clients have opened.
@@ -207,6 +241,7 @@ async fn upwards(
         {
             recorded.push(buffer[..read].to_vec());
         }
+        counts.record(|| Message { bytes: buffer[..read].to_vec(), is_reply: false, client: from.peer_addr().ok() });
         let has = |word: &[u8]| buffer[..read].windows(word.len()).any(|bytes| bytes == word);
         if network.last_word.is_some_and(has) {
             said.send_replace(true);
@@ -236,6 +271,7 @@ async fn downwards(
     let mut buffer = vec![0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         has_reply.store(true, Ordering::SeqCst);
+        counts.record(|| Message { bytes: buffer[..read].to_vec(), is_reply: true, client: to.peer_addr().ok() });
         if *heard.borrow() || take(&counts.losses) {
             counts.broken.fetch_add(1, Ordering::SeqCst);
             return;

@@ -5,8 +5,16 @@
 //! memory store also runs on Tokio's paused clock, where it must match the model to the nanosecond.
 
 mod batches;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod bookings;
 mod conditions;
 mod contract;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod failures;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod faults;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod outcomes;
 mod subject;
 
 use std::{

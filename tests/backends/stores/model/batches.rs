@@ -20,7 +20,7 @@ const KEYS: usize = 3;
 
 /// Which writes a round has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Round {
+pub(super) enum Round {
     Claims,
     Takeovers,
     Renewals,
@@ -32,7 +32,7 @@ enum Round {
 const ROUNDS: [Round; 6] =
     [Round::Claims, Round::Takeovers, Round::Renewals, Round::Completions, Round::Releases, Round::Mixed];
 
-fn generate(random: &mut Rng, subject: &Subject, ids: &[RecordId], round: Round) -> Vec<(RecordId, Call)> {
+pub(super) fn generate(random: &mut Rng, subject: &Subject, ids: &[RecordId], round: Round) -> Vec<(RecordId, Call)> {
     // MySQL has a special statement for completions that have the same retention and different tokens.
     let shared_retention = random.bool().then(|| random.u32(0..3));
     let shared_token = (random.u8(0..3) == 0).then(Token::random);

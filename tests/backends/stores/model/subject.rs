@@ -11,13 +11,13 @@ use http::{Response, StatusCode};
 #[cfg(feature = "sql")]
 use support::sql::{Kind, SqlPool, SqlStore};
 use support::{
-    calls::{DAY, all_records},
+    calls::{DAY, all_records, until},
     sockets::PATIENCE,
 };
 use tokio::time::timeout;
 use tower_idempotency::{
     CachedStore, EncryptedStore, EncryptionKeys, Fingerprint, MemoryStore, Store, StoredResponse,
-    store::{self, Claim, Claimed, Fenced, Lease, RecordId, Token},
+    store::{self, Claim, Claimed, Fenced, Lease, RecordId, StoreError, Token},
 };
 
 use super::contract::{Call, Days, Family, Record, Reply, Row, State, Write, apply};
@@ -30,6 +30,8 @@ pub(super) struct Subject {
     application: Option<(Arc<dyn SqlStore>, Arc<dyn SqlPool>)>,
     /// Whether receipts go through the function that `commit` calls on PostgreSQL.
     pub(super) calls_function: bool,
+    /// How many bytes are added to the value with this content.
+    padding: fn(u8) -> usize,
     expected: HashMap<RecordId, Option<Row>>,
     claimed: HashSet<(RecordId, Token)>,
 }
@@ -42,9 +44,14 @@ impl Subject {
             #[cfg(feature = "sql")]
             application: None,
             calls_function: false,
+            padding: |_| 0,
             expected: HashMap::new(),
             claimed: HashSet::new(),
         }
+    }
+
+    pub(super) fn with_padding(self, padding: fn(u8) -> usize) -> Self {
+        Self { padding, ..self }
     }
 
     /// Returns the memory store, alone and behind both wrappers.
@@ -79,11 +86,13 @@ impl Subject {
 
     /// Sends calls for distinct records at the same time. Each must get the reply that it would get alone.
     pub(super) async fn send_together(&mut self, calls: &[(RecordId, Call)]) {
-        let replies = timeout(PATIENCE, join_all(calls.iter().map(|(id, call)| self.send(id, *call)))).await.unwrap();
+        let replies =
+            timeout(PATIENCE, join_all(calls.iter().map(|(id, call)| self.try_send(id, *call)))).await.unwrap();
         let claims = calls.iter().filter(|(_, call)| matches!(call.write, Write::Claim { .. }));
         let repeated = claims.filter(|(id, call)| !self.claimed.insert((id.clone(), call.token)));
         let has_repeated_claim = repeated.count() > 0 && calls.len() > 1 && self.family == Family::SqlServer;
         for ((id, call), reply) in calls.iter().zip(replies) {
+            let reply = reply.unwrap();
             let row = self.expected.entry(id.clone()).or_default();
             let before = row.clone();
             let mut expected = apply(row, *call, self.family);
@@ -110,23 +119,43 @@ impl Subject {
         }
     }
 
+    /// Makes so many calls at once that a SQL store opens its connections.
+    pub(super) async fn open_connections(&self) {
+        let id = super::id("absent", 0);
+        join_all((0..4).map(|_| until("the store recovers", async || self.store.lookup(&id).await.ok()))).await;
+    }
+
     pub(super) async fn purge(&self) {
         self.store.purge(1000).await.unwrap();
     }
 
     /// Asserts that the store has the contract's records, and no others.
     pub(super) async fn compare_records(&self) {
-        let listed = all_records(self.store.as_inspect().unwrap()).await.into_iter();
-        let expiries: HashMap<_, _> =
-            listed.map(|it| (RecordId::new(it.scope.unwrap(), it.key), days(it.expires_in))).collect();
+        let expiries = self.expiries().await;
         // These reads form batches too.
         let receipts = join_all(self.expected.iter().map(|(id, row)| self.receipts(id, row.as_ref()))).await;
         for ((id, expected), receipts) in self.expected.iter().zip(receipts) {
-            let record = self.store.lookup(id).await.unwrap().map(record);
+            let record = self.store.lookup(id).await.unwrap().map(|record| self.record(record));
             let row = record.map(|record| Row { record, expires_in: expiries[id], receipts });
             assert_eq!(row, *expected, "{:?}", name(id));
         }
         assert_eq!(expiries.len(), self.expected.values().flatten().count());
+    }
+
+    /// Expects the store's rows from now on, which have no receipts. Returns the old and the new row of each record.
+    pub(super) async fn adopt_rows(&mut self, ids: &[RecordId]) -> Vec<[Option<Row>; 2]> {
+        let expiries = self.expiries().await;
+        let records = join_all(ids.iter().map(|id| self.store.lookup(id))).await;
+        let changes = ids.iter().zip(records).map(|(id, record)| {
+            let record = record.unwrap().map(|record| self.record(record));
+            let row = record.map(|record| Row { record, expires_in: expiries[id], receipts: BTreeSet::new() });
+            [self.expected.insert(id.clone(), row.clone()).flatten(), row]
+        });
+        changes.collect()
+    }
+
+    pub(super) fn expect_no_rows(&mut self) {
+        self.expected.clear();
     }
 
     /// Asserts that this token reads the receipts of only those records that it owns and that have no response.
@@ -140,26 +169,31 @@ impl Subject {
         join_all(readable).await;
     }
 
+    async fn expiries(&self) -> HashMap<RecordId, u32> {
+        let listed = all_records(self.store.as_inspect().unwrap()).await.into_iter();
+        listed.map(|it| (RecordId::new(it.scope.unwrap(), it.key), days(it.expires_in))).collect()
+    }
+
     async fn receipts(&self, id: &RecordId, expected: Option<&Row>) -> BTreeSet<u8> {
         let Some(row) = expected.filter(|_| self.supports(Write::AddReceipt)) else { return BTreeSet::new() };
         let found = self.store.receipts(id, row.record.token).await.unwrap().unwrap_or_default();
         assert_eq!(found.len(), row.receipts.len(), "the receipts of {:?}", name(id));
-        found.iter().filter_map(content).collect()
+        found.iter().filter_map(|receipt| self.content(receipt)).collect()
     }
 
-    async fn send(&self, id: &RecordId, call: Call) -> Reply {
+    pub(super) async fn try_send(&self, id: &RecordId, call: Call) -> Result<Reply, StoreError> {
         let Call { write, token, content } = call;
         let store = &*self.store;
         let claim = |days| Claim::new(token, Fingerprint::from_bytes([content; 32]), lease(days));
-        let response = response(content);
+        let response = self.response(content);
         let fenced = match write {
             Write::Claim { replaces, lease } => {
                 let mut claim = claim(lease);
                 claim.replaces = replaces;
-                return match store.claim(id, &claim).await.unwrap() {
+                return Ok(match store.claim(id, &claim).await? {
                     Claimed::Acquired { attempt } => Reply::Acquired { attempt },
-                    Claimed::Existing(existing) => Reply::Existing(record(existing)),
-                };
+                    Claimed::Existing(existing) => Reply::Existing(self.record(existing)),
+                });
             }
             Write::Renew { lease: days, has_steps } => {
                 store.renew(id, token, lease(days), has_steps.then_some(&response)).await
@@ -173,13 +207,34 @@ impl Subject {
                 store.as_inspect().unwrap().keep_abandoned(id, token, unsettled * DAY).unwrap().await
             }
             #[cfg(feature = "sql")]
-            Write::AddReceipt => return self.add_receipt(id, call).await,
+            Write::AddReceipt => return Ok(self.add_receipt(id, call).await),
             #[cfg(feature = "sql")]
             Write::Commit { retention } => return self.commit(id, call, retention * DAY).await,
             #[cfg(not(feature = "sql"))]
             Write::AddReceipt | Write::Commit { .. } => unreachable!("no store supports them"),
         };
-        if fenced.unwrap() == Fenced::Applied { Reply::Applied } else { Reply::Lost }
+        Ok(if fenced? == Fenced::Applied { Reply::Applied } else { Reply::Lost })
+    }
+
+    /// The lengths differ, because a batch may join its responses and cut them apart again.
+    fn response(&self, content: u8) -> StoredResponse {
+        StoredResponse::of(&Response::new(vec![content; 1 + usize::from(content % 7) + (self.padding)(content)].into()))
+    }
+
+    fn content(&self, response: &StoredResponse) -> Option<u8> {
+        let content = response.to_response()?.body()[0];
+        assert!(*response == self.response(content), "the value with the content {content} is damaged");
+        Some(content)
+    }
+
+    fn record(&self, record: store::Record) -> Record {
+        let steps = record.steps.as_ref().and_then(|steps| self.content(steps));
+        let state = match &record.state {
+            store::State::InFlight { lease_left } => State::Started { term: days(*lease_left).max(1), steps },
+            store::State::Abandoned { .. } => State::Started { term: 0, steps },
+            store::State::Completed(response) => self.content(response).map_or(State::Erased, State::Completed),
+        };
+        Record { token: record.token, fingerprint: record.fingerprint.as_bytes()[0], attempt: record.attempt, state }
     }
 }
 
@@ -188,7 +243,7 @@ impl Subject {
     async fn add_receipt(&self, id: &RecordId, Call { token, content, .. }: Call) -> Reply {
         let (_, pool) = self.application.as_ref().unwrap();
         let name_hash = format!("{content:032x}");
-        let receipt = response(content);
+        let receipt = self.response(content);
         let sql = if self.calls_function {
             let [scope, key] = name(id);
             let receipt = hex::encode(receipt.as_encoded());
@@ -206,14 +261,14 @@ impl Subject {
         }
     }
 
-    async fn commit(&self, id: &RecordId, call: Call, retention: Duration) -> Reply {
+    async fn commit(&self, id: &RecordId, call: Call, retention: Duration) -> Result<Reply, StoreError> {
         let (store, pool) = self.application.as_ref().unwrap();
         let mut prepared = http::Extensions::new();
         let mut transaction = store.prepare(id, call.token, &mut prepared);
-        pool.write(&prepared, "select 1").await.unwrap();
-        match transaction.commit(&response(call.content), retention).await.unwrap() {
-            store::Committed::Applied => Reply::Applied,
-            store::Committed::Lost => Reply::Lost,
+        pool.write(&prepared, "select 1").await.map_err(StoreError::unavailable)?;
+        match transaction.commit(&self.response(call.content), retention).await? {
+            store::Committed::Applied => Ok(Reply::Applied),
+            store::Committed::Lost => Ok(Reply::Lost),
             other => panic!("{other:?}"),
         }
     }
@@ -229,23 +284,4 @@ fn lease(days: Days) -> Lease {
 
 fn days(duration: Duration) -> u32 {
     duration.div_duration_f64(DAY).round() as u32
-}
-
-/// The lengths differ, because a batch may join its responses and cut them apart again.
-fn response(content: u8) -> StoredResponse {
-    StoredResponse::of(&Response::new(vec![content; 1 + usize::from(content % 7)].into()))
-}
-
-fn content(response: &StoredResponse) -> Option<u8> {
-    Some(response.to_response()?.body()[0])
-}
-
-fn record(record: store::Record) -> Record {
-    let steps = record.steps.as_ref().and_then(content);
-    let state = match &record.state {
-        store::State::InFlight { lease_left } => State::Started { term: days(*lease_left).max(1), steps },
-        store::State::Abandoned { .. } => State::Started { term: 0, steps },
-        store::State::Completed(response) => content(response).map_or(State::Erased, State::Completed),
-    };
-    Record { token: record.token, fingerprint: record.fingerprint.as_bytes()[0], attempt: record.attempt, state }
 }
