@@ -221,8 +221,8 @@ impl<C: RedisConnection> RedisStore<C> {
         let stored = State::Completed(response);
         if !retries.iter().all(|claimed| matches!(claimed, Claimed::Existing(record) if record.state == stored)) {
             return Err(StoreError::unavailable(
-                "the server did not return a stored response, so retries would run again; use a server on which SET \
-                 with NX and GET keeps and returns an existing value, such as Redis or Valkey",
+                "the server did not return a stored response, so retries would run again; either it has evicted the \
+                 record, or its SET with NX and GET does not keep and return an existing value",
             ));
         }
         Ok(())
