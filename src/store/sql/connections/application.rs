@@ -41,7 +41,9 @@ impl<DB: Database> Connections<DB> {
             if !acquired.as_ref().is_err_and(is_connection_limit) || !may_wait() {
                 return acquired;
             }
-            while self.application.num_idle() == 0 && may_wait() {
+            // The limit may be over before any connection becomes idle.
+            let next_login = Instant::now() + FALLBACK_DELAY;
+            while self.application.num_idle() == 0 && may_wait() && Instant::now() < next_login {
                 sleep(POLL_INTERVAL).await;
             }
         }
@@ -49,6 +51,10 @@ impl<DB: Database> Connections<DB> {
 
     /// Takes a connection that becomes idle while the pool repeats a login.
     async fn overtake_login(&self) -> Acquired<DB> {
+        // A pool that still has an idle connection is not logging in, but testing the one that it has chosen.
+        if self.application.num_idle() > 0 {
+            sleep(PING_TIMEOUT / 2).await;
+        }
         loop {
             sleep(FALLBACK_DELAY).await;
             if self.application.num_idle() > 0

@@ -68,6 +68,27 @@ mod mysql {
         assert_mentions(&told(&pool.store().lookup(&id("k")).await.unwrap_err()), &["1226"]);
         account.fails_at_once(&account.pool(), "1226").await;
     }
+
+    /// Otherwise a short limit would delay a renewal for the whole wait, which can outlast its lease.
+    #[tokio::test]
+    async fn a_waiting_call_keeps_logging_in_and_succeeds_once_the_limit_is_lifted() {
+        in_three_tries(async || {
+            let account = Account::on(Server::<MySql>::shared()).await;
+            account.alter("with max_user_connections 1").await;
+            let pool = account.pool();
+            let _busy = pool.acquire().await.unwrap();
+            let store = MySql::store_with_own_connections(pool, 0);
+            let before = account.proxy.opened();
+            let lift = async {
+                eventually(|| account.proxy.opened() >= before + 4).await;
+                account.alter("with max_user_connections 2").await;
+                Ok(())
+            };
+            let key = id("k");
+            tokio::try_join!(store.lookup(&key), lift).map(drop).map_err(|error| told(&error))
+        })
+        .await;
+    }
 }
 
 #[cfg(feature = "postgres")]
