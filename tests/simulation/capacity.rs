@@ -1,8 +1,11 @@
 //! Generates limits that are low enough for a history to exceed them.
 
 use fastrand::Rng;
+use tower_idempotency::StepError;
 
-pub(super) const TOO_MANY_STEPS: &str = "a call exceeds max_steps";
+use super::ledger::Entries;
+
+const TOO_MANY_STEPS: &str = "a call exceeds max_steps";
 pub(super) const TOO_MANY_WAITERS: &str = "a duplicate exceeds max_waiters";
 pub(super) const TOO_MANY_RUNS: &str = "a retry exceeds max_runs";
 pub(super) const LIST_REJECTED: &str = "the store rejects a long list";
@@ -29,6 +32,20 @@ impl Capacity {
             max_waiters: sometimes(1..=1),
             max_runs: sometimes(1..=1),
             longest_list: sometimes(100..=600),
+        }
+    }
+}
+
+impl Entries {
+    /// Notes the limit that has made a call fail, if there is one.
+    pub(super) fn note_exceeded_limit<E>(&mut self, error: &StepError<E>) {
+        if matches!(error, StepError::TooMany(_)) {
+            self.occurred.insert(TOO_MANY_STEPS.to_owned());
+        }
+        if matches!(error, StepError::Changed(why) | StepError::BadResult(why) if why.contains("too large")) {
+            let has_reason = self.occurred.contains(LIST_REJECTED);
+            self.require(has_reason, "a result is dropped only if the store rejects it");
+            self.occurred.insert(RESULT_DROPPED.to_owned());
         }
     }
 }

@@ -79,7 +79,7 @@ pub(super) async fn recover(setup: Arc<Setup>, world: Arc<dyn World>, attempt: A
         world.hazard().await;
         if ledger.roll("undo", 4) == 3 { Err("the gateway is down") } else { Ok(()) }
     };
-    attempt.step("undo", undo).await?;
+    attempt.step("undo", undo).await.inspect_err(|error| ledger.lock().note_exceeded_limit(error))?;
     ledger.occurs("Undo");
     let mut ledger = ledger.lock();
     ledger.finished.insert("undo".to_owned(), setup.key.clone());

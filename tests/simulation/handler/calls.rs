@@ -6,10 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tower_idempotency::{Receipt, StepError};
 
 use super::{
-    super::{
-        capacity::{LIST_REJECTED, RESULT_DROPPED, TOO_MANY_STEPS},
-        world::{LARGE_RESULT, SoldOut},
-    },
+    super::world::{LARGE_RESULT, SoldOut},
     Enclosure, Failure, Line, Rows, Run, items,
 };
 
@@ -229,14 +226,7 @@ impl Run {
             }
             Err(StepError::Failed(failure)) => Err(failure),
             Err(error) => {
-                if matches!(error, StepError::TooMany(_)) {
-                    ledger.occurred.insert(TOO_MANY_STEPS.to_owned());
-                }
-                if matches!(&error, StepError::Changed(why) | StepError::BadResult(why) if why.contains("too large")) {
-                    let has_reason = ledger.occurred.contains(LIST_REJECTED);
-                    ledger.require(has_reason, "a result is dropped only if the store rejects it");
-                    ledger.occurred.insert(RESULT_DROPPED.to_owned());
-                }
+                ledger.note_exceeded_limit(&error);
                 // It would commit beside the refund or the other payment that has replaced it.
                 let is_replaced =
                     matches!(&error, StepError::Changed(why) if why.contains("commit") && why.contains("skip_step"));
