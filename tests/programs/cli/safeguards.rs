@@ -83,7 +83,7 @@ async fn broken_json_is_not_stored_however_its_type_is_written() {
     let utf16 = Vec::from_iter(format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes));
     let typo = br#"{"id":"ch_7",}"#.as_slice();
     let framed = b"\0\0\0\0\x02{}".as_slice();
-    let types: [(&str, &[&[u8]], &[u8]); 9] = [
+    let types: [(_, &[_], &[u8]); 9] = [
         ("application/json; charset=utf-8", &[typo, &utf16], VALID.as_bytes()),
         ("Application/JSON ;Charset=\"UTF8\"; version=2", &[typo, &utf16], VALID.as_bytes()),
         ("application/json;odata.metadata=minimal", &[typo, &utf16], VALID.as_bytes()),

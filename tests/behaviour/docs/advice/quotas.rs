@@ -32,7 +32,7 @@ async fn order(mode: fn(Layer) -> Layer, quota: Quota) -> (Vec<u16>, usize) {
     let check = from_fn(move |request: Request, next: Next| {
         let spent = counter.clone();
         async move {
-            if spent.total() >= *request.extensions().get().unwrap() {
+            if spent.total() >= *request.extensions().get::<usize>().unwrap() {
                 let outcome = (quota != Quota::WithoutOutcome).then_some(Outcome::NothingDone);
                 return (StatusCode::PAYMENT_REQUIRED, outcome, ()).into_response();
             }
