@@ -50,7 +50,6 @@ const ACCEPTED: &[Accepted] = &[
     Accepted { release: "0.1.8", change: Change::Code("run_abandoned"), changelog: "`run_abandoned`" },
     Accepted { release: "0.1.8", change: Change::Code("write_pending"), changelog: "`write_pending`" },
     Accepted { release: "0.1.8", change: Change::Code("warnings_left_out"), changelog: "`warnings_left_out`" },
-    Accepted { release: "0.1.12", change: Change::Code("form_changes_ignored"), changelog: "`form_changes_ignored`" },
 ];
 
 /// In what a scenario differs.
