@@ -7,6 +7,7 @@ pub mod deadline;
 pub mod example;
 pub mod failing_store;
 pub mod fresh;
+pub mod hooks;
 pub mod log;
 pub mod map_store;
 pub mod prelude;

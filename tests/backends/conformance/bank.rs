@@ -7,7 +7,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use support::{calls::answer, map_store::MapStore};
+use support::{
+    calls::answer,
+    hooks::{Hooked, Hooks, Receipts, Written},
+    map_store::MapStore,
+};
 use tokio::sync::{Mutex as RowLock, OwnedMutexGuard};
 use tower_idempotency::{
     Store, StoredResponse,
@@ -15,15 +19,17 @@ use tower_idempotency::{
     testing::{Application, ApplicationTransaction},
 };
 
-type Found = Result<Option<Vec<StoredResponse>>, StoreError>;
-
 /// A store that leaves `find_receipt` and `replace_token` to their defaults.
 #[derive(Debug, Clone)]
 pub(super) struct Bank(Arc<Tables>);
 
 /// The same store with its own `find_receipt` and `replace_token`.
 #[derive(Debug)]
-pub(super) struct Overriding(pub(super) Bank, pub(super) RowLock<()>);
+pub(super) struct Overriding(Hooked<Overrides>);
+
+/// The lock stands for a connection that renewals share.
+#[derive(Debug)]
+struct Overrides(Bank, RowLock<()>);
 
 #[derive(Debug)]
 struct Tables {
@@ -75,7 +81,7 @@ impl Bank {
         self.0.receipts.lock().unwrap().retain(|row| row.id != *id);
     }
 
-    async fn read(&self, id: &RecordId, token: Token, name: Option<&str>) -> Found {
+    async fn read(&self, id: &RecordId, token: Token, name: Option<&str>) -> Receipts {
         let may_read = self.lookup(id).await?.is_some_and(|record| match record.state {
             _ if record.token != token => self.has("reads with any token"),
             State::Completed(_) => self.has("reads after the completion"),
@@ -172,69 +178,29 @@ impl Store for Bank {
         Ok(ReceiptStatement::new(sql, (statements.len() - 1).to_string()))
     }
 
-    async fn receipts(&self, id: &RecordId, token: Token) -> Found {
+    async fn receipts(&self, id: &RecordId, token: Token) -> Receipts {
         self.read(id, token, None).await
     }
 }
 
+impl Overriding {
+    pub(super) fn new(flaw: Option<&'static str>) -> Self {
+        Self(Hooked(Overrides(Bank::new(flaw), RowLock::default())))
+    }
+}
+
 #[async_trait]
-impl Store for Overriding {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.0.claim(id, claim).await
+impl Hooks for Overrides {
+    fn inner(&self) -> &dyn Store {
+        &self.0
     }
 
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
+    async fn renew(&self, id: &RecordId, token: Token, lease: Lease, steps: Option<&StoredResponse>) -> Written {
         let _connection = self.1.lock().await;
         self.0.renew(id, token, lease, steps).await
     }
 
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.0.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.0.release(id, token).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.0.lookup(id).await
-    }
-
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.0.purge(limit).await
-    }
-
-    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        self.0.keeps_receipts().await
-    }
-
-    fn receipt_statement(
-        &self,
-        id: &RecordId,
-        token: Token,
-        name_hash: &str,
-        receipt: &StoredResponse,
-    ) -> Result<ReceiptStatement, StoreError> {
-        self.0.receipt_statement(id, token, name_hash, receipt)
-    }
-
-    async fn receipts(&self, id: &RecordId, token: Token) -> Found {
-        self.0.receipts(id, token).await
-    }
-
-    async fn find_receipt(&self, id: &RecordId, token: Token, name_hash: &str) -> Found {
+    async fn find_receipt(&self, id: &RecordId, token: Token, name_hash: &str) -> Receipts {
         let bank = &self.0;
         let name =
             if bank.has("finds nothing") { "" } else { &name_hash[..if bank.has("cuts names") { 16 } else { 32 }] };
@@ -242,7 +208,7 @@ impl Store for Overriding {
         Ok(if bank.has("finds with any token") { found.or(Some(Vec::new())) } else { found })
     }
 
-    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
+    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Written {
         let (bank, records) = (&self.0, &self.0.0.records);
         let _connection = if bank.has("new token holds the connection") { Some(self.1.lock().await) } else { None };
         let _lock = if bank.has("new token does not wait") { None } else { Some(bank.lock(id).await) };
@@ -295,11 +261,12 @@ impl Application for Bank {
 #[async_trait]
 impl Application for Overriding {
     fn store(&self) -> &dyn Store {
-        self
+        &self.0
     }
 
     async fn begin(&self) -> Box<dyn ApplicationTransaction> {
-        self.0.begin().await
+        let Hooked(Overrides(bank, _)) = &self.0;
+        bank.begin().await
     }
 }
 

@@ -47,7 +47,7 @@ const FLAWS: &[(&str, Case, &[&str])] = flaws! {
 #[tokio::test(start_paused = true)]
 async fn a_right_store_passes_with_its_own_methods_and_with_the_defaults() {
     for (_, case, _) in FLAWS {
-        case(&Overriding(Bank::new(None), Default::default())).await;
+        case(&Overriding::new(None)).await;
         case(&Bank::new(None)).await;
     }
 }
@@ -57,7 +57,7 @@ async fn every_flaw_of_receipts_is_noticed_by_the_case_that_is_meant_for_it() {
     let mut unnoticed = Vec::new();
     for (name, case, flaws) in FLAWS {
         for flaw in *flaws {
-            let store = Overriding(Bank::new(Some(flaw)), Default::default());
+            let store = Overriding::new(Some(flaw));
             let checked = timeout(Duration::from_secs(3600), tokio::spawn(async move { case(&store).await }));
             if checked.await.expect("a case ends, whatever the store does").is_ok() {
                 unnoticed.push((flaw, name));

@@ -3,21 +3,11 @@
 /// Ends the process if the calling test takes too long. The kit's macros give a call of the store no timeout.
 #[cfg(any(feature = "sql", feature = "redis"))]
 fn set_deadline() {
-    use std::{future, io, io::Write, process, sync::mpsc, thread};
-
-    let test = thread::current();
-    let (running, ended) = mpsc::channel::<()>();
+    let deadline = support::deadline::Deadline::after(2 * support::sockets::PATIENCE, "the conformance kit".into());
     // The test's runtime drops this task when the test ends.
     tokio::spawn(async move {
-        let _running = running;
-        future::pending::<()>().await;
-    });
-    thread::spawn(move || {
-        if ended.recv_timeout(2 * support::sockets::PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
-            // `eprintln` would be captured.
-            let _ = writeln!(io::stderr(), "{} hangs", test.name().unwrap_or("a test"));
-            process::exit(101);
-        }
+        let _deadline = deadline;
+        std::future::pending::<()>().await;
     });
 }
 
@@ -164,19 +154,15 @@ mod postgres {
 
 #[cfg(feature = "sqlite")]
 mod sqlite {
-    use std::{
-        sync::atomic::{AtomicUsize, Ordering},
-        time::Duration,
-    };
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use async_trait::async_trait;
-    use tower_idempotency::{
-        SqliteStore, Store, StoredResponse,
-        store::{Claim, Claimed, Fenced, Lease, Record, RecordId, StoreError, Token},
-    };
+    use tower_idempotency::{SqliteStore, Store};
 
     use super::sql::{orders, store};
-    use support::sqlite::Folder;
+    use support::{
+        hooks::{Hooked, Hooks},
+        sqlite::Folder,
+    };
 
     tower_idempotency::store_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::inspect_tests!(store(Folder::new().into_pool().await).await);
@@ -187,7 +173,7 @@ mod sqlite {
     async fn two_on_one_file_keep_the_contract() {
         let folder = Folder::new();
         let stores = [folder.store().await, folder.store().await];
-        support::calls::run_the_kit(&Turns { stores, calls: AtomicUsize::new(0) }).await;
+        support::calls::run_the_kit(&Hooked(Turns { stores, calls: AtomicUsize::new(0) })).await;
     }
 
     /// Two stores on one file, as two processes have them, which take turns.
@@ -197,48 +183,9 @@ mod sqlite {
         calls: AtomicUsize,
     }
 
-    impl Turns {
-        fn next(&self) -> &SqliteStore {
+    impl Hooks for Turns {
+        fn inner(&self) -> &dyn Store {
             &self.stores[self.calls.fetch_add(1, Ordering::Relaxed) % 2]
-        }
-    }
-
-    #[async_trait]
-    impl Store for Turns {
-        async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-            self.next().claim(id, claim).await
-        }
-
-        async fn renew(
-            &self,
-            id: &RecordId,
-            token: Token,
-            lease: Lease,
-            steps: Option<&StoredResponse>,
-        ) -> Result<Fenced, StoreError> {
-            self.next().renew(id, token, lease, steps).await
-        }
-
-        async fn complete(
-            &self,
-            id: &RecordId,
-            token: Token,
-            response: &StoredResponse,
-            retention: Duration,
-        ) -> Result<Fenced, StoreError> {
-            self.next().complete(id, token, response, retention).await
-        }
-
-        async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-            self.next().release(id, token).await
-        }
-
-        async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-            self.next().lookup(id).await
-        }
-
-        async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-            self.next().purge(limit).await
         }
     }
 }

@@ -8,9 +8,10 @@ use std::{
 use async_trait::async_trait;
 use support::{
     calls::{claimed, completed, id, until},
+    hooks::{Hooked, Hooks},
     prelude::*,
 };
-use tower_idempotency::store::{Cursor, Filter, Inspect, Page, Record, RecordId, StoreError};
+use tower_idempotency::store::{Cursor, Filter, Inspect, Page, Record, StoreError};
 
 /// A custom store that has a separate connection for listings, and keeps only the text of their errors.
 #[derive(Debug)]
@@ -21,54 +22,11 @@ struct Split<S> {
 }
 
 #[async_trait]
-impl<S: Inspect> Store for Split<S> {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.writer.claim(id, claim).await
+impl<S: Inspect> Hooks for Split<S> {
+    fn inner(&self) -> &dyn Store {
+        &self.writer
     }
 
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
-        self.writer.renew(id, token, lease, steps).await
-    }
-
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.writer.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.writer.release(id, token).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.writer.lookup(id).await
-    }
-
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.writer.purge(limit).await
-    }
-
-    async fn erase(&self, id: &RecordId, token: Token, status: &StoredResponse) -> Result<Fenced, StoreError> {
-        self.writer.erase(id, token, status).await
-    }
-
-    fn as_inspect(&self) -> Option<&dyn Inspect> {
-        Some(self)
-    }
-}
-
-#[async_trait]
-impl<S: Inspect> Inspect for Split<S> {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
         self.reader.list(filter, after, limit).await.map_err(|error| {
             self.errors.lock().unwrap().push(error.to_string());
@@ -90,7 +48,8 @@ async fn assert_erases_through_the_writer<S: Inspect>(writer: S, reader: S) {
     let is_completed = |record: &Record| matches!(record.state, State::Completed(_));
     until("the reader has the response", async || reader.lookup(&id).await.ok()?.filter(is_completed)).await;
     let errors = Arc::default();
-    let layer = IdempotencyLayer::new(Split { writer, reader, errors: Arc::clone(&errors) }).store_timeout(PATIENCE);
+    let store = Hooked(Split { writer, reader, errors: Arc::clone(&errors) });
+    let layer = IdempotencyLayer::new(store).store_timeout(PATIENCE);
     assert_eq!(layer.erase_scope(&"tenant".into()).await.unwrap().completed, 1);
     assert_eq!(*errors.lock().unwrap(), [""; 0], "a store might retry these listings, or raise an alert");
 }
@@ -234,7 +193,7 @@ async fn an_applications_connection_to_a_redis_replica_stays_open() {
     replica.command::<()>(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]);
     until("the replica has the response", async || reader.lookup(&id("order")).await.ok()?).await;
 
-    let store = Split { writer, reader: reader.clone(), errors: Arc::default() };
+    let store = Hooked(Split { writer, reader: reader.clone(), errors: Arc::default() });
     let layer = IdempotencyLayer::new(store).store_timeout(PATIENCE);
     let erased = layer.erase_scope(&"tenant".into()).await;
     assert!(reader.lookup(&id("order")).await.unwrap().is_some());

@@ -10,7 +10,7 @@ pub(super) use self::{Action::*, SetUp::*};
 use std::{collections::HashMap, sync::Mutex};
 
 use futures_util::future::{BoxFuture, join};
-use support::deadline::Deadline;
+use support::{deadline::Deadline, hooks::Hooked};
 use tower_idempotency::{
     Once, Receipt, StepError,
     store::{ReceiptStatement, Record},
@@ -88,7 +88,7 @@ pub(super) enum SetUp {
 
 #[derive(Clone, Default)]
 pub(super) struct Shop {
-    pub(super) database: Arc<Database>,
+    pub(super) database: Arc<Hooked<Database>>,
     statements: Arc<Mutex<HashMap<Name, ReceiptStatement>>>,
     queue: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
     words: Arc<Mutex<Vec<String>>>,
@@ -98,7 +98,7 @@ pub(super) struct Shop {
 struct Instance {
     shop: Shop,
     set_up: SetUp,
-    store: Arc<Faulty<Arc<Database>>>,
+    store: Arc<Faulty<Arc<Hooked<Database>>>>,
 }
 
 /// What a script runs in.

@@ -3,8 +3,11 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use async_trait::async_trait;
-use support::prelude::*;
-use tower_idempotency::store::{Inspect, ReceiptStatement, Record, RecordId, StoreError};
+use support::{
+    hooks::{Hooks, Receipts, Written},
+    prelude::*,
+};
+use tower_idempotency::store::{ReceiptStatement, RecordId, StoreError};
 
 /// The store rejects a step list of more bytes.
 pub(super) const LONGEST_LIST: usize = 10_000;
@@ -35,47 +38,23 @@ impl Database {
 }
 
 #[async_trait]
-impl Store for Database {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.records.claim(id, claim).await
+impl Hooks for Database {
+    fn inner(&self) -> &dyn Store {
+        &self.records
     }
 
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
+    async fn renew(&self, id: &RecordId, token: Token, lease: Lease, steps: Option<&StoredResponse>) -> Written {
         if steps.is_some_and(|steps| steps.as_encoded().len() > LONGEST_LIST) {
             return Err(StoreError::rejected("too long"));
         }
         self.records.renew(id, token, lease, steps).await
     }
 
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.records.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
+    async fn release(&self, id: &RecordId, token: Token) -> Written {
         if self.is_owner(id, token).await {
             self.receipts.lock().unwrap().clear();
         }
         self.records.release(id, token).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.records.lookup(id).await
-    }
-
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.records.purge(limit).await
     }
 
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
@@ -94,15 +73,12 @@ impl Store for Database {
         Ok(ReceiptStatement::new(String::new(), (statements.len() - 1).to_string()))
     }
 
-    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
+    async fn receipts(&self, id: &RecordId, token: Token) -> Receipts {
         Ok(self.is_owner(id, token).await.then(|| self.receipts.lock().unwrap().values().cloned().collect()))
     }
 
-    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.records.replace_token(id, claim).await
-    }
-
-    fn as_inspect(&self) -> Option<&dyn Inspect> {
-        Some(&self.records)
+    /// Returns all receipts, as the default of `Store` does.
+    async fn find_receipt(&self, id: &RecordId, token: Token, _: &str) -> Receipts {
+        self.receipts(id, token).await
     }
 }

@@ -3,7 +3,10 @@
 use std::{future::ready, panic::AssertUnwindSafe, sync::Mutex};
 
 use async_trait::async_trait;
-use support::prelude::*;
+use support::{
+    hooks::{Hooked, Hooks},
+    prelude::*,
+};
 use tower_idempotency::store::{Record, RecordId, StoreError};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,42 +208,29 @@ async fn a_function_of_the_application_that_panics_leaves_the_key_as_far_as_the_
 
 /// A store whose record is always abandoned by somebody else, whatever is taken over.
 #[derive(Debug, Default)]
-struct NeverTakenOver(Runs);
+struct NeverTakenOver {
+    empty: MemoryStore,
+    claims: Runs,
+}
 
 #[async_trait]
-impl Store for NeverTakenOver {
+impl Hooks for NeverTakenOver {
+    fn inner(&self) -> &dyn Store {
+        &self.empty
+    }
+
     async fn claim(&self, _: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.0.count();
+        self.claims.count();
         let state = State::Abandoned { since: Duration::ZERO };
         Ok(Claimed::Existing(Record::new(Token::random(), claim.fingerprint, 1, state)))
-    }
-
-    async fn renew(&self, _: &RecordId, _: Token, _: Lease, _: Option<&StoredResponse>) -> Result<Fenced, StoreError> {
-        Ok(Fenced::Lost)
-    }
-
-    async fn complete(&self, _: &RecordId, _: Token, _: &StoredResponse, _: Duration) -> Result<Fenced, StoreError> {
-        Ok(Fenced::Lost)
-    }
-
-    async fn release(&self, _: &RecordId, _: Token) -> Result<Fenced, StoreError> {
-        Ok(Fenced::Lost)
-    }
-
-    async fn lookup(&self, _: &RecordId) -> Result<Option<Record>, StoreError> {
-        Ok(None)
-    }
-
-    async fn purge(&self, _: usize) -> Result<usize, StoreError> {
-        Ok(0)
     }
 }
 
 #[tokio::test]
 async fn a_store_that_never_lets_a_record_be_taken_over_is_given_up_after_a_while() {
-    let (charges, store) = (Charges::free(), Arc::new(NeverTakenOver::default()));
+    let (charges, store) = (Charges::free(), Arc::new(Hooked(NeverTakenOver::default())));
     let layer = IdempotencyLayer::new(Arc::clone(&store));
     assert_eq!(charge(&layer, "k", &charges).await.problem(), "store-unavailable");
     assert_eq!(charges.runs.total(), 0);
-    assert!((2..200).contains(&store.0.total()), "{} claims", store.0.total());
+    assert!((2..200).contains(&store.claims.total()), "{} claims", store.claims.total());
 }

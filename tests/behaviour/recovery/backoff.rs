@@ -14,7 +14,7 @@ use tower_idempotency::{
 use super::{app::*, paged::Paged};
 use crate::helpers::post_boxed;
 
-type Counted = Arc<Paged<Arc<MemoryStore>>>;
+type Counted = Arc<support::hooks::Hooked<Paged<Arc<MemoryStore>>>>;
 type Layer = IdempotencyLayer<Counted>;
 
 /// With paused time, this passes only when all tasks are idle.

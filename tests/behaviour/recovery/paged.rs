@@ -3,13 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use async_trait::async_trait;
-use futures_util::future::BoxFuture;
-use tower_idempotency::{
-    StoredResponse,
-    store::{
-        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Phase, Record, RecordId, State, StoreError, Token,
-    },
-};
+use support::hooks::{Hooked, Hooks, Keeping};
+use tower_idempotency::store::{Cursor, Filter, Inspect, Page, Phase, Record, RecordId, State, StoreError, Token};
 
 use super::app::*;
 
@@ -39,10 +34,10 @@ pub(super) struct Paged<S> {
 }
 
 impl<S> Paged<S> {
-    pub(super) fn new(inner: S, size: usize) -> Self {
+    pub(super) fn new(inner: S, size: usize) -> Hooked<Self> {
         let (pages, full_pages, listed) = Default::default();
         let (delay, most_full_pages) = (Duration::ZERO, usize::MAX);
-        Self {
+        Hooked(Self {
             inner,
             size,
             delay,
@@ -55,7 +50,7 @@ impl<S> Paged<S> {
             most_full_pages,
             listed,
             later_pages: tokio::sync::Mutex::default(),
-        }
+        })
     }
 
     fn later(&self) -> Duration {
@@ -64,33 +59,9 @@ impl<S> Paged<S> {
 }
 
 #[async_trait]
-impl<S: Inspect> Store for Paged<S> {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.inner.claim(id, claim).await
-    }
-
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
-        self.inner.renew(id, token, lease, steps).await
-    }
-
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.inner.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.inner.release(id, token).await
+impl<S: Inspect> Hooks for Paged<S> {
+    fn inner(&self) -> &dyn Store {
+        &self.inner
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
@@ -104,21 +75,6 @@ impl<S: Inspect> Store for Paged<S> {
         Ok(record)
     }
 
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.inner.purge(limit).await
-    }
-
-    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
-        self.inner.erase(id, token, replacement).await
-    }
-
-    fn as_inspect(&self) -> Option<&dyn Inspect> {
-        Some(self)
-    }
-}
-
-#[async_trait]
-impl<S: Inspect> Inspect for Paged<S> {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, _: usize) -> Result<Page, StoreError> {
         if self.full_pages.load(SeqCst) >= self.most_full_pages {
             return std::future::pending().await;
@@ -141,12 +97,7 @@ impl<S: Inspect> Inspect for Paged<S> {
         Ok(page)
     }
 
-    fn keep_abandoned<'a>(
-        &'a self,
-        id: &'a RecordId,
-        token: Token,
-        unsettled: Duration,
-    ) -> Option<BoxFuture<'a, Result<Fenced, StoreError>>> {
+    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
         self.inner.keep_abandoned(id, token, unsettled).filter(|_| self.can_keep)
     }
 }

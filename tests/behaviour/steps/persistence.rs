@@ -1,7 +1,8 @@
 //! How steps are saved and read, also if the store rejects their list, loses it, or is down.
 
 use async_trait::async_trait;
-use tower_idempotency::store::{Record, RecordId, StoreError};
+use support::hooks::{Hooked, Hooks, Written};
+use tower_idempotency::store::{RecordId, StoreError};
 
 use super::manual::*;
 
@@ -10,18 +11,12 @@ use super::manual::*;
 struct Limited(Shared, usize);
 
 #[async_trait]
-impl Store for Limited {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.0.claim(id, claim).await
+impl Hooks for Limited {
+    fn inner(&self) -> &dyn Store {
+        &self.0
     }
 
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
+    async fn renew(&self, id: &RecordId, token: Token, lease: Lease, steps: Option<&StoredResponse>) -> Written {
         if steps.is_some_and(|steps| steps.as_encoded().len() > self.1) {
             // Lets paused time pass, so that endless retries would time out.
             sleep(Duration::from_secs(1)).await;
@@ -29,33 +24,11 @@ impl Store for Limited {
         }
         self.0.renew(id, token, lease, steps).await
     }
-
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.0.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.0.release(id, token).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.0.lookup(id).await
-    }
-
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.0.purge(limit).await
-    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_step_whose_result_the_store_rejects_stays_finished_without_that_result() {
-    let once = Once::new(Limited(shared(), 1000));
+    let once = Once::new(Hooked(Limited(shared(), 1000)));
     let reports = Runs::default();
     for _ in 0..2 {
         let run = Run::start(&once).await;
@@ -71,7 +44,7 @@ async fn a_step_whose_result_the_store_rejects_stays_finished_without_that_resul
 #[tokio::test(start_paused = true)]
 async fn a_step_list_that_the_store_always_rejects_fails_the_step_but_costs_a_slow_run_no_result() {
     let store = shared();
-    let slow = Run::start(&Once::new(Limited(Arc::clone(&store), 0))).await;
+    let slow = Run::start(&Once::new(Hooked(Limited(Arc::clone(&store), 0)))).await;
     let charged = timeout(Duration::from_secs(3), slow.step("charge")).await.expect("it is not retried");
     assert!(matches!(charged, Err(StepError::Store(error)) if error.is_rejected()));
 

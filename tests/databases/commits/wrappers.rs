@@ -1,11 +1,14 @@
 //! A wrapper of a store may change the statement that adds a receipt.
-use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
-use support::sql::SqlStore;
+use std::sync::Arc;
+
+use support::{
+    hooks::{Hooked, Hooks},
+    sql::SqlStore,
+};
 use tower_idempotency::{
     Store, StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, ReceiptStatement, Record, RecordId, StoreError, Token},
+    store::{ReceiptStatement, RecordId, StoreError, Token},
 };
 
 use super::app::{Do::Insert, Shop, layer, respond, send};
@@ -13,46 +16,9 @@ use super::app::{Do::Insert, Shop, layer, respond, send};
 #[derive(Debug)]
 struct Editing(Arc<dyn SqlStore>, fn(&mut ReceiptStatement));
 
-#[async_trait]
-impl Store for Editing {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.0.claim(id, claim).await
-    }
-
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
-        self.0.renew(id, token, lease, steps).await
-    }
-
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.0.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.0.release(id, token).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.0.lookup(id).await
-    }
-
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.0.purge(limit).await
-    }
-
-    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        self.0.keeps_receipts().await
+impl Hooks for Editing {
+    fn inner(&self) -> &dyn Store {
+        &self.0
     }
 
     fn receipt_statement(
@@ -66,10 +32,6 @@ impl Store for Editing {
         self.1(&mut statement);
         Ok(statement)
     }
-
-    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.0.receipts(id, token).await
-    }
 }
 
 #[tokio::test]
@@ -82,7 +44,7 @@ async fn a_changed_statement_or_a_parameter_with_a_quote_is_sent_as_it_is() {
         let shop = Shop::postgres_at("read committed").await;
         let pool = Arc::clone(&shop.pool);
         let book = async move |attempt| respond(pool.commit(&attempt, "book", &[Insert("seat")]).await);
-        assert_eq!(send(layer(Editing(Arc::clone(&shop.store), edit)), "k", book).await, 201);
+        assert_eq!(send(layer(Hooked(Editing(Arc::clone(&shop.store), edit))), "k", book).await, 201);
         assert_eq!(shop.other.number("select count(*) from idempotency_keys_receipts").await, 1);
         assert_eq!(shop.take_rows().await, ["seat"]);
     }

@@ -1,17 +1,18 @@
 //! Configuration mistakes cause errors, and receipts work through store wrappers.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use support::{
     calls::{id, told},
+    hooks::{Hooked, Hooks},
     sql::{KINDS, Kind},
 };
 use tower_idempotency::{
     Attempt, CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, OnOutage, Once, OnceError, Receipt, StepError,
-    Store, StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, Record, RecordId, StoreError, Token},
+    Store,
+    store::StoreError,
     testing::{Fault, Faulty, Operation},
 };
 
@@ -73,41 +74,9 @@ async fn resumable_work_needs_the_table_for_receipts_for_a_step_but_not_for_a_de
 struct Unsure(MemoryStore, fn(&'static str) -> StoreError);
 
 #[async_trait]
-impl Store for Unsure {
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.0.claim(id, claim).await
-    }
-
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
-        self.0.renew(id, token, lease, steps).await
-    }
-
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.0.complete(id, token, response, retention).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.0.release(id, token).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.0.lookup(id).await
-    }
-
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.0.purge(limit).await
+impl Hooks for Unsure {
+    fn inner(&self) -> &dyn Store {
+        &self.0
     }
 
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
@@ -118,7 +87,7 @@ impl Store for Unsure {
 #[tokio::test]
 async fn a_store_that_rejects_receipts_is_a_configuration_error_and_an_outage_is_not() {
     for (error, is_mistake) in [(StoreError::rejected as fn(_) -> _, true), (StoreError::unavailable, false)] {
-        let store: Arc<dyn Store> = Arc::new(Unsure(MemoryStore::new(), error));
+        let store: Arc<dyn Store> = Arc::new(Hooked(Unsure(MemoryStore::new(), error)));
         let work = async |attempt: Attempt| attempt.commit_once("charge", async |_| Ok::<_, ()>(())).await;
         match Once::from(layer(store)).key("tenant", "k").run(work).await {
             Err(OnceError::Failed(StepError::NoReceipt(_))) if is_mistake => {}
