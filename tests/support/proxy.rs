@@ -1,4 +1,4 @@
-//! A TCP proxy in front of a server, with which a test injects network failures.
+//! A TCP proxy in front of a server, with which a test injects network failures or rewrites statements.
 
 use std::{
     net::SocketAddr,
@@ -21,12 +21,12 @@ use tokio::{
 pub struct Proxy {
     address: SocketAddr,
     network: watch::Sender<Network>,
-    counts: Arc<Counts>,
+    shared: Arc<Shared>,
     accepting: JoinHandle<()>,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct Shared {
     /// How many connections clients have opened.
     opened: AtomicUsize,
     /// How many connections the proxy broke because of what they carried.
@@ -35,6 +35,8 @@ struct Counts {
     halves: AtomicUsize,
     /// How many answers of the server are still to be lost.
     losses: AtomicUsize,
+    /// Each text that clients send, with the text that the server gets in its place.
+    rewrites: Mutex<Vec<(String, String)>>,
     /// The first bytes of each round trip, while they are recorded.
     round_trips: Mutex<Option<Vec<Vec<u8>>>>,
     /// The messages in both directions, while they are recorded.
@@ -49,7 +51,17 @@ pub struct Message {
     client: Option<SocketAddr>,
 }
 
-impl Counts {
+impl Shared {
+    fn rewrite(&self, bytes: &mut [u8]) {
+        for (sent, received) in &*self.rewrites.lock().unwrap() {
+            for start in 0..bytes.len() {
+                if bytes[start..].starts_with(sent.as_bytes()) {
+                    bytes[start..][..sent.len()].copy_from_slice(received.as_bytes());
+                }
+            }
+        }
+    }
+
     fn record(&self, part: impl FnOnce() -> Message) {
         let Some(messages) = &mut *self.messages.lock().unwrap() else { return };
         let part = part();
@@ -97,16 +109,16 @@ impl Proxy {
             hang_up: None,
         };
         let (network, state) = watch::channel(network);
-        let counts = Arc::<Counts>::default();
-        let counted = Arc::clone(&counts);
+        let shared = Arc::<Shared>::default();
+        let own = Arc::clone(&shared);
         let accepting = tokio::spawn(async move {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
-                counted.opened.fetch_add(1, Ordering::SeqCst);
-                tokio::spawn(pass(client, state.clone(), Arc::clone(&counted)));
+                own.opened.fetch_add(1, Ordering::SeqCst);
+                tokio::spawn(pass(client, state.clone(), Arc::clone(&own)));
             }
         });
-        Self { address, network, counts, accepting }
+        Self { address, network, shared, accepting }
     }
 
     pub fn port(&self) -> u16 {
@@ -116,6 +128,13 @@ impl Proxy {
     /// Leads new connections to another server, as a name does whose address was changed.
     pub fn lead_to(&self, server: SocketAddr) {
         self.network.send_modify(|network| network.server = server);
+    }
+
+    /// From now on the server receives another text wherever a client sends this one within a single packet.
+    #[track_caller]
+    pub fn rewrite(&self, sent: &str, received: &str) {
+        assert_eq!(sent.len(), received.len(), "the protocols state the length of each message");
+        self.shared.rewrites.lock().unwrap().push((sent.to_owned(), received.to_owned()));
     }
 
     /// Breaks every connection that is open now.
@@ -130,27 +149,39 @@ impl Proxy {
 
     /// Returns the first bytes of each round trip that begins during some work: what a client sends after a reply.
     pub async fn round_trips(&self, work: impl Future<Output = ()>) -> Vec<Vec<u8>> {
-        *self.counts.round_trips.lock().unwrap() = Some(Vec::new());
+        *self.shared.round_trips.lock().unwrap() = Some(Vec::new());
         work.await;
-        self.counts.round_trips.lock().unwrap().take().unwrap()
+        self.shared.round_trips.lock().unwrap().take().unwrap()
     }
 
     /// Returns the messages that reach the proxy during some work.
     pub async fn messages(&self, work: impl Future<Output = ()>) -> Vec<Message> {
-        *self.counts.messages.lock().unwrap() = Some(Vec::new());
+        self.record_messages();
         work.await;
-        self.counts.messages.lock().unwrap().take().unwrap()
+        self.shared.messages.lock().unwrap().take().unwrap()
+    }
+
+    /// Starts to record the messages in both directions.
+    pub fn record_messages(&self) {
+        *self.shared.messages.lock().unwrap() = Some(Vec::new());
+    }
+
+    /// Returns the text of the recorded replies.
+    pub fn replies(&self) -> String {
+        let messages = self.shared.messages.lock().unwrap();
+        let replies = messages.as_ref().expect("messages are recorded").iter().filter(|it| it.is_reply);
+        replies.map(|reply| String::from_utf8_lossy(&reply.bytes)).collect()
     }
 
     /// Returns whether a reply among the [`messages`](Self::messages) so far is short and has this error text.
     pub fn has_seen_error(&self, text: &str) -> bool {
         let has_text = |bytes: &[u8]| bytes.len() < 4096 && String::from_utf8_lossy(bytes).contains(text);
-        self.counts.messages.lock().unwrap().iter().flatten().any(|it| it.is_reply && has_text(&it.bytes))
+        self.shared.messages.lock().unwrap().iter().flatten().any(|it| it.is_reply && has_text(&it.bytes))
     }
 
     /// How many connections clients have opened.
     pub fn opened(&self) -> usize {
-        self.counts.opened.load(Ordering::SeqCst)
+        self.shared.opened.load(Ordering::SeqCst)
     }
 
     /// From now on nothing passes, in both directions, without an error; or it passes again.
@@ -175,12 +206,12 @@ impl Proxy {
 
     /// Breaks the connections of the next messages to the server, of which it gets the first half.
     pub fn cut_messages_in_half(&self, number: usize) {
-        self.counts.halves.store(number, Ordering::SeqCst);
+        self.shared.halves.store(number, Ordering::SeqCst);
     }
 
     /// Breaks the connections of the next answers of the server, which has obeyed: nobody gets them.
     pub fn lose_answers(&self, number: usize) {
-        self.counts.losses.store(number, Ordering::SeqCst);
+        self.shared.losses.store(number, Ordering::SeqCst);
     }
 
     /// A network that works, for connections that are open and those that come.
@@ -194,7 +225,7 @@ impl Proxy {
 
     /// How many connections the proxy broke because of what they carried.
     pub fn broken(&self) -> usize {
-        self.counts.broken.load(Ordering::SeqCst)
+        self.shared.broken.load(Ordering::SeqCst)
     }
 }
 
@@ -205,11 +236,11 @@ impl Drop for Proxy {
     }
 }
 
-async fn pass(client: TcpStream, state: watch::Receiver<Network>, counts: Arc<Counts>) {
+async fn pass(client: TcpStream, state: watch::Receiver<Network>, shared: Arc<Shared>) {
     let server = state.borrow().server;
     let Ok(server) = TcpStream::connect(server).await else { return };
-    // Otherwise a reply of several packets waits for a delayed acknowledgement.
-    let _ = client.set_nodelay(true);
+    // Otherwise a message of several packets waits for a delayed acknowledgement.
+    let _ = client.set_nodelay(true).and(server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
     let (said, heard) = watch::channel(false);
@@ -219,8 +250,8 @@ async fn pass(client: TcpStream, state: watch::Receiver<Network>, counts: Arc<Co
     tokio::select! {
         biased;
         _ = ended.wait_for(|network| network.cut != cut || network.silenced != silenced) => {}
-        () = upwards(&mut from_client, &mut to_server, state.clone(), said, &has_reply, &counts) => return,
-        () = downwards(&mut from_server, &mut to_client, state, heard, &has_reply, &counts) => return,
+        () = upwards(&mut from_client, &mut to_server, state.clone(), said, &has_reply, &shared) => return,
+        () = downwards(&mut from_server, &mut to_client, state, heard, &has_reply, &shared) => return,
     }
     let _ = ended.wait_for(|network| network.cut != cut).await;
 }
@@ -231,17 +262,18 @@ async fn upwards(
     mut state: watch::Receiver<Network>,
     said: watch::Sender<bool>,
     has_reply: &AtomicBool,
-    counts: &Counts,
+    shared: &Shared,
 ) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         let Ok(network) = state.wait_for(|network| !network.silent).await.map(|network| *network) else { return };
         if has_reply.swap(false, Ordering::SeqCst)
-            && let Some(recorded) = &mut *counts.round_trips.lock().unwrap()
+            && let Some(recorded) = &mut *shared.round_trips.lock().unwrap()
         {
             recorded.push(buffer[..read].to_vec());
         }
-        counts.record(|| Message { bytes: buffer[..read].to_vec(), is_reply: false, client: from.peer_addr().ok() });
+        shared.record(|| Message { bytes: buffer[..read].to_vec(), is_reply: false, client: from.peer_addr().ok() });
+        shared.rewrite(&mut buffer[..read]);
         let has = |word: &[u8]| buffer[..read].windows(word.len()).any(|bytes| bytes == word);
         if network.last_word.is_some_and(has) {
             said.send_replace(true);
@@ -249,8 +281,8 @@ async fn upwards(
         if !network.delay.is_zero() {
             sleep(network.delay).await;
         }
-        if take(&counts.halves) {
-            counts.broken.fetch_add(1, Ordering::SeqCst);
+        if take(&shared.halves) {
+            shared.broken.fetch_add(1, Ordering::SeqCst);
             let _ = to.write_all(&buffer[..read / 2]).await;
             return;
         }
@@ -266,14 +298,14 @@ async fn downwards(
     mut state: watch::Receiver<Network>,
     heard: watch::Receiver<bool>,
     has_reply: &AtomicBool,
-    counts: &Counts,
+    shared: &Shared,
 ) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         has_reply.store(true, Ordering::SeqCst);
-        counts.record(|| Message { bytes: buffer[..read].to_vec(), is_reply: true, client: to.peer_addr().ok() });
-        if *heard.borrow() || take(&counts.losses) {
-            counts.broken.fetch_add(1, Ordering::SeqCst);
+        shared.record(|| Message { bytes: buffer[..read].to_vec(), is_reply: true, client: to.peer_addr().ok() });
+        if *heard.borrow() || take(&shared.losses) {
+            shared.broken.fetch_add(1, Ordering::SeqCst);
             return;
         }
         let Ok(network) = state.wait_for(|network| !network.silent).await.map(|network| *network) else { return };

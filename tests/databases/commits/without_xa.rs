@@ -2,46 +2,20 @@
 use std::sync::Arc;
 
 use sqlx::mysql::MySqlPoolOptions;
-use support::{mysql::Server, sockets::PATIENCE};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, copy},
-    net::{TcpListener, TcpStream},
-};
+use support::{mysql::Server, proxy::Proxy, sockets::PATIENCE};
 use tower_idempotency::MySqlStore;
 
 use super::app::{Do::*, Shop, fail};
 
-const XA_START: &[u8; 28] = b"xa start 'tower-idempotency ";
-const NO_XA: &[u8; 28] = b"set @a = no_xa(), @b = '    ";
-
-/// Returns the port of a proxy that calls the function `no_xa` in place of each `xa start`.
-async fn without_xa(server: u16) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            client.set_nodelay(true).unwrap();
-            let (mut requests, mut to_client) = client.into_split();
-            let (mut replies, mut to_server) = TcpStream::connect(("127.0.0.1", server)).await.unwrap().into_split();
-            tokio::spawn(async move { copy(&mut replies, &mut to_client).await });
-            tokio::spawn(async move {
-                let mut bytes = vec![0; 1 << 16];
-                while let Ok(length @ 1..) = requests.read(&mut bytes).await {
-                    if let Some(at) = bytes[..length].windows(XA_START.len()).position(|part| part == XA_START) {
-                        bytes[at..][..NO_XA.len()].copy_from_slice(NO_XA);
-                    }
-                    let _ = to_server.write_all(&bytes[..length]).await;
-                }
-            });
-        }
-    });
-    port
-}
+const XA_START: &str = "xa start 'tower-idempotency ";
+const NO_XA: &str = "set @a = no_xa(), @b = '    ";
 
 #[tokio::test]
 async fn without_xa_a_commit_applies_once_and_a_business_error_or_a_failure_rolls_back() {
     let database = Server::shared().database().await;
-    let options = MySqlStore::options(database.url()).unwrap().port(without_xa(database.port).await);
+    let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
+    proxy.rewrite(XA_START, NO_XA);
+    let options = MySqlStore::options(database.url()).unwrap().port(proxy.port());
     let other = database.pool(4).await;
     let mut shop = Shop::with_receipts(other.clone(), other, database).await;
     shop.pool =

@@ -35,43 +35,26 @@ async fn a_mysql_user_without_privileges_on_the_receipts_table_gets_the_servers_
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod other_engines {
-    use tokio::{
-        io::{AsyncReadExt, AsyncWriteExt, copy},
-        net::{TcpListener, TcpStream},
-    };
+    use support::proxy::Proxy;
 
     use super::*;
     use crate::stores::addresses::connect;
 
-    /// Returns the URL of a proxy that misspells these words, so the server behaves as an engine that lacks them.
-    async fn lacking(words: &'static [&'static str], url: &str, port: u16) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = url.replace(&format!("127.0.0.1:{port}"), &listener.local_addr().unwrap().to_string());
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let (mut requests, mut to_client) = client.into_split();
-                let (mut replies, mut to_server) = TcpStream::connect(("127.0.0.1", port)).await.unwrap().into_split();
-                tokio::spawn(async move { copy(&mut replies, &mut to_client).await });
-                tokio::spawn(async move {
-                    let mut bytes = vec![0; 1 << 16];
-                    while let Ok(length @ 1..) = requests.read(&mut bytes).await {
-                        for start in 0..length {
-                            if words.iter().any(|word| bytes[start..length].starts_with(word.as_bytes())) {
-                                bytes[start] = b'x';
-                            }
-                        }
-                        let _ = to_server.write_all(&bytes[..length]).await;
-                    }
-                });
-            }
-        });
-        url
+    /// Returns a proxy that misspells these words, so the server behaves as an engine that lacks them, and its URL.
+    async fn lacking(words: &[&str], url: &str, port: u16) -> (Proxy, String) {
+        let proxy = Proxy::before(([127, 0, 0, 1], port).into()).await;
+        for word in words {
+            proxy.rewrite(word, &format!("x{}", &word[1..]));
+        }
+        let url = url.replace(&format!("127.0.0.1:{port}"), &format!("127.0.0.1:{}", proxy.port()));
+        (proxy, url)
     }
 
     async fn assert_syntax_errors(url: &str, port: u16) {
         // Without `rollback`, the store also has to close the connection after the first error.
         for words in [&["create table"][..], &["create table", "rollback"], &["select", "rollback"]] {
-            let store = connect(&lacking(words, url, port).await).await;
+            let (_proxy, url) = lacking(words, url, port).await;
+            let store = connect(&url).await;
             let errors = match store {
                 Ok(store) => vec![store.migrate().await.unwrap_err(), store.migrate_receipts().await.unwrap_err()],
                 Err(error) => vec![error],
@@ -79,7 +62,8 @@ mod other_engines {
             errors.iter().for_each(|error| assert_mentions(&told(error), &["syntax"]));
         }
         // Only the receipts table has a foreign key.
-        let store = connect(&lacking(&["references"], url, port).await).await.unwrap();
+        let (_proxy, url) = lacking(&["references"], url, port).await;
+        let store = connect(&url).await.unwrap();
         store.migrate().await.unwrap();
         assert_mentions(&told(&store.migrate_receipts().await.unwrap_err()), &["syntax"]);
     }
