@@ -11,6 +11,7 @@ pub mod hooks;
 pub mod log;
 pub mod map_store;
 pub mod prelude;
+pub mod process;
 pub mod proxy;
 pub mod sockets;
 pub mod two_instances;

@@ -1,19 +1,13 @@
 //! The crash test closes the files of the runtime that it starts for each try.
 
-use std::{env, fs, process::Command, thread};
+use std::fs;
 
 use super::*;
-
-const IS_ALONE: &str = "TOWER_IDEMPOTENCY_TEST_IS_ALONE";
 
 #[test]
 fn a_crash_test_leaves_no_file_open() {
     // The count covers the whole process, so the test repeats itself in a process without other tests.
-    if env::var_os(IS_ALONE).is_none() {
-        let mut alone = Command::new(env::current_exe().unwrap());
-        alone.args(["--exact", thread::current().name().unwrap()]).env(IS_ALONE, "1");
-        let printed = String::from_utf8(alone.output().unwrap().stdout).unwrap();
-        assert!(printed.contains("ok. 1 passed"), "{printed}");
+    if support::process::passed_alone(&[]) {
         return;
     }
     let order: Handler = |world, attempt| {

@@ -161,8 +161,7 @@ impl Holder {
 }
 
 fn holder_in(folder: &Folder, test: &str) -> Command {
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", &format!("{HERE}::{test}"), "--ignored", "--nocapture"]);
+    let mut command = support::process::command(&format!("{HERE}::{test}"));
     command.env("TMPDIR", &folder.0).env("TOWER_IDEMPOTENCY_LINGER", "0").current_dir("/");
     command
 }

@@ -1,6 +1,6 @@
 //! Work that changes its task closes its caller's spans in time, under their own subscriber, and disturbs no other.
 
-use std::{env, process::Command, sync::Mutex, thread};
+use std::{sync::Mutex, thread};
 
 use futures_util::future::BoxFuture;
 use support::{calls::until, prelude::*};
@@ -171,41 +171,11 @@ fn work_that_leaves_a_scoped_subscriber_closes_the_spans_of_that_subscriber_and_
 }
 
 /// Any scoped subscriber in the process would hide the current span from a layer, so this needs its own process.
-#[test]
-fn a_global_subscriber_still_finds_the_current_span_in_its_callbacks() {
-    run_in_own_process("with_only_a_global_subscriber");
-}
-
-#[test]
-fn work_that_is_spawned_without_a_subscriber_closes_its_callers_global_spans() {
-    run_in_own_process("with_a_silenced_task");
-}
-
-#[test]
-fn another_thread_still_finds_its_span_while_work_enters_or_closes_a_global_span() {
-    run_in_own_process("with_a_bystander");
-}
-
-#[test]
-fn a_job_that_times_out_in_its_own_span_under_a_scoped_subscriber_runs_once() {
-    run_in_own_process("with_a_job_in_its_own_span");
-}
-
-#[test]
-fn tasks_that_get_the_scoped_subscriber_of_a_streamed_body_close_their_spans_in_that_subscriber() {
-    run_in_own_process("with_a_body_that_spawns_tasks");
-}
-
-fn run_in_own_process(test: &str) {
-    let arguments = ["--ignored", "--exact", &format!("layer::subscribers::{test}")];
-    let output = Command::new(env::current_exe().unwrap()).args(arguments).output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains("ok. 1 passed"), "{printed}");
-}
-
 #[tokio::test(start_paused = true)]
-#[ignore = "a process of a test above"]
-async fn with_only_a_global_subscriber() {
+async fn a_global_subscriber_still_finds_the_current_span_in_its_callbacks() {
+    if support::process::passed_alone(&[]) {
+        return;
+    }
     let counts = Counts::default();
     tracing::subscriber::set_global_default(counts.subscriber(Level::WARN)).unwrap();
     timeout(SECOND, job()).instrument(info_span!("http")).await.unwrap_err();
@@ -216,8 +186,10 @@ async fn with_only_a_global_subscriber() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a process of a test above"]
-async fn with_a_silenced_task() {
+async fn work_that_is_spawned_without_a_subscriber_closes_its_callers_global_spans() {
+    if support::process::passed_alone(&[]) {
+        return;
+    }
     let counts = Counts::default();
     tracing::subscriber::set_global_default(counts.subscriber(Level::INFO)).unwrap();
     let job = info_span!("connection").in_scope(|| info_span!("http").in_scope(job));
@@ -253,8 +225,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> tracing_subscriber::Layer<S> for By
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a process of a test above"]
-async fn with_a_bystander() {
+async fn another_thread_still_finds_its_span_while_work_enters_or_closes_a_global_span() {
+    if support::process::passed_alone(&[]) {
+        return;
+    }
     let counts = Counts::default();
     let lines = Runs::default();
     let no_other_lines = filter_fn(|metadata| metadata.is_span() || metadata.target() == "bystander");
@@ -270,8 +244,10 @@ async fn with_a_bystander() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a process of a test above"]
-async fn with_a_job_in_its_own_span() {
+async fn a_job_that_times_out_in_its_own_span_under_a_scoped_subscriber_runs_once() {
+    if support::process::passed_alone(&[]) {
+        return;
+    }
     let [worker, others] = <[Counts; 2]>::default();
     tracing::subscriber::set_global_default(others.subscriber(Level::WARN)).unwrap();
     let once = Once::new(MemoryStore::new());
@@ -309,8 +285,10 @@ fn render() -> Frame<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a process of a test above"]
-async fn with_a_body_that_spawns_tasks() {
+async fn tasks_that_get_the_scoped_subscriber_of_a_streamed_body_close_their_spans_in_that_subscriber() {
+    if support::process::passed_alone(&[]) {
+        return;
+    }
     tracing::subscriber::set_global_default(Counts::default().subscriber(Level::WARN)).unwrap();
     for disconnects in [false, true] {
         let counts = Counts::default();

@@ -1,6 +1,6 @@
 //! The stores' database drivers log no key, scope or response either.
 
-use std::{env, io::Write, process::Command, sync::Arc, thread};
+use std::{io::Write, sync::Arc, thread};
 
 use http::Extensions;
 use support::{
@@ -90,11 +90,8 @@ async fn an_application_with_the_crate_log_keeps_its_log_and_gets_no_values() {
         }
         fn flush(&self) {}
     }
-    if env::var_os("ALONE_WITH_LOG").is_none() {
-        let mut alone = Command::new(env::current_exe().unwrap());
-        let output = alone.arg("an_application_with_the_crate_log").env("ALONE_WITH_LOG", "1").output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        return assert!(text.contains("ok. 1 passed"), "{text}");
+    if support::process::passed_alone(&[]) {
+        return;
     }
     let log = Log::default();
     log::set_logger(Box::leak(Box::new(Logger(log.clone())))).unwrap();
@@ -154,11 +151,8 @@ impl log::Log for Bystander {
 /// The subscriber and the logger are global, so this starts its own process.
 #[tokio::test]
 async fn a_layer_that_asks_its_context_finds_the_span_while_sqlx_is_muted() {
-    if env::var_os("ALONE_WITH_LAYER").is_none() {
-        let mut alone = Command::new(env::current_exe().unwrap());
-        let output = alone.arg("a_layer_that_asks_its_context").env("ALONE_WITH_LAYER", "1").output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        return assert!(text.contains("ok. 1 passed"), "{text}");
+    if support::process::passed_alone(&[]) {
+        return;
     }
     let database = postgres::Server::shared().database().await;
     let pool = database.pool(2).await;

@@ -4,7 +4,7 @@ use std::{
     collections::HashSet,
     env,
     io::{self, Read},
-    process::{self, Child, Command, Stdio},
+    process::{self, Child, Stdio},
     thread,
     time::Duration,
 };
@@ -91,8 +91,8 @@ struct Worker(Child);
 
 impl Worker {
     fn start(shop: &Shop) -> Self {
-        let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "receipts::crashes::work", "--ignored", "--nocapture"]).env(STORE, &shop.url);
+        let mut command = support::process::command("receipts::crashes::work");
+        command.env(STORE, &shop.url);
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
     }
 }

@@ -60,9 +60,10 @@ impl Instance {
 
     /// An instance that is this ignored test.
     pub(crate) fn of_test(name: &str, environment: Vec<(String, String)>) -> Self {
-        let program = env::current_exe().unwrap();
-        let command = [program.to_str().unwrap(), "--exact", name, "--ignored", "--nocapture", "--quiet"];
-        Self { command: command.map(str::to_owned).into(), environment, address: Address::default(), running: None }
+        let test = support::process::command(name);
+        let words = [test.get_program()].into_iter().chain(test.get_args());
+        let command = words.map(|word| word.to_str().unwrap().to_owned()).collect();
+        Self { command, environment, address: Address::default(), running: None }
     }
 
     pub(crate) fn address(&self) -> Address {

@@ -6,7 +6,7 @@
 use std::{
     env,
     error::Error,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     time::{Duration, Instant},
 };
 
@@ -150,8 +150,7 @@ struct Consumer {
 impl Consumer {
     fn start(broker: &Server, store: &str) -> Self {
         let name = Uuid::new_v4().to_string();
-        let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "faults::messages::consume", "--ignored", "--nocapture", "--quiet"]);
+        let mut command = support::process::command("faults::messages::consume");
         command.env(BROKER, broker.url()).env(STORE, store).env("TEST_CONSUMER", &name);
         Self { process: command.stdout(Stdio::null()).spawn().unwrap(), name }
     }

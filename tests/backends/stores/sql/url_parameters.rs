@@ -1,7 +1,5 @@
 //! How `options` reads the credentials and parameters of a URL, and the environment. No test here connects.
 
-use std::{env, process::Command, thread};
-
 use support::{calls::told, log::Log};
 
 use super::urls::tls_mode;
@@ -76,11 +74,7 @@ fn the_settings_of_a_session_are_passed_on_and_the_value_of_an_unknown_parameter
 fn the_certificate_variables_of_libpq_apply_only_to_postgres() {
     const VARIABLES: [(&str, &str); 2] = [("PGSSLKEY", "variable.key"), ("PGSSLROOTCERT", "variable.pem")];
     // The environment belongs to the whole process, so the test repeats itself in a process of its own.
-    if !VARIABLES.iter().all(|(name, value)| env::var(name).is_ok_and(|set| set == *value)) {
-        let mut alone = Command::new(env::current_exe().unwrap());
-        alone.args(["--exact", thread::current().name().unwrap()]).envs(VARIABLES);
-        let printed = String::from_utf8(alone.output().unwrap().stdout).unwrap();
-        assert!(printed.contains("ok. 1 passed"), "{printed}");
+    if support::process::passed_alone(&VARIABLES) {
         return;
     }
     for (url, mode, warnings) in [

@@ -3,7 +3,7 @@
 use std::{
     env,
     io::Read,
-    process::{self, Command, Stdio},
+    process::{self, Stdio},
     thread,
 };
 
@@ -29,8 +29,7 @@ async fn payments_in_flight_during_kill_9_are_made_once_and_reach_their_callers(
     let folder = Folder::new();
     drop(folder.store().await);
     let start = |role| {
-        let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "client::middleware::crash::server", "--ignored", "--nocapture"]);
+        let mut command = support::process::command("client::middleware::crash::server");
         let server = Running::start(command.env(FILE, folder.file()).env("ROLE", role).stdin(Stdio::piped()));
         let address: SocketAddr = after(&server, "listening on ").parse().unwrap();
         (server, address)

@@ -1,9 +1,6 @@
 //! Two processes with the page's layer on a PostgreSQL that restarts. All times are divided by a scale.
 
-use std::{
-    env, io, iter,
-    process::{Command, Stdio},
-};
+use std::{env, io, iter, process::Stdio, thread};
 
 use sqlx::PgPool;
 use support::{calls::until, example::Running, postgres, prelude::*, proxy::Proxy, sql::SqlPool};
@@ -48,8 +45,8 @@ async fn serve_in_this_process(scale: u32) {
 }
 
 fn instance(database_url: &str, scale: u32, input: Stdio) -> (Running, String) {
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--nocapture", "a_restart_of_postgres_under_two_processes"]).stdin(input);
+    let mut command = support::process::command(thread::current().name().unwrap());
+    command.stdin(input);
     let running = Running::start_quietly(command.env(SCALE, scale.to_string()).env("DATABASE_URL", database_url));
     let url = block_in_place(|| running.url());
     (running, url)
