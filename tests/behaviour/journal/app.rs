@@ -16,7 +16,7 @@ use tower_idempotency::{
     store::{ReceiptStatement, Record},
 };
 
-use super::store::{Database, LONGEST_LIST};
+use crate::engine::harness::database::{Database, LONGEST_LIST};
 use crate::helpers::post_boxed;
 
 /// A handler or a closure. It stops at its first error.

@@ -2,7 +2,7 @@
 
 use tokio::time::timeout;
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 /// Frees a seat in a job of its own when it is dropped.
 struct Reservation(Once, Runs);

@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 use tower::ServiceExt;
 use tower_idempotency::{KeySource, OnAbandoned, Profile, Settled, Verdict};
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

@@ -5,7 +5,7 @@ use tower_idempotency::{
     testing::{Fault, Operation},
 };
 
-use super::{app::*, script::*};
+use crate::engine::harness::{handlers::*, script::*};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

@@ -1,6 +1,6 @@
 //! A commit that has failed can succeed in a retry, unless the work may have reacted to its failure.
 
-use super::{app::*, script::*};
+use crate::engine::harness::{handlers::*, script::*};
 
 #[tokio::test(start_paused = true)]
 async fn an_item_blocks_a_failed_commit_only_if_it_started_after_that_commit_had_ended() {

@@ -1,6 +1,6 @@
 //! When the client gets the handler's own response although a call or the store has failed, and when a 503.
 
-use super::script::*;
+use crate::engine::harness::script::*;
 
 #[tokio::test(start_paused = true)]
 async fn no_error_is_stored_while_an_optional_call_is_still_running() {
@@ -60,7 +60,7 @@ async fn a_success_that_the_handler_marks_as_unfinished_reaches_the_client_and_i
 #[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn no_success_is_sent_for_writes_that_are_rolled_back_after_a_failed_decision() {
-    use super::app::{MINUTE, Once, OnceError, Rejection};
+    use crate::engine::harness::handlers::{MINUTE, Once, OnceError, Rejection};
 
     let folder = support::sqlite::Folder::new();
     let once = Once::transactional(folder.store().await).resumable().store_timeout(MINUTE);

@@ -9,7 +9,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

@@ -9,7 +9,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 /// Calls a step, or an item if `is_item` is set.
 async fn call(attempt: &Attempt, is_item: bool, name: &str, work: impl Future<Output = Result<(), ()>>) -> bool {

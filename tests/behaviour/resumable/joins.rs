@@ -1,6 +1,6 @@
 //! How the branches of a join affect each other, in one attempt and in its retry.
 
-use super::script::*;
+use crate::engine::harness::script::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_an_earlier_attempt_has_skipped_does_not_hold_up_another_branch() {

@@ -1,6 +1,6 @@
 //! A slow run with steps, whose key a retry has taken over and abandoned.
 
-use super::{app::*, script::*};
+use crate::engine::harness::{handlers::*, script::*};
 
 /// Lets another instance retry while the first run sleeps. Returns the status of the first run.
 async fn overtake(shop: &Shop, mode: Mode, first: &'static str, retry: &'static str) -> u16 {

@@ -6,7 +6,7 @@ use tower_idempotency::{
     store::{Record, StoreError},
 };
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

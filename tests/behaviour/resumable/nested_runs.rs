@@ -6,7 +6,7 @@ use tower_idempotency::{
     store::{Fenced, Lease},
 };
 
-use super::{app::*, script::*};
+use crate::engine::harness::{handlers::*, script::*};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

@@ -2,7 +2,7 @@
 
 use tower_idempotency::Settled;
 
-use super::{app::*, script::*};
+use crate::engine::harness::{handlers::*, script::*};
 
 #[tokio::test(start_paused = true)]
 async fn recover_may_omit_only_the_finished_steps_before_one_that_it_has_read() {

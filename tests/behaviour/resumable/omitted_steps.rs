@@ -2,7 +2,7 @@
 
 use tower_idempotency::Settled;
 
-use super::{app::*, script::*};
+use crate::engine::harness::{handlers::*, script::*};
 
 const SECOND_CARD_PAYS: &str = "try { item visa { fail } }; item amex; fail";
 

@@ -6,7 +6,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -9,7 +9,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Call {

@@ -2,7 +2,7 @@
 
 use tower_idempotency::Settled;
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 /// What goes wrong in the two attempts after the operator's retraction.
 #[derive(Debug, Clone, Copy)]

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use futures_util::FutureExt;
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_spawned_run_keeps_the_decision_of_its_handler() {

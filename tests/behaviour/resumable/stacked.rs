@@ -13,7 +13,7 @@ use support::{calls::until, prelude::fresh_store};
 use tokio::time::timeout;
 use tower_idempotency::{Fingerprinter, KeySource, OnAbandoned, Settled, Verdict};
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 type Layer = IdempotencyLayer<Arc<dyn Store>>;
 type Change = fn(Layer) -> Layer;

@@ -5,7 +5,7 @@ use tower_idempotency::{
     store::{Filter, Inspect, Summary},
 };
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

@@ -2,7 +2,7 @@
 
 use futures_util::future::join;
 
-use super::app::*;
+use crate::engine::harness::handlers::*;
 
 /// The statuses that an error type may choose, and what the client gets then.
 const CHOSEN: [(u16, u16); 9] =

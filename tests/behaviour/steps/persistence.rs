@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use support::hooks::{Hooked, Hooks, Written};
 use tower_idempotency::store::{RecordId, StoreError};
 
-use super::manual::*;
+use crate::engine::harness::manual::*;
 
 /// A store that rejects step lists of more bytes.
 #[derive(Debug)]

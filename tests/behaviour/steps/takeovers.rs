@@ -2,7 +2,7 @@
 
 use tower_idempotency::{EncryptedStore, EncryptionKeys};
 
-use super::manual::*;
+use crate::engine::harness::manual::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 

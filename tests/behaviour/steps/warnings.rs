@@ -2,7 +2,7 @@
 
 use support::log::Log;
 
-use super::manual::*;
+use crate::engine::harness::manual::*;
 use crate::helpers::post_boxed;
 
 #[tokio::test]

@@ -32,29 +32,29 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::*;
+use super::handlers::*;
 
-pub(super) type Layer = IdempotencyLayer<Arc<Database>>;
-pub(super) type Mode = fn(Layer) -> Layer;
+pub(crate) type Layer = IdempotencyLayer<Arc<Database>>;
+pub(crate) type Mode = fn(Layer) -> Layer;
 
-pub(super) const PLAIN: Mode = |layer| layer;
-pub(super) const RECOMMENDED: Mode = Layer::recommended;
-pub(super) const RESUMABLE: Mode = Layer::resumable;
+pub(crate) const PLAIN: Mode = |layer| layer;
+pub(crate) const RECOMMENDED: Mode = Layer::recommended;
+pub(crate) const RESUMABLE: Mode = Layer::resumable;
 
 const REJECTED: Stop = Stop(500, Some(Outcome::Interrupted));
 
 #[derive(Clone)]
-pub(super) struct Shop {
-    pub(super) layer: Layer,
-    pub(super) state: State,
+pub(crate) struct Shop {
+    pub(crate) layer: Layer,
+    pub(crate) state: State,
 }
 
 /// What a script acts on.
 #[derive(Clone)]
-pub(super) struct State {
-    pub(super) store: Arc<Database>,
+pub(crate) struct State {
+    pub(crate) store: Arc<Database>,
     /// Runs the nested keys, on a separate store.
-    pub(super) once: Once,
+    pub(crate) once: Once,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
@@ -64,8 +64,8 @@ struct Stop(u16, Option<Outcome>);
 
 /// A memory store with the receipts of one key.
 #[derive(Debug)]
-pub(super) struct Database {
-    pub(super) records: Faulty<MemoryStore>,
+pub(crate) struct Database {
+    pub(crate) records: Faulty<MemoryStore>,
     /// How long the reply to a claim, a completion or a lookup takes.
     latency: Duration,
     /// Each receipt that has a statement, and whether it has committed.
@@ -73,20 +73,20 @@ pub(super) struct Database {
 }
 
 impl Shop {
-    pub(super) fn new(mode: Mode) -> Self {
+    pub(crate) fn new(mode: Mode) -> Self {
         let store = Database::new(Duration::ZERO);
         let layer = mode(IdempotencyLayer::new(store.clone()).scope(|_| Some("tenant".into())));
         Self { layer, state: State { store, once: Once::new(MemoryStore::new()), calls: Arc::default() } }
     }
 
     /// Returns another process on the same stores.
-    pub(super) fn other_instance(&self, mode: Mode) -> Self {
+    pub(crate) fn other_instance(&self, mode: Mode) -> Self {
         let layer = IdempotencyLayer::new(self.state.store.clone()).scope(|_| Some("tenant".into()));
         Self { layer: mode(layer), state: self.state.clone() }
     }
 
     /// Adds a `recover` function.
-    pub(super) fn recover(mut self, script: &'static str) -> Self {
+    pub(crate) fn recover(mut self, script: &'static str) -> Self {
         let state = self.state.clone();
         self.layer = self.layer.recover("orders", async move |attempt| {
             Ok(http::Response::builder().status(state.respond(attempt, script).await.status()).body("".into())?)
@@ -95,14 +95,14 @@ impl Shop {
     }
 
     /// Adds a `recover_from` function for the decision `order`.
-    pub(super) fn recover_from(mut self, script: &'static str) -> Self {
+    pub(crate) fn recover_from(mut self, script: &'static str) -> Self {
         let state = self.state.clone();
         self.layer = self.layer.recover_from("order", move |attempt, (): ()| state.respond(attempt, script));
         self
     }
 
     /// Sends the key `k`, and returns the status. Any outage ends with the request.
-    pub(super) async fn send(&self, script: &'static str) -> u16 {
+    pub(crate) async fn send(&self, script: &'static str) -> u16 {
         let state = self.state.clone();
         let [status] = send(&self.layer, move |attempt| state.respond(attempt, script)).await;
         self.state.store.records.heal();
@@ -110,20 +110,20 @@ impl Shop {
     }
 
     /// Waits for the first recovery, and returns whether it has stored its response.
-    pub(super) async fn is_recovered(&self) -> bool {
+    pub(crate) async fn is_recovered(&self) -> bool {
         sleep(8 * MINUTE).await;
         fate(&self.layer).await == "stored"
     }
 
     /// Returns the steps, items and nested runs that have started, and the commits that have committed, since the last
     /// time.
-    pub(super) fn take_calls(&self) -> String {
+    pub(crate) fn take_calls(&self) -> String {
         std::mem::take(&mut *self.state.calls.lock().unwrap()).join(" ")
     }
 }
 
 /// Sends the requests of each case to a new shop, and checks the last one's status and calls.
-pub(super) async fn check(mode: Mode, cases: &[(&[&'static str], u16, &str)]) {
+pub(crate) async fn check(mode: Mode, cases: &[(&[&'static str], u16, &str)]) {
     let mut wrong = Vec::new();
     for &(scripts, status, calls) in cases {
         let shop = Shop::new(mode);
@@ -137,7 +137,7 @@ pub(super) async fn check(mode: Mode, cases: &[(&[&'static str], u16, &str)]) {
 }
 
 /// Returns the warnings that name the key `k` and a step to reconcile, each as its code and that step.
-pub(super) fn warnings(log: &Log) -> String {
+pub(crate) fn warnings(log: &Log) -> String {
     let mut found = Vec::new();
     for code in ["step_overtaken", "step_left_out", "stored_over_unresolved_step"] {
         for line in log.events(code, &["WARN", &id("k").key_hash()]) {
@@ -149,7 +149,7 @@ pub(super) fn warnings(log: &Log) -> String {
 }
 
 impl State {
-    pub(super) fn respond(self, attempt: Attempt, script: &'static str) -> BoxFuture<'static, Response> {
+    pub(crate) fn respond(self, attempt: Attempt, script: &'static str) -> BoxFuture<'static, Response> {
         Box::pin(async move {
             match self.run(&attempt, script).await {
                 Ok(()) => status(201).into_response(),
@@ -257,7 +257,7 @@ fn statements(script: &'static str) -> impl Iterator<Item = &'static str> {
 }
 
 impl Database {
-    pub(super) fn new(latency: Duration) -> Arc<Self> {
+    pub(crate) fn new(latency: Duration) -> Arc<Self> {
         Arc::new(Self { records: Faulty::new(MemoryStore::new()), latency, receipts: Mutex::default() })
     }
 

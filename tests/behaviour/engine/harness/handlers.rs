@@ -1,16 +1,16 @@
 //! A resumable layer, and a client that sends one key.
 
-pub(super) use std::{sync::Arc, time::Duration};
+pub(crate) use std::{sync::Arc, time::Duration};
 
-pub(super) use axum::{Router, response::IntoResponse, routing::post};
-pub(super) use http::StatusCode;
-pub(super) use tokio::time::{advance, sleep};
-pub(super) use tower_idempotency::{
+pub(crate) use axum::{Router, response::IntoResponse, routing::post};
+pub(crate) use http::StatusCode;
+pub(crate) use tokio::time::{advance, sleep};
+pub(crate) use tower_idempotency::{
     Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
 };
 
-pub(super) use crate::helpers::{fast_forward, post_boxed};
-pub(super) use support::{calls::id, log::Log, prelude::end_lease_of, sockets::Runs};
+pub(crate) use crate::helpers::{fast_forward, post_boxed};
+pub(crate) use support::{calls::id, log::Log, prelude::end_lease_of, sockets::Runs};
 
 use axum::body::Body;
 use http::Request;
@@ -18,26 +18,26 @@ use tower::ServiceExt;
 use tower_idempotency::store::StoredStep;
 
 /// What a handler returns whose own errors are statuses.
-pub(super) type Reply = Result<StatusCode, StepError<StatusCode>>;
+pub(crate) type Reply = Result<StatusCode, StepError<StatusCode>>;
 
-pub(super) const CREATED: Reply = Ok(StatusCode::CREATED);
-pub(super) const FAILED: Reply = Ok(StatusCode::INTERNAL_SERVER_ERROR);
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const CREATED: Reply = Ok(StatusCode::CREATED);
+pub(crate) const FAILED: Reply = Ok(StatusCode::INTERNAL_SERVER_ERROR);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
-pub(super) fn resumable<S: Store>(store: S) -> IdempotencyLayer<S> {
+pub(crate) fn resumable<S: Store>(store: S) -> IdempotencyLayer<S> {
     IdempotencyLayer::new(store).resumable().scope(|_| Some("tenant".into()))
 }
 
-pub(super) fn in_memory() -> IdempotencyLayer<MemoryStore> {
+pub(crate) fn in_memory() -> IdempotencyLayer<MemoryStore> {
     resumable(MemoryStore::new())
 }
 
-pub(super) fn status(code: u16) -> StatusCode {
+pub(crate) fn status(code: u16) -> StatusCode {
     code.try_into().unwrap()
 }
 
 /// Sends the key `k` so many times, and returns the statuses.
-pub(super) async fn send<const N: usize, F>(
+pub(crate) async fn send<const N: usize, F>(
     layer: &IdempotencyLayer<impl Store>,
     handler: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
 ) -> [u16; N]
@@ -51,23 +51,23 @@ where
     statuses
 }
 
-pub(super) async fn request(app: &Router, path: &str, key: Option<&str>) -> u16 {
+pub(crate) async fn request(app: &Router, path: &str, key: Option<&str>) -> u16 {
     let request = key.into_iter().fold(Request::post(path), |request, key| request.header("idempotency-key", key));
     app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status().as_u16()
 }
 
 /// Runs a step that counts its runs.
-pub(super) async fn step(attempt: &Attempt, name: &str, runs: &Runs) -> Result<usize, StepError<StatusCode>> {
+pub(crate) async fn step(attempt: &Attempt, name: &str, runs: &Runs) -> Result<usize, StepError<StatusCode>> {
     attempt.step(name, async |_| Ok(runs.count())).await
 }
 
 /// Runs a step whose work fails with this status.
-pub(super) async fn failing(attempt: &Attempt, name: &str, code: u16) -> Result<(), StepError<StatusCode>> {
+pub(crate) async fn failing(attempt: &Attempt, name: &str, code: u16) -> Result<(), StepError<StatusCode>> {
     attempt.step(name, async |_| Err(status(code))).await
 }
 
 /// Says what has become of the key `k`.
-pub(super) async fn fate(layer: &IdempotencyLayer<impl Store>) -> &'static str {
+pub(crate) async fn fate(layer: &IdempotencyLayer<impl Store>) -> &'static str {
     match layer.status(&id("k")).await.unwrap() {
         KeyStatus::Completed(_) => "stored",
         KeyStatus::Interrupted => "interrupted",
@@ -76,6 +76,6 @@ pub(super) async fn fate(layer: &IdempotencyLayer<impl Store>) -> &'static str {
     }
 }
 
-pub(super) async fn stored_steps(store: &impl Store) -> Vec<StoredStep> {
+pub(crate) async fn stored_steps(store: &impl Store) -> Vec<StoredStep> {
     store.lookup(&id("k")).await.unwrap().unwrap().decode_steps().unwrap()
 }

@@ -10,12 +10,12 @@ use support::{
 use tower_idempotency::store::{ReceiptStatement, RecordId, StoreError};
 
 /// The store rejects a step list of more bytes.
-pub(super) const LONGEST_LIST: usize = 10_000;
+pub(crate) const LONGEST_LIST: usize = 10_000;
 
 /// Keeps the receipts of one key.
 #[derive(Debug, Default)]
-pub(super) struct Database {
-    pub(super) records: MemoryStore,
+pub(crate) struct Database {
+    pub(crate) records: MemoryStore,
     /// The parameter of a statement is its position here.
     statements: Mutex<Vec<(Token, String, StoredResponse)>>,
     receipts: Mutex<BTreeMap<String, StoredResponse>>,
@@ -23,7 +23,7 @@ pub(super) struct Database {
 
 impl Database {
     /// Returns whether the statement's transaction has committed.
-    pub(super) async fn execute(&self, id: &RecordId, statement: &ReceiptStatement) -> bool {
+    pub(crate) async fn execute(&self, id: &RecordId, statement: &ReceiptStatement) -> bool {
         let Ok(position) = statement.parameter.parse::<usize>() else { return false };
         let (token, name_hash, receipt) = self.statements.lock().unwrap()[position].clone();
         let is_owner = self.is_owner(id, token).await;

@@ -1,7 +1,7 @@
 //! Runs that a test drives by hand, so that it can interleave the steps of several instances.
 
-pub(super) use support::{calls::id, prelude::*};
-pub(super) use tower_idempotency::{KeyStatus, Once, OnceError, Ran, Rejection, StepError};
+pub(crate) use support::{calls::id, prelude::*};
+pub(crate) use tower_idempotency::{KeyStatus, Once, OnceError, Ran, Rejection, StepError};
 
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -10,38 +10,38 @@ use tokio::{
 };
 
 /// Longer than any other wait, so a lease is renewed only if a test sleeps for that.
-pub(super) const LEASE: Duration = Duration::from_secs(60 * 60);
+pub(crate) const LEASE: Duration = Duration::from_secs(60 * 60);
 
-pub(super) type Shared = Arc<Faulty<MemoryStore>>;
+pub(crate) type Shared = Arc<Faulty<MemoryStore>>;
 
 /// What the caller of a run gets. A result is the number of the attempt that has produced it.
-pub(super) type Ended = Result<Ran<u32>, OnceError<BoxError>>;
+pub(crate) type Ended = Result<Ran<u32>, OnceError<BoxError>>;
 
 /// A run of the key `k`, whose work waits until the test ends it.
-pub(super) struct Run {
-    pub(super) attempt: Attempt,
+pub(crate) struct Run {
+    pub(crate) attempt: Attempt,
     result: oneshot::Sender<Result<u32, BoxError>>,
     /// A recovery has no caller.
     caller: Option<JoinHandle<Ended>>,
 }
 
 /// Receives runs as they start.
-pub(super) struct Started(mpsc::UnboundedReceiver<Run>);
+pub(crate) struct Started(mpsc::UnboundedReceiver<Run>);
 
-pub(super) fn shared() -> Shared {
+pub(crate) fn shared() -> Shared {
     Arc::new(Faulty::new(MemoryStore::new()))
 }
 
-pub(super) fn instance(store: &Shared) -> Once {
+pub(crate) fn instance(store: &Shared) -> Once {
     Once::new(Arc::clone(store)).lease(LEASE)
 }
 
-pub(super) async fn status(store: &Shared) -> KeyStatus<u32> {
+pub(crate) async fn status(store: &Shared) -> KeyStatus<u32> {
     instance(store).status(&id("k")).await.unwrap()
 }
 
 /// Returns work that hands each of its runs to the test.
-pub(super) fn by_hand() -> (impl Fn(Attempt) -> BoxFuture<'static, Result<u32, BoxError>> + Clone, Started) {
+pub(crate) fn by_hand() -> (impl Fn(Attempt) -> BoxFuture<'static, Result<u32, BoxError>> + Clone, Started) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let work = move |attempt| {
         let (result, ended) = oneshot::channel();
@@ -52,39 +52,39 @@ pub(super) fn by_hand() -> (impl Fn(Attempt) -> BoxFuture<'static, Result<u32, B
 }
 
 impl Started {
-    pub(super) async fn next(&mut self) -> Run {
+    pub(crate) async fn next(&mut self) -> Run {
         timeout(LEASE / 4, self.0.recv()).await.ok().flatten().expect("a run starts")
     }
 }
 
 impl Run {
-    pub(super) async fn start(once: &Once) -> Self {
+    pub(crate) async fn start(once: &Once) -> Self {
         let (work, mut started) = by_hand();
         let caller = tokio::spawn(once.key("tenant", "k").run(work));
         Self { caller: Some(caller), ..started.next().await }
     }
 
     /// Ends the lease of the key's run, as the store does while a process is paused, and starts a retry.
-    pub(super) async fn take_over(store: &Shared, once: &Once) -> Self {
+    pub(crate) async fn take_over(store: &Shared, once: &Once) -> Self {
         end_lease_of(store.inner(), &id("k")).await;
         Self::start(once).await
     }
 
     /// Calls a step, and returns the number of the attempt in which its work has run.
-    pub(super) async fn step(&self, name: &str) -> Result<u32, StepError<()>> {
+    pub(crate) async fn step(&self, name: &str) -> Result<u32, StepError<()>> {
         self.attempt.step(name, async |_| Ok(self.attempt.number())).await
     }
 
-    pub(super) async fn succeed(self) -> Ended {
+    pub(crate) async fn succeed(self) -> Ended {
         let number = self.attempt.number();
         self.end(Ok(number)).await.expect("only a recovery has no caller")
     }
 
-    pub(super) async fn fail(self) {
+    pub(crate) async fn fail(self) {
         self.end(Err("interrupted".into())).await;
     }
 
-    pub(super) async fn end(self, result: Result<u32, BoxError>) -> Option<Ended> {
+    pub(crate) async fn end(self, result: Result<u32, BoxError>) -> Option<Ended> {
         self.result.send(result).unwrap();
         match self.caller {
             Some(caller) => Some(caller.await.unwrap()),

@@ -1,0 +1,3 @@
+//! The rules of the engine, with a module for each subject.
+
+pub(crate) mod harness;
