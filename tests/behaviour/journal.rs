@@ -1,7 +1,5 @@
 //! What a run records about its calls, and what later attempts make of it. The handlers are scripts.
 
-mod app;
-
 mod commits_in_doubt;
 mod failures;
 mod lookups;

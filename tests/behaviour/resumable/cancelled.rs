@@ -2,7 +2,7 @@
 
 use tokio::time::timeout;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// Frees a seat in a job of its own when it is dropped.
 struct Reservation(Once, Runs);

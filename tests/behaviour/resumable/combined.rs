@@ -5,7 +5,7 @@ use std::future::pending;
 use futures_util::future::{Either, FutureExt, select};
 use tokio::time::timeout;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_once_makes_the_work_half_done_so_its_decision_holds() {

@@ -6,9 +6,7 @@ use http_body_util::BodyExt;
 use tower::ServiceExt;
 use tower_idempotency::{KeySource, OnAbandoned, Profile, Settled, Verdict};
 
-use crate::engine::harness::handlers::*;
-
-const HOUR: Duration = Duration::from_secs(60 * 60);
+use crate::engine::harness::*;
 
 /// Returns a service whose handler decides, and then calls the function of its recovery.
 fn shop<F>(

@@ -3,7 +3,7 @@
 use support::fresh::{Fresh, KINDS};
 use tower_idempotency::testing::{Faulty, Operation};
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// Reads a price that rises with each read, and charges it. The first charge loses its reply.
 async fn buy(attempt: Attempt, reads: Runs) -> Result<String, StepError<StatusCode>> {

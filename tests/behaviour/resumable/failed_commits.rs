@@ -1,84 +1,80 @@
 //! A commit that has failed can succeed in a retry, unless the work may have reacted to its failure.
 
-use crate::engine::harness::{handlers::*, script::*};
+use crate::engine::harness::*;
+
+const REFUNDED: Row<'_> = ("try { commit book { fail } }; step refund; fail", "ran book, ran refund, 500");
+const BOOKED: Row<'_> = ("commit book", "ran book, committed book, 201");
+const BLOCKED: Row<'_> = ("commit book", "ran book, book got Changed, 500");
 
 #[tokio::test(start_paused = true)]
 async fn an_item_blocks_a_failed_commit_only_if_it_started_after_that_commit_had_ended() {
-    let during = "try { join { commit book { sleep 2; fail }; do { sleep 1; item mail } } }; step alert; fail";
+    let during = "try { join { commit book { sleep 2s; fail }; do { sleep 1s; item mail } } }; step alert; fail";
     let after = "try { commit book { fail } }; item mail; step alert; fail";
+    let failed = "ran book, ran mail, ran alert, 500";
     let retry = "skip alert; commit book; item mail";
-    check(RECOMMENDED, &[(&[during, retry], 201, "book"), (&[after, retry], 500, "")]).await;
+    check(RECOMMENDED, &[(during, failed), (retry, "ran book, committed book, 201")]).await;
+    check(RECOMMENDED, &[(after, failed), (retry, "ran book, book got Changed, 500")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_step_inside_a_failed_commit_is_no_reaction_to_its_failure() {
-    let first = "try { commit book { item line; fail } }; step alert; fail";
-    let cases: &[(&[_], _, _)] =
-        &[(&[first, "skip alert; commit book"], 201, "book"), (&[first, "commit book"], 500, "")];
-    check(RECOMMENDED, cases).await;
+    let first = ("try { commit book { item line; fail } }; step alert; fail", "ran book, ran line, ran alert, 500");
+    check(RECOMMENDED, &[first, ("skip alert; commit book", "ran book, committed book, 201")]).await;
+    check(RECOMMENDED, &[first, BLOCKED]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_commit_is_repeated_unless_a_later_call_may_have_replaced_it() {
-    let in_loop = "join { item a { sleep 3 }; do { sleep 1; try { commit book { fail } } } }; item b; fail";
+    let by_item = ("try { commit book { fail } }; item refund; fail", "ran book, ran refund, 500");
+    check(RECOMMENDED, &[by_item, BLOCKED]).await;
+    let unsent = ("try { commit book { fail } }; step refund { retract refund; fail }", "ran book, ran refund, 500");
+    check(RECOMMENDED, &[unsent, BOOKED]).await;
+    check(RECOMMENDED, &[REFUNDED, ("commit book { fail }", "ran book, 500")]).await;
+    let in_loop = "join { item a { sleep 3s }; do { sleep 1s; try { commit book { fail } } } }; item b; fail";
+    let shop = check(RECOMMENDED, &[(in_loop, "ran a, ran book, ran b, 500")]).await;
+    shop.check(&[("commit book; item a; item b", "ran book, committed book, 201")]).await;
     let repeated = "try { commit book { fail } }; item mail; commit book; step ship; fail";
-    let cases: &[(&[_], _, _)] = &[
-        (&["try { commit book { fail } }; item refund; fail", "commit book"], 500, ""),
-        (&["try { commit book { fail } }; step refund { retract refund; fail }", "commit book"], 201, "book"),
-        (&["try { commit book { fail } }; step refund; fail", "commit book { fail }"], 502, ""),
-        (&[in_loop, "commit book; item a; item b"], 201, "book"),
-        (&[repeated, "timeout 0.5 { commit book; item label }; step ship"], 201, "label"),
-    ];
-    check(RECOMMENDED, cases).await;
+    let shop = check(RECOMMENDED, &[(repeated, "ran book, ran mail, ran book, committed book, ran ship, 500")]).await;
+    shop.check(&[("timeout 500ms { commit book; item label }; step ship", "ran label, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unfinished_commit_of_a_join_waits_only_for_the_steps_that_started_before_it() {
-    let cases: &[(&[_], _, _)] = &[
-        (
-            &["join { commit book { sleep 2; fail }; do { sleep 1; step label } }", "commit book; step label"],
-            201,
-            "book",
-        ),
-        (&["join { step charge { sleep 2 }; do { sleep 1; commit book { fail } } }", "commit book"], 500, ""),
-        (&["step charge; commit book; fail", "commit book; step charge"], 201, ""),
-    ];
-    check(RESUMABLE, cases).await;
-    check(RECOMMENDED, cases).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_commit_in_an_item_waits_for_an_earlier_step_except_in_plain_mode() {
-    let scripts = ["step charge; fail", "item line { commit book }; step charge"];
-    check(PLAIN, &[(&scripts, 201, "line book")]).await;
-    check(RECOMMENDED, &[(&scripts, 500, "line")]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn in_plain_mode_a_refund_does_not_block_a_commit_that_is_an_item_or_inside_one() {
-    const BLOCKED: &[&str] = &["try { commit book { fail } }; step refund; fail", "commit book"];
-    check(RECOMMENDED, &[(BLOCKED, 500, "")]).await;
-    for (first, retry, expected) in [
-        ("try { commit_item book { fail } }; step refund; fail", "commit_item book", "step_left_out refund"),
-        (
-            "try { item a { commit book { fail } } }; step refund; fail",
-            "item a { commit book }",
-            "step_left_out refund",
-        ),
-        // Items are independent of each other.
-        ("try { commit_item book { fail } }; item refund; fail", "commit_item book", ""),
-    ] {
-        let (log, _guard) = Log::start();
-        let shop = Shop::new(RECOMMENDED);
-        assert_eq!((shop.send(first).await, shop.send(retry).await), (502, 201), "{first}");
-        assert!(shop.take_calls().ends_with("book"), "{first}");
-        assert_eq!(warnings(&log), expected, "{first}");
+    let step_after =
+        ("join { commit book { sleep 2s; fail }; do { sleep 1s; step label } }", "ran book, ran label, 500");
+    let step_before =
+        ("join { step charge { sleep 2s }; do { sleep 1s; commit book { fail } } }", "ran charge, ran book, 500");
+    let finished = ("step charge; commit book; fail", "ran charge, ran book, committed book, 500");
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check(mode, &[step_after, ("commit book; step label", "ran book, committed book, 201")]).await;
+        check(mode, &[step_before, ("commit book", "book got Changed, 500")]).await;
+        check(mode, &[finished, ("commit book; step charge", "201")]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_commit_in_an_item_waits_for_an_earlier_step_except_in_plain_mode() {
+    let charged = ("step charge; fail", "ran charge, 500");
+    let retry = "item line { commit book }; step charge";
+    check(PLAIN, &[charged, (retry, "ran line, ran book, committed book, 201")]).await;
+    check(RECOMMENDED, &[charged, (retry, "ran line, book got Changed, 500")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_plain_mode_a_refund_does_not_block_a_commit_that_is_an_item_or_inside_one() {
+    check(RECOMMENDED, &[REFUNDED, BLOCKED]).await;
+    let as_item = ("try { commit_item book { fail } }; step refund; fail", "ran book, ran refund, 500");
+    let booked_as_item = ("commit_item book", "ran book, committed book, 201");
+    check_warnings(RECOMMENDED, &[as_item, booked_as_item], &["step_left_out refund"]).await;
+    let in_item = ("try { item a { commit book { fail } } }; step refund; fail", "ran a, ran book, ran refund, 500");
+    let booked_in_item = ("item a { commit book }", "ran a, ran book, committed book, 201");
+    check_warnings(RECOMMENDED, &[in_item, booked_in_item], &["step_left_out refund"]).await;
+    // Items are independent of each other.
+    let two_items = ("try { commit_item book { fail } }; item refund; fail", "ran book, ran refund, 500");
+    check_warnings(RECOMMENDED, &[two_items, booked_as_item], &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_recommended_or_a_recovery_a_commit_after_its_refund_is_only_logged() {
-    let (log, _guard) = Log::start();
-    check(PLAIN, &[(&["try { commit book { fail } }; step refund; fail", "commit book"], 201, "book")]).await;
-    assert_eq!(warnings(&log), "step_left_out refund");
+    check_warnings(PLAIN, &[REFUNDED, BOOKED], &["step_left_out refund"]).await;
 }

@@ -1,67 +1,54 @@
 //! When the client gets the handler's own response although a call or the store has failed, and when a 503.
 
-use crate::engine::harness::script::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn no_error_is_stored_while_an_optional_call_is_still_running() {
-    let cases: &[(&[_], _, _)] = &[
-        (&["step charge; spawn { step mail { sleep 9 } }; sleep 1; skip mail; respond 402"], 503, "charge mail"),
-        (&["step charge; timeout 1 { step mail { sleep 9 } }; skip mail; respond 402"], 402, "charge mail"),
-    ];
-    check(RESUMABLE, cases).await;
+    let running = "step charge; spawn { step mail { sleep 9s } }; sleep 1s; skip mail; respond 402";
+    let cancelled = "step charge; timeout 1s { step mail { sleep 9s } }; skip mail; respond 402";
+    check(RESUMABLE, &[(running, "ran charge, ran mail, 503")]).await;
+    check(RESUMABLE, &[(cancelled, "ran charge, ran mail, timed out, 402")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_run_whose_lease_has_ended_sends_no_final_error_if_it_cannot_read_the_steps_of_other_runs() {
-    let cases: &[(&[_], _, _)] = &[
-        (&["outage; sleep 40; respond 409 NothingDone"], 503, ""),
-        (&["outage; sleep 9; respond 409 NothingDone"], 409, ""),
-    ];
-    check(RESUMABLE, cases).await;
-    check(RECOMMENDED, cases).await;
-    let cases: &[(&[_], _, _)] = &[
-        (&["decide seat { outage; sleep 40; respond 409 Done }"], 503, ""),
-        (&["decide seat { outage; sleep 9; respond 409 Done }"], 409, ""),
-    ];
-    check(RESUMABLE, cases).await;
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check(mode, &[("store is down; sleep 40s; respond 409 NothingDone", "503")]).await;
+        check(mode, &[("store is down; sleep 9s; respond 409 NothingDone", "409")]).await;
+    }
+    check(RESUMABLE, &[("decide seat { store is down; sleep 40s; respond 409 Done }", "ran seat, 503")]).await;
+    check(RESUMABLE, &[("decide seat { store is down; sleep 9s; respond 409 Done }", "ran seat, 409")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_error_that_cannot_be_saved_is_withheld_only_if_a_recovery_could_contradict_it() {
-    let cases: &[(&[_], _, _)] = &[
-        (&["decide order; outage; respond 409"], 409, ""),
-        (&["step charge; decide seat; outage; respond 409"], 503, "charge"),
-    ];
-    check(RESUMABLE, cases).await;
-    check(RECOMMENDED, cases).await;
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check(mode, &[("decide order; store is down; respond 409", "ran order, 409")]).await;
+        check(mode, &[("step charge; decide seat; store is down; respond 409", "ran charge, ran seat, 503")]).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_response_that_claims_to_have_done_nothing_is_withheld_while_a_commit_may_have_happened() {
-    let cases: &[(&[_], _, _)] = &[
-        (&["try { commit book { outage } }; respond 409 NothingDone"], 503, "book"),
-        (&["try { commit book { outage } }; respond 200 NothingDone"], 503, "book"),
-        (&["try { commit book { fail } }; respond 409 NothingDone"], 409, ""),
-    ];
-    check(PLAIN, cases).await;
-    check(RESUMABLE, cases).await;
-    check(RECOMMENDED, &[(&["try { step charge { fail } }; respond 409 NothingDone"], 409, "charge")]).await;
+    let withheld = "ran book, committed book, book got Store, 503";
+    for mode in [PLAIN, RESUMABLE] {
+        check(mode, &[("try { commit book { store is down } }; respond 409 NothingDone", withheld)]).await;
+        check(mode, &[("try { commit book { store is down } }; respond 200 NothingDone", withheld)]).await;
+        check(mode, &[("try { commit book { fail } }; respond 409 NothingDone", "ran book, 409")]).await;
+    }
+    check(RECOMMENDED, &[("try { step charge { fail } }; respond 409 NothingDone", "ran charge, 409")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_success_that_the_handler_marks_as_unfinished_reaches_the_client_and_is_not_stored() {
     for first in ["step charge; respond 202 Interrupted", "step charge; respond 202 NothingDone"] {
-        let shop = Shop::new(RESUMABLE);
-        assert_eq!([shop.send(first).await, shop.send("step charge").await], [202, 201], "{first}");
-        assert_eq!(shop.take_calls(), "charge");
+        check(RESUMABLE, &[(first, "ran charge, 202"), ("step charge", "201")]).await;
     }
 }
 
 #[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn no_success_is_sent_for_writes_that_are_rolled_back_after_a_failed_decision() {
-    use crate::engine::harness::handlers::{MINUTE, Once, OnceError, Rejection};
-
     let folder = support::sqlite::Folder::new();
     let once = Once::transactional(folder.store().await).resumable().store_timeout(MINUTE);
     let work = once.key("jobs", "k").run(async |attempt| {

@@ -9,9 +9,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+use crate::engine::harness::*;
 
 /// Reserves a seat under a key of its own.
 #[derive(Clone)]

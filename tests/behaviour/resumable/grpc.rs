@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use support::prelude::framed;
 use tower::ServiceExt;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// Where a response has its code.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -9,7 +9,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// Calls a step, or an item if `is_item` is set.
 async fn call(attempt: &Attempt, is_item: bool, name: &str, work: impl Future<Output = Result<(), ()>>) -> bool {

@@ -1,63 +1,64 @@
 //! How the branches of a join affect each other, in one attempt and in its retry.
 
-use crate::engine::harness::script::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_an_earlier_attempt_has_skipped_does_not_hold_up_another_branch() {
     let first = "try { step mail { retract mail; fail } }; skip mail; step charge { fail }";
-    let retry = "join { step label; do { sleep 1; try { step mail }; skip mail; step charge } }";
-    check(RESUMABLE, &[(&[first, retry], 201, "charge label")]).await;
+    let retry = "join { step label; do { sleep 1s; try { step mail }; skip mail; step charge } }";
+    check(RESUMABLE, &[(first, "ran mail, ran charge, 500"), (retry, "mail got Changed, ran charge, ran label, 201")])
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_step_blocks_only_the_calls_that_have_not_started_in_any_attempt() {
+    let both = ("join { step a { sleep 1s; fail }; step b { sleep 1s; fail } }", "ran a, ran b, 500");
+    check(RESUMABLE, &[both, ("try { step a { fail } }; step b", "ran a, ran b, 503")]).await;
+    let sold_out = (
+        "join { step mail { sleep 2s; fail }; do { commit book { return business_error }; step refund { fail } } }",
+        "ran mail, ran book, ran refund, 500",
+    );
+    check(
+        RESUMABLE,
+        &[sold_out, ("try { step mail { fail } }; commit book; step refund", "ran mail, ran refund, 503")],
+    )
+    .await;
     // With this many decisions, the commit has to save them before it starts.
     let saving =
         "step hold; decide a; decide b; decide c; decide d; decide e; join { step charge { fail }; commit book }";
-    let sold_out = "join { step mail { sleep 2; fail }; do { commit book { respond 409 }; step refund { fail } } }";
-    let cases: &[(&[_], _, _)] = &[
-        (
-            &["join { step a { sleep 1; fail }; step b { sleep 1; fail } }", "try { step a { fail } }; step b"],
-            503,
-            "a b",
-        ),
-        (&[sold_out, "try { step mail { fail } }; commit book; step refund"], 503, "mail refund"),
-        (&[saving], 502, "hold charge"),
-    ];
-    check(RESUMABLE, cases).await;
+    check(RESUMABLE, &[(saving, "ran hold, ran a, ran b, ran c, ran d, ran e, ran charge, book got Changed, 500")])
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replayed_step_excuses_only_the_steps_that_started_and_finished_while_it_ran() {
-    let within = "join { step a { sleep 2 }; step b { sleep 1 } }; fail";
-    let cases: &[(&[_], _, _)] = &[
-        (&[within, "step a"], 201, ""),
-        (&[within, "step a; respond 404"], 503, ""),
-        (&["join { step a { sleep 1 }; step b { sleep 2 } }; fail", "step a"], 503, ""),
-        (&["join { decide a { sleep 2 }; step charge { sleep 1 } }; item b; fail", "decide a; step debit"], 500, ""),
-    ];
-    check(RESUMABLE, cases).await;
+    let within = ("join { step a { sleep 2s }; step b { sleep 1s } }; fail", "ran a, ran b, 500");
+    check(RESUMABLE, &[within, ("step a", "201")]).await;
+    check(RESUMABLE, &[within, ("step a; respond 404", "503")]).await;
+    let beyond = ("join { step a { sleep 1s }; step b { sleep 2s } }; fail", "ran a, ran b, 500");
+    check(RESUMABLE, &[beyond, ("step a", "503")]).await;
+    let decided =
+        ("join { decide a { sleep 2s }; step charge { sleep 1s } }; item b; fail", "ran a, ran charge, ran b, 500");
+    check(RESUMABLE, &[decided, ("decide a; step debit", "debit got Changed, 500")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_step_that_finishes_in_a_retry_does_not_revive_the_ignored_failure_of_another_branch() {
-    let first = "join { step a { sleep 2; fail }; step b { try { step mail { fail } } } }";
-    check(RESUMABLE, &[(&[first, "step a; step b"], 201, "a")]).await;
+    let first = "join { step a { sleep 2s; fail }; step b { try { step mail { fail } } } }";
+    check(RESUMABLE, &[(first, "ran a, ran b, ran mail, 500"), ("step a; step b", "ran a, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_winner_of_a_race_waits_for_neither_an_unfinished_step_nor_an_omitted_item() {
-    let unfinished = "join { step a { sleep 1 }; step b { sleep 2; fail } }";
-    let after_item = "item mail; join { step a { sleep 1 }; step b { sleep 2 } }; fail";
-    let after_branch = "join { commit book { sleep 2 }; do { sleep 1; item mail } }; \
-                        join { step a { sleep 1 }; step b { sleep 2 } }; fail";
-    let retry = "commit book; join { do { step b; item lost }; do { sleep 0.01; step a; item won } }";
-    let fails_again = "join { do { try { step b { sleep 0.05; fail } }; item lost }; do { step a; item won } }";
-    let without_commit = retry.strip_prefix("commit book; ").unwrap();
-    let cases: &[(&[_], _, _)] = &[
-        (&[unfinished, fails_again], 201, "b won lost"),
-        (&[after_item, without_commit], 201, "won lost"),
-        (&[after_branch, retry], 201, "won lost"),
-    ];
-    check(RECOMMENDED, cases).await;
+    let unfinished = ("join { step a { sleep 1s }; step b { sleep 2s; fail } }", "ran a, ran b, 500");
+    let fails_again = "join { do { try { step b { sleep 50ms; fail } }; item lost }; do { step a; item won } }";
+    check(RECOMMENDED, &[unfinished, (fails_again, "ran b, ran won, ran lost, 201")]).await;
+
+    let race = "join { step a { sleep 1s }; step b { sleep 2s } }; fail";
+    let retry = "join { do { step b; item lost }; do { sleep 10ms; step a; item won } }";
+    let after_item = format!("item mail; {race}");
+    check(RECOMMENDED, &[(&after_item, "ran mail, ran a, ran b, 500"), (retry, "ran won, ran lost, 201")]).await;
+    let after_branch = format!("join {{ commit book {{ sleep 2s }}; do {{ sleep 1s; item mail }} }}; {race}");
+    let shop = check(RECOMMENDED, &[(&after_branch, "ran book, ran mail, committed book, ran a, ran b, 500")]).await;
+    shop.check(&[(&format!("commit book; {retry}"), "ran won, ran lost, 201")]).await;
 }

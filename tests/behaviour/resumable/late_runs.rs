@@ -1,61 +1,43 @@
 //! A slow run with steps, whose key a retry has taken over and abandoned.
 
-use crate::engine::harness::{handlers::*, script::*};
-
-/// Lets another instance retry while the first run sleeps. Returns the status of the first run.
-async fn overtake(shop: &Shop, mode: Mode, first: &'static str, retry: &'static str) -> u16 {
-    let retried = async {
-        sleep(MINUTE / 60).await;
-        end_lease_of(&shop.state.store, &id("k")).await;
-        assert_eq!(shop.other_instance(mode).send(retry).await, 502);
-    };
-    tokio::join!(shop.send(first), retried).0
-}
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn its_response_is_stored_only_if_it_knows_all_steps_of_the_retry() {
-    for (retry, expected) in [("step charge; fail", "stored"), ("step charge; step refund; fail", "interrupted")] {
-        let shop = Shop::new(RECOMMENDED);
-        overtake(&shop, RECOMMENDED, "step charge; sleep 2", retry).await;
-        assert_eq!(fate(&shop.layer).await, expected, "{retry}");
+    let replayed = ("step charge; retry { step charge; fail }", "ran charge, retry { 500 }, 201");
+    let refunded =
+        ("step charge; retry { step charge; step refund; fail }", "ran charge, retry { ran refund, 500 }, 409");
+    for (slow, expected) in [(replayed, "stored"), (refunded, "interrupted")] {
+        let shop = check(RECOMMENDED, &[slow]).await;
+        assert_eq!(fate(&shop.operator()).await, expected, "{slow:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn it_makes_a_call_that_the_retry_has_omitted_and_replays_the_charge_of_the_retry() {
-    let shop = Shop::new(RECOMMENDED);
-    assert_eq!(overtake(&shop, RECOMMENDED, "sleep 2; step warm; step charge", "step charge; fail").await, 201);
-    assert_eq!((&*shop.take_calls(), fate(&shop.layer).await), ("charge warm", "stored"));
+    let slow = ("retry { step charge; fail }; step warm; step charge", "retry { ran charge, 500 }, ran warm, 201");
+    check(RECOMMENDED, &[slow, ("fail", "201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn if_it_pays_in_another_way_than_the_retry_then_the_stored_response_logs_the_other_payment() {
-    const DEBIT: &str = "sleep 2; step debit";
-    const CHARGED: &str = "step charge; fail";
-    let mut wrong = Vec::new();
-    for (mode, first, retry, expected) in [
-        (RECOMMENDED, DEBIT, CHARGED, (201, "charge debit", "step_left_out charge")),
-        (PLAIN, DEBIT, CHARGED, (201, "charge debit", "step_left_out charge")),
-        (RECOMMENDED, DEBIT, "step charge { fail }", (201, "charge debit", "stored_over_unresolved_step charge")),
-        (RECOMMENDED, "sleep 2; step charge", CHARGED, (201, "charge", "")),
-        // The first new step has read the record, so the next one waits for the charge.
-        (RECOMMENDED, "sleep 2; step warm; step debit", CHARGED, (500, "charge warm", "")),
-        (RESUMABLE, DEBIT, CHARGED, (500, "charge", "")),
-    ] {
-        let (log, _guard) = Log::start();
-        let shop = Shop::new(mode);
-        let seen = (overtake(&shop, mode, first, retry).await, &*shop.take_calls(), &*warnings(&log));
-        wrong.extend((seen != expected).then(|| format!("{first}, {retry}: {seen:?}")));
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    let debit = "retry { step charge; fail }; step debit";
+    let paid_twice = "retry { ran charge, 500 }, ran debit, 201";
+    check_warnings(RECOMMENDED, &[(debit, paid_twice)], &["step_left_out charge"]).await;
+    check_warnings(PLAIN, &[(debit, paid_twice)], &["step_left_out charge"]).await;
+    check_warnings(RESUMABLE, &[(debit, "retry { ran charge, 500 }, debit got Lost, 500")], &[]).await;
+    let in_doubt = "retry { step charge { fail } }; step debit";
+    check_warnings(RECOMMENDED, &[(in_doubt, paid_twice)], &["stored_over_unresolved_step charge"]).await;
+    let replays = ("retry { step charge; fail }; step charge", "retry { ran charge, 500 }, 201");
+    check_warnings(RECOMMENDED, &[replays], &[]).await;
+    // The first new step has read the record, so the next one waits for the charge.
+    let second = "retry { step charge; fail }; step warm; step debit";
+    check_warnings(RECOMMENDED, &[(second, "retry { ran charge, 500 }, ran warm, debit got Changed, 500")], &[]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn if_it_pays_in_another_way_and_fails_then_the_next_attempt_logs_the_payment_that_it_omits() {
-    for (last, expected) in [("step charge", "step_left_out debit"), ("step debit", "step_left_out charge")] {
-        let (log, _guard) = Log::start();
-        let shop = Shop::new(RECOMMENDED);
-        assert_eq!(overtake(&shop, RECOMMENDED, "sleep 2; step debit; fail", "step charge; fail").await, 502);
-        assert_eq!((shop.send(last).await, &*shop.take_calls(), &*warnings(&log)), (201, "charge debit", expected));
-    }
+    let slow = ("retry { step charge; fail }; step debit; fail", "retry { ran charge, 500 }, ran debit, 500");
+    check_warnings(RECOMMENDED, &[slow, ("step charge", "201")], &["step_left_out debit"]).await;
+    check_warnings(RECOMMENDED, &[slow, ("step debit", "201")], &["step_left_out charge"]).await;
 }

@@ -6,7 +6,7 @@ use tower_idempotency::{
     listing::{self, Entry, Outlook, Stage},
 };
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 async fn order(attempt: Attempt) -> Reply {
     attempt.decide("order", async || Ok(())).await?;

@@ -6,9 +6,7 @@ use tower_idempotency::{
     store::{Record, StoreError},
 };
 
-use crate::engine::harness::handlers::*;
-
-const HOUR: Duration = Duration::from_secs(60 * 60);
+use crate::engine::harness::*;
 
 async fn record(store: &impl Store) -> Record {
     store.lookup(&id("k")).await.unwrap().unwrap()

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_name_has_1_to_255_bytes() {

@@ -10,9 +10,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+use crate::engine::harness::*;
 
 /// Pays four people at a bank without idempotency keys.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_run_starts_only_after_the_outer_work_has_recorded_it_even_if_it_fails_open() {

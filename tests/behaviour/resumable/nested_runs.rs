@@ -6,31 +6,31 @@ use tower_idempotency::{
     store::{Fenced, Lease},
 };
 
-use crate::engine::harness::{handlers::*, script::*};
-
-const SECOND: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_run_starts_only_once_its_intent_and_the_decisions_before_it_are_saved() {
-    let cases: &[(&[_], _, _)] = &[
-        (&["once anna; decide payee; outage; once bert"], 500, "anna"),
-        (&["decide payee; once anna; outage; once bert; fail"], 502, "anna bert"),
+    for attempt in [
+        ("once anna; decide payee; store is down; once bert", "ran anna, ran payee, bert got StoreUnavailable, 500"),
+        ("decide payee; once anna; store is down; once bert; fail", "ran payee, ran anna, ran bert, 500"),
         // The write that has timed out may still arrive, and erase the intent.
-        (&["skip mail; stall; try { step mail }; once anna"], 500, ""),
-        (&["stall; try { once anna }; respond 409"], 409, ""),
-    ];
-    check(RESUMABLE, cases).await;
+        (
+            "skip mail; store hangs on next renew; try { step mail }; once anna",
+            "mail got Store, anna got StoreUnavailable, 500",
+        ),
+        ("store hangs on next renew; try { once anna }; respond 409", "anna got StoreUnavailable, 409"),
+    ] {
+        check(RESUMABLE, &[attempt]).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_run_that_is_cancelled_during_its_claim_does_not_start_after_the_response() {
-    let mut shop = Shop::new(RESUMABLE);
-    shop.state.once = Once::new(Database::new(2 * SECOND));
-    assert_eq!(shop.send("once anna; timeout 1 { once bert }; fail").await, 502);
+    let shop = Shop::new(RESUMABLE).with_once(Once::new(with_latency(2 * SECOND)));
+    shop.check(&[("once anna; timeout 1s { once bert }; fail", "ran anna, timed out, 500")]).await;
     sleep(MINUTE).await;
-    assert_eq!(shop.take_calls(), "anna");
-    assert_eq!((shop.send("once anna; once bert").await, &*shop.take_calls()), (201, "bert"));
+    assert_eq!(shop.take_events(), "");
+    shop.check(&[("once anna; once bert", "ran bert, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -38,7 +38,7 @@ async fn a_spawned_run_starts_although_its_handler_responds_during_a_slow_write(
     for (slow, gate) in [(Operation::Renew, Gate::BeforeEffect), (Operation::Complete, Gate::AfterEffect)] {
         let store = Watched::new();
         let held = store.hold_next(slow, gate);
-        let once = Once::new(Database::new(SECOND));
+        let once = Once::new(with_latency(SECOND));
         let notices = Runs::default();
         let own = notices.clone();
         let handler = async move |_| {
@@ -59,55 +59,45 @@ async fn a_spawned_run_starts_although_its_handler_responds_during_a_slow_write(
 
 #[tokio::test(start_paused = true)]
 async fn an_operators_consent_to_run_expired_keys_holds_for_all_later_attempts() {
-    let shop = Shop::new(RESUMABLE);
-    assert_eq!(shop.send("once anna; fail").await, 502);
+    let shop = check(RESUMABLE, &[("once anna; fail", "ran anna, 500")]).await;
     advance(366 * DAY).await;
-    assert_eq!(shop.send("once bert").await, 500);
-    assert_eq!(shop.layer.retract_step(&id("k"), "(expired Once)").await.unwrap(), Settled::Done);
-    assert_eq!(shop.send("once bert; fail").await, 502);
-    assert_eq!(shop.send("once bert; once cleo; respond 402").await, 402);
-    assert_eq!(shop.take_calls(), "anna bert cleo");
+    shop.check(&[("once bert", "bert got OutcomeUnknown, 500")]).await;
+    assert_eq!(shop.operator().retract_step(&id("k"), "(expired Once)").await.unwrap(), Settled::Done);
+    shop.check(&[("once bert; fail", "ran bert, 500"), ("once bert; once cleo; respond 402", "ran cleo, 402")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_error_of_a_nested_run_is_stored_if_that_run_has_finished_steps_and_nothing_can_resume_it() {
-    let cases: &[(&[_], _, _)] = &[
-        (&["once anna { step hold; respond 402 }", ""], 402, ""),
-        (&["once anna { respond 402 }", ""], 201, ""),
-        (&["once anna { step hold { respond 402 } }"], 503, "anna hold"),
-        (&["try { once anna { fail } }", "fail"], 201, ""),
-    ];
-    check(RESUMABLE, cases).await;
-    let mut shop = Shop::new(RESUMABLE);
-    shop.state.once = shop.state.once.recover("payouts", async |_| Ok(()));
-    assert_eq!(shop.send("once anna { step hold; respond 402 }").await, 503);
+    check(RESUMABLE, &[("once anna { step hold; respond 402 }", "ran anna, ran hold, 402"), ("", "402")]).await;
+    check(RESUMABLE, &[("once anna { respond 402 }", "ran anna, 402"), ("", "201")]).await;
+    check(RESUMABLE, &[("once anna { step hold { respond 402 } }", "ran anna, ran hold, 503")]).await;
+    check(RESUMABLE, &[("try { once anna { fail } }", "ran anna, 201"), ("fail", "201")]).await;
+    let shop = Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).recover("payouts", async |_| Ok(())));
+    shop.check(&[("once anna { step hold; respond 402 }", "ran anna, ran hold, 503")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_run_does_not_resume_until_its_earlier_steps_can_be_read() {
-    let store = Database::new(Duration::ZERO);
-    let mut shop = Shop::new(RESUMABLE);
-    shop.state.once = Once::new(store.clone());
-    assert_eq!(shop.send("once anna { step pay; fail }").await, 502);
-    store.records.fail_next(Operation::Lookup, Fault::BeforeEffect);
-    assert_eq!((shop.send("once anna { step pay }").await, &*shop.take_calls()), (500, "anna pay"));
-    assert_eq!((shop.send("once anna { step pay }").await, &*shop.take_calls()), (201, "anna"));
+    let store = shared();
+    let shop = Shop::new(RESUMABLE).with_once(Once::new(store.clone()));
+    shop.check(&[("once anna { step pay; fail }", "ran anna, ran pay, 500")]).await;
+    store.fail_next(Operation::Lookup, Fault::BeforeEffect);
+    shop.check(&[("once anna { step pay }", "anna got StoreUnavailable, 500")]).await;
+    shop.check(&[("once anna { step pay }", "ran anna, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_of_a_release_without_copies_resumes_until_its_nested_keys_may_have_expired() {
-    for (age, expected) in [(DAY - MINUTE, (201, "bert")), (DAY, (500, ""))] {
-        let shop = Shop::new(RESUMABLE);
-        let store = &shop.state.store;
-        assert_eq!((shop.send("once anna; fail").await, &*shop.take_calls()), (502, "anna"));
+    for (age, report) in [(DAY - MINUTE, "ran bert, 201"), (DAY, "bert got OutcomeUnknown, 500")] {
+        let shop = check(RESUMABLE, &[("once anna; fail", "ran anna, 500")]).await;
         // Version 0.1.5 writes this list.
-        let list = http::Response::builder().header("steps-within", "-").body(r#" "(nested Once)" 0 null"#.into());
-        let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
+        let list = Response::builder().header("steps-within", "-").body(r#" "(nested Once)" 0 null"#.into());
+        let token = shop.record().await.token;
         let lease = Lease { term: Duration::ZERO, unsettled: 1000 * DAY };
-        let written = store.renew(&id("k"), token, lease, Some(&StoredResponse::of(&list.unwrap()))).await;
+        let written = shop.database.renew(&id("k"), token, lease, Some(&StoredResponse::of(&list.unwrap()))).await;
         assert_eq!(written.unwrap(), Fenced::Applied);
         advance(age).await;
-        assert_eq!((shop.send("once bert").await, &*shop.take_calls()), expected);
+        shop.check(&[("once bert", report)]).await;
     }
 }
 

@@ -6,9 +6,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_released_during_a_command_that_resumes_it_stays_free() {

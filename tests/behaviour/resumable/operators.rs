@@ -10,9 +10,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
-
-const HOUR: Duration = Duration::from_secs(60 * 60);
+use crate::engine::harness::*;
 
 /// A bank without keys, so each call is a payout. The replies to its first `lost` calls get lost.
 #[derive(Clone, Default)]

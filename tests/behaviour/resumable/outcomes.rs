@@ -2,7 +2,7 @@
 
 use axum::Extension;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 const FAILURES: [u16; 5] = [408, 500, 502, 503, 504];
 const REFUSALS: [u16; 6] = [400, 402, 404, 409, 410, 422];

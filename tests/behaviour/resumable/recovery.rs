@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// A gateway that is down for its first calls, and counts those that arrive.
 #[derive(Clone, Default)]

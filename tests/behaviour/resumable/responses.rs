@@ -9,7 +9,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Call {

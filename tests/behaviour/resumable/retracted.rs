@@ -2,7 +2,7 @@
 
 use tower_idempotency::Settled;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// What goes wrong in the two attempts after the operator's retraction.
 #[derive(Debug, Clone, Copy)]

@@ -4,9 +4,7 @@ use futures_util::future::join;
 use tokio::{sync::mpsc::unbounded_channel, time::timeout};
 use tower_idempotency::testing::{Fault, Faulty, Operation};
 
-use crate::engine::harness::handlers::*;
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::engine::harness::*;
 
 fn faulty() -> Arc<Faulty<MemoryStore>> {
     Arc::new(Faulty::new(MemoryStore::new()))

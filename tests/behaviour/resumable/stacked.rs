@@ -13,12 +13,11 @@ use support::{calls::until, prelude::fresh_store};
 use tokio::time::timeout;
 use tower_idempotency::{Fingerprinter, KeySource, OnAbandoned, Settled, Verdict};
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 type Layer = IdempotencyLayer<Arc<dyn Store>>;
 type Change = fn(Layer) -> Layer;
 
-const HOUR: Duration = Duration::from_secs(60 * 60);
 const SAME: Change = |layer| layer;
 const IGNORED: [&str; 2] = ["WARN", "outer"];
 

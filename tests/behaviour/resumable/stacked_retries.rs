@@ -3,7 +3,7 @@
 use axum::{middleware::map_response, response::Response};
 use tower_idempotency::testing::{Fault, Faulty, Operation};
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 fn plain(store: &Arc<Faulty<MemoryStore>>) -> IdempotencyLayer<Arc<Faulty<MemoryStore>>> {
     IdempotencyLayer::new(Arc::clone(store)).scope(|_| Some("tenant".into()))

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Mutex};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tower_idempotency::testing::{Fault, Faulty, Operation};
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// Lets the store fail for the step `book`, before or after its work, and then calls `next`. Returns the response's
 /// status, how often `next` has run, and the number of warnings.

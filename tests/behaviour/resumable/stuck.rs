@@ -5,9 +5,7 @@ use tower_idempotency::{
     store::{Filter, Inspect, Summary},
 };
 
-use crate::engine::harness::handlers::*;
-
-const HOUR: Duration = Duration::from_secs(60 * 60);
+use crate::engine::harness::*;
 
 async fn fulfil(attempt: Attempt, (): ()) -> Reply {
     failing(&attempt, "payout", 502).await.and(CREATED)

@@ -5,7 +5,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn without_a_record_decisions_and_steps_run_each_time_and_pass_on_their_errors() {

@@ -2,7 +2,7 @@
 
 use futures_util::future::join;
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// The statuses that an error type may choose, and what the client gets then.
 const CHOSEN: [(u16, u16); 9] =

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use tokio::{sync::oneshot, time::timeout};
 use tower_idempotency::testing::{Fault, Faulty, Operation};
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 /// The stream may hold a connection or a lock that the final write needs.
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use futures_util::future::join;
 use tokio::time::{Instant, timeout};
 
-use crate::engine::harness::handlers::*;
+use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
 async fn after_a_failed_call_a_step_waits_five_seconds_and_an_optional_step_only_one() {

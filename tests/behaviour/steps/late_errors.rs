@@ -2,6 +2,8 @@
 
 use support::prelude::*;
 
+use crate::engine::harness::*;
+
 const LEASE: Duration = Duration::from_secs(30);
 
 /// One instance's access to the store.

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use support::hooks::{Hooked, Hooks, Written};
 use tower_idempotency::store::{RecordId, StoreError};
 
-use crate::engine::harness::manual::*;
+use crate::engine::harness::*;
 
 /// A store that rejects step lists of more bytes.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ async fn a_step_list_that_the_store_always_rejects_fails_the_step_but_costs_a_sl
     // Unlike a write that has failed, a rejected write cannot arrive later.
     Run::take_over(&store, &instance(&store)).await.fail().await;
     assert_eq!(slow.succeed().await.unwrap(), Ran::Now(1));
-    assert_eq!(status(&store).await, KeyStatus::Completed(1));
+    assert_eq!(key_status(&store).await, KeyStatus::Completed(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use support::prelude::*;
 use tower_idempotency::{Once, OnceError, Ran, StepError, StoredResponse, store::RecordId};
 
+use crate::engine::harness::*;
+
 type Failure = &'static str;
 type Stepped<T> = Result<T, StepError<Failure>>;
 

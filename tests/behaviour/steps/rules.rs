@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use support::prelude::*;
 use tower_idempotency::{Once, OnceError, Ran, Rejection, StepError};
 
+use crate::engine::harness::*;
+
 type Stepped<T> = Result<T, StepError<&'static str>>;
 
 #[tokio::test]

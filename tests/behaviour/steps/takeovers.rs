@@ -2,9 +2,7 @@
 
 use tower_idempotency::{EncryptedStore, EncryptionKeys};
 
-use crate::engine::harness::manual::*;
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::engine::harness::*;
 
 /// An instance that marks its records for a `recover` function, and leaves the recovery to others.
 fn marking(store: &Shared) -> Once {
@@ -79,7 +77,7 @@ async fn a_run_whose_write_of_steps_may_still_arrive_does_not_reclaim_its_record
 
             if is_renewed {
                 sleep(LEASE / 2).await;
-                assert_eq!(status(&store).await == KeyStatus::Running, reclaims, "{fault:?}, {is_repeated}");
+                assert_eq!(key_status(&store).await == KeyStatus::Running, reclaims, "{fault:?}, {is_repeated}");
             }
             slow.fail().await;
             let next = Run::start(&instance(&store)).await;
@@ -98,7 +96,7 @@ async fn a_run_whose_write_of_steps_once_timed_out_still_reclaims_its_record_to_
     Run::take_over(&store, &instance(&store)).await.fail().await;
 
     assert_eq!(slow.succeed().await.unwrap(), Ran::Now(1));
-    assert_eq!(status(&store).await, KeyStatus::Completed(1));
+    assert_eq!(key_status(&store).await, KeyStatus::Completed(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,7 +184,7 @@ async fn a_slow_recovery_does_not_reclaim_its_record_from_a_retry() {
 
     assert!(matches!(recovery.step("refund").await, Err(StepError::Lost)));
     recovery.end(Ok(2)).await;
-    assert_eq!(status(&store).await, KeyStatus::Interrupted);
+    assert_eq!(key_status(&store).await, KeyStatus::Interrupted);
 }
 
 #[tokio::test(start_paused = true)]
@@ -264,7 +262,7 @@ async fn a_recovery_that_a_retry_has_overtaken_leaves_the_record_to_the_next_sca
 
     Run::start(&marking(&store)).await.fail().await;
     sleep(10 * SECOND).await;
-    assert_eq!(status(&store).await, KeyStatus::Interrupted);
+    assert_eq!(key_status(&store).await, KeyStatus::Interrupted);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use crate::engine::harness::manual::*;
+use crate::engine::harness::*;
 
 async fn book(attempt: Attempt) -> Result<(), ()> {
     attempt.transaction::<Pen>().unwrap().write(format!("booked in attempt {}", attempt.number()));

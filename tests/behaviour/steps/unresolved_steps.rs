@@ -12,7 +12,7 @@ use tower_idempotency::{
     store::StoredStep,
 };
 
-use crate::helpers::post_boxed;
+use crate::engine::harness::*;
 
 type Handled = Result<StatusCode, StatusCode>;
 
@@ -20,7 +20,6 @@ const OK: Result<(), ()> = Ok(());
 const LOST: Result<(), ()> = Err(());
 const CREATED: Handled = Ok(StatusCode::CREATED);
 const FAILED: Handled = Err(StatusCode::INTERNAL_SERVER_ERROR);
-const HOUR: Duration = Duration::from_secs(60 * 60);
 
 fn failed<E>(_: E) -> StatusCode {
     StatusCode::INTERNAL_SERVER_ERROR

@@ -2,8 +2,7 @@
 
 use support::log::Log;
 
-use crate::engine::harness::manual::*;
-use crate::helpers::post_boxed;
+use crate::engine::harness::*;
 
 #[tokio::test]
 async fn a_failed_call_is_logged_only_if_it_costs_a_response_that_has_had_a_side_effect() {

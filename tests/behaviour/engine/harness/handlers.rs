@@ -1,28 +1,15 @@
-//! A resumable layer, and a client that sends one key.
-
-pub(crate) use std::{sync::Arc, time::Duration};
-
-pub(crate) use axum::{Router, response::IntoResponse, routing::post};
-pub(crate) use http::StatusCode;
-pub(crate) use tokio::time::{advance, sleep};
-pub(crate) use tower_idempotency::{
-    Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
-};
-
-pub(crate) use crate::helpers::{fast_forward, post_boxed};
-pub(crate) use support::{calls::id, log::Log, prelude::end_lease_of, sockets::Runs};
+//! A resumable layer, and a client that sends one key to a handler in Rust.
 
 use axum::body::Body;
-use http::Request;
-use tower::ServiceExt;
 use tower_idempotency::store::StoredStep;
+
+use super::*;
 
 /// What a handler returns whose own errors are statuses.
 pub(crate) type Reply = Result<StatusCode, StepError<StatusCode>>;
 
 pub(crate) const CREATED: Reply = Ok(StatusCode::CREATED);
 pub(crate) const FAILED: Reply = Ok(StatusCode::INTERNAL_SERVER_ERROR);
-pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 pub(crate) fn resumable<S: Store>(store: S) -> IdempotencyLayer<S> {
     IdempotencyLayer::new(store).resumable().scope(|_| Some("tenant".into()))

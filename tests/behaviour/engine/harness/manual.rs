@@ -1,13 +1,12 @@
 //! Runs that a test drives by hand, so that it can interleave the steps of several instances.
 
-pub(crate) use support::{calls::id, prelude::*};
-pub(crate) use tower_idempotency::{KeyStatus, Once, OnceError, Ran, Rejection, StepError};
-
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
 };
+
+use super::*;
 
 /// Longer than any other wait, so a lease is renewed only if a test sleeps for that.
 pub(crate) const LEASE: Duration = Duration::from_secs(60 * 60);
@@ -32,11 +31,20 @@ pub(crate) fn shared() -> Shared {
     Arc::new(Faulty::new(MemoryStore::new()))
 }
 
+/// Returns a store whose reply to each claim, completion and lookup takes so long.
+pub(crate) fn with_latency(latency: Duration) -> Shared {
+    let store = shared();
+    for operation in [Operation::Claim, Operation::Complete, Operation::Lookup] {
+        store.fail_all(operation, Fault::DelayAfter(latency));
+    }
+    store
+}
+
 pub(crate) fn instance(store: &Shared) -> Once {
     Once::new(Arc::clone(store)).lease(LEASE)
 }
 
-pub(crate) async fn status(store: &Shared) -> KeyStatus<u32> {
+pub(crate) async fn key_status(store: &Shared) -> KeyStatus<u32> {
     instance(store).status(&id("k")).await.unwrap()
 }
 
