@@ -4,6 +4,7 @@ pub(crate) mod harness;
 
 /// Which names a call may have, and what happens if one is used twice.
 mod names {
+    mod repeats;
     mod reuse;
     mod validity;
 }
@@ -13,7 +14,6 @@ mod steps {
     mod fail_open;
     mod joins;
     mod limits;
-    mod lists;
     mod persistence;
     mod replay;
     mod slow_store;

@@ -1,7 +1,9 @@
 //! Later attempts reuse a decision's value, and a decision needs no extra write to the store.
 
-use support::fresh::{Fresh, KINDS};
-use tower_idempotency::testing::{Faulty, Operation};
+use std::future::pending;
+
+use futures_util::future::{join, try_join};
+use support::fresh::KINDS;
 
 use crate::engine::harness::*;
 
@@ -172,4 +174,63 @@ async fn a_late_run_does_not_act_on_a_decision_that_another_run_has_made_differe
         assert_eq!((send(&layer(store.clone()), late).await, charges.total()), ([503], 0));
         assert_eq!(stored_steps(&store).await[1].result(), Some("7"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_decision_on_which_nothing_depends_is_made_anew() {
+    for ending in ["a 503", "the time limit", "a step that finishes beside it"] {
+        let polls = Runs::default();
+        let handler = async move |attempt: Attempt| {
+            let charge = attempt.step("charge", |_| sleep(MINUTE / 60).map(Ok::<_, StatusCode>));
+            let settled = attempt.decide("settled", || sleep(MINUTE / 120).map(|()| Ok(polls.count() > 1)));
+            let (charged, is_settled) = match ending {
+                "a step that finishes beside it" => join(charge, settled).await,
+                _ => (charge.await, settled.await),
+            };
+            match charged.and(is_settled)? {
+                true => step(&attempt, "ship", &Runs::default()).await.and(CREATED),
+                false if ending == "the time limit" => pending().await,
+                false => Ok(StatusCode::SERVICE_UNAVAILABLE),
+            }
+        };
+        assert_eq!(send(&in_memory(), handler).await, [503, 201], "{ending}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_decision_within_a_step_is_saved_before_that_step_acts_on_it() {
+    let store = Arc::new(MemoryStore::new());
+    let own = store.clone();
+    let handler = async move |attempt: Attempt| {
+        let charge = async |_| {
+            attempt.decide("price", async || Ok::<_, StatusCode>(1999)).await.unwrap();
+            assert_eq!(stored_steps(&own).await[1].result(), Some("1999"));
+            Ok(())
+        };
+        attempt.step("charge", charge).await.and(CREATED)
+    };
+    assert_eq!(send(&resumable(store), handler).await, [201]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_decision_that_is_dropped_while_it_reads_has_had_no_effect() {
+    for set_up in [std::convert::identity, IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
+        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
+        let handler = async |attempt: Attempt| {
+            let price = attempt.decide("price", pending::<Result<u32, StatusCode>>);
+            try_join(price, attempt.decide("show", async || Err::<(), _>(StatusCode::NOT_FOUND))).await.and(CREATED)
+        };
+        assert_eq!(send(&layer, handler).await, [404, 404]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_that_the_store_rejects_never_loses_a_decision_to_let_a_step_start() {
+    check(RECOMMENDED, &[("decide order { return too_large }; step a", "ran order, a got Store, 500")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_decision_that_a_crash_has_interrupted_may_be_omitted() {
+    let first = ("join { decide price { sleep 2s }; do { step a; crash } }", "ran price, ran a, 500");
+    check(RESUMABLE, &[first, ("step a; step b", "ran b, 201")]).await;
 }

@@ -1,10 +1,8 @@
 //! The function of `recover_from` acts as a retry without a client, and follows the same rules as a client's retry.
 
 use axum::{body::Body, extract::Request, response::Response};
-use http::{HeaderMap, HeaderName};
-use http_body_util::BodyExt;
-use tower::ServiceExt;
-use tower_idempotency::{KeySource, OnAbandoned, Profile, Settled, Verdict};
+use http::HeaderMap;
+use tower_idempotency::{KeySource, Profile};
 
 use crate::engine::harness::*;
 

@@ -1,7 +1,5 @@
 //! Which steps a recovery function may omit.
 
-use tower_idempotency::Settled;
-
 use crate::engine::harness::*;
 
 const CHARGED: Row<'_> = ("step charge; fail", "ran charge, 500");
@@ -120,4 +118,29 @@ async fn recover_from_blocks_retries_once_it_has_skipped_an_unresolved_step_and_
     let first = ("decide order; step charge { fail }", "ran order, ran charge, 500");
     let recovery = ("recover_from { skip charge; step refund; fail }", "ran refund, not stored");
     check(RESUMABLE.with_recover_from(), &[first, recovery, ("decide order; step charge", "409")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_wait_for_a_recovery_only_if_it_starts_a_new_step_in_place_of_an_unresolved_one() {
+    let lost = "step a { fail }";
+    let skips = ("recover_from { skip mail; skip a; step b { fail } }", "ran b, not stored");
+    for (first, recovery, retry) in [
+        (lost, skips, "409"),
+        (lost, ("recover_from { skip mail; skip a; commit b; crash }", "ran b, committed b, not stored"), "409"),
+        (lost, ("recover_from { skip mail; step a; step b { fail } }", "ran a, ran b, not stored"), "500"),
+        (
+            lost,
+            (
+                "recover_from { try { step a { fail } }; skip mail; skip a; step b { fail } }",
+                "ran a, ran b, not stored",
+            ),
+            "500",
+        ),
+        ("step a; fail", skips, "500"),
+        ("step a { retract a; fail }", skips, "500"),
+    ] {
+        let first = format!("decide order; skip mail; try {{ step mail {{ fail }} }}; {first}");
+        check(RESUMABLE.with_recover_from(), &[(&first, "ran order, ran mail, ran a, 500"), recovery, ("fail", retry)])
+            .await;
+    }
 }

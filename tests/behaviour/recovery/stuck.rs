@@ -1,7 +1,7 @@
 //! A key that no recovery can finish is reported, and left alone until an operator acts.
 
 use tower_idempotency::{
-    OnAbandoned, Settled, Verdict, listing,
+    listing,
     store::{Filter, Inspect, Summary},
 };
 

@@ -78,3 +78,64 @@ async fn in_plain_mode_a_refund_does_not_block_a_commit_that_is_an_item_or_insid
 async fn without_recommended_or_a_recovery_a_commit_after_its_refund_is_only_logged() {
     check_warnings(PLAIN, &[REFUNDED, BOOKED], &["step_left_out refund"]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_commit_of_an_item_is_blocked_only_by_a_later_step_of_that_item() {
+    let refunded = (
+        "item one { skip book; try { commit book { fail } }; step refund; fail }",
+        "ran one, ran book, ran refund, 500",
+    );
+    let other_item =
+        ("try { item one { skip book; commit book { fail } } }; item two; fail", "ran one, ran book, ran two, 500");
+    let retry = "item one { commit book }; item two";
+    check(RESUMABLE, &[refunded, (retry, "ran one, ran book, book got Changed, 500")]).await;
+    check(RESUMABLE, &[other_item, (retry, "ran one, ran book, committed book, 201")]).await;
+    // In plain mode, an unresolved item restricts only the response.
+    check(RECOMMENDED, &[refunded, (retry, "ran one, ran book, committed book, ran two, 201")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_plain_mode_a_commit_is_logged_if_its_item_has_continued_without_it() {
+    let refunded =
+        ("item one { try { commit book { fail } }; step refund; fail }", "ran one, ran book, ran refund, 500");
+    let booked = ("item one { commit book }; item two", "ran one, ran book, committed book, ran two, 201");
+    let fails_again = ("item one { try { commit book { fail } }; step refund }", "ran one, ran book, 201");
+    let replays_refund = ("item one { step refund; commit book }", "ran one, ran book, committed book, 201");
+    let refunded_first = ("item one { step refund; commit book { fail } }", "ran one, ran refund, ran book, 500");
+    let other_item = ("try { item one { commit book { fail } } }; item two; fail", "ran one, ran book, ran two, 500");
+    for mode in [PLAIN, RECOMMENDED] {
+        check_warnings(mode, &[refunded, booked], &["step_overtaken book"]).await;
+        check_warnings(mode, &[refunded, fails_again], &[]).await;
+        check_warnings(mode, &[refunded, replays_refund], &[]).await;
+        check_warnings(mode, &[refunded_first, booked], &[]).await;
+        check_warnings(mode, &[other_item, (booked.0, "ran one, ran book, committed book, 201")], &[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_item_or_a_decision_beside_a_failed_commit_does_not_let_it_commit_after_its_refund() {
+    let refunds = "do { sleep 500ms; try { commit book { fail } }; step refund; fail }";
+    let refunds_slowly = "do { try { commit book { sleep 2s; fail } }; step refund; fail }";
+    for (first, report) in [
+        (format!("join {{ item mail {{ sleep 2s }}; {refunds} }}"), "ran mail, ran book, ran refund, 500"),
+        (format!("join {{ decide price {{ sleep 2s }}; {refunds} }}"), "ran price, ran book, ran refund, 500"),
+        (format!("join {{ {refunds_slowly}; do {{ sleep 1s; item mail }} }}"), "ran book, ran mail, ran refund, 500"),
+    ] {
+        check(RECOMMENDED, &[(&first, report), ("commit book", "ran book, book got Changed, 500")]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_commit_waits_up_to_a_second_for_another_branch_to_replay_the_step_that_followed_it() {
+    let first = ("join { commit book { fail }; do { sleep 900ms; step mail } }", "ran book, ran mail, 500");
+    let in_time = ("join { commit book; do { sleep 900ms; step mail } }", "ran book, committed book, 201");
+    let too_late = ("join { commit book; do { sleep 1100ms; step mail } }", "ran book, book got Changed, 500");
+    check(RECOMMENDED, &[first, in_time]).await;
+    check(RECOMMENDED, &[first, too_late]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_could_not_start_is_not_taken_for_a_step_later() {
+    let first = ("store fails every renew; try { commit a }; store heals; fail", "a got Store, 500");
+    check(RESUMABLE_IN_PLAIN, &[first, ("commit a { fail }", "ran a, 500"), ("respond 404", "404")]).await;
+}

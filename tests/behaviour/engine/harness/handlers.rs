@@ -1,6 +1,9 @@
-//! A resumable layer, and a client that sends one key to a handler in Rust.
+//! Runs Rust code under the key `k`, as the handler of a resumable layer or as the work of `Once`.
+
+use std::sync::Mutex;
 
 use axum::body::Body;
+use serde::{Serialize, de::DeserializeOwned};
 use tower_idempotency::store::StoredStep;
 
 use super::*;
@@ -48,6 +51,16 @@ pub(crate) async fn step(attempt: &Attempt, name: &str, runs: &Runs) -> Result<u
     attempt.step(name, async |_| Ok(runs.count())).await
 }
 
+/// Calls a step, or an item if `is_item` is set.
+pub(crate) async fn step_or_item(
+    attempt: &Attempt,
+    is_item: bool,
+    name: &str,
+    work: impl Future<Output = Result<(), ()>>,
+) -> bool {
+    if is_item { attempt.item(name, |_| work).await.is_ok() } else { attempt.step(name, |_| work).await.is_ok() }
+}
+
 /// Runs a step whose work fails with this status.
 pub(crate) async fn failing(attempt: &Attempt, name: &str, code: u16) -> Result<(), StepError<StatusCode>> {
     attempt.step(name, async |_| Err(status(code))).await
@@ -65,4 +78,44 @@ pub(crate) async fn fate(layer: &IdempotencyLayer<impl Store>) -> &'static str {
 
 pub(crate) async fn stored_steps(store: &impl Store) -> Vec<StoredStep> {
     store.lookup(&id("k")).await.unwrap().unwrap().decode_steps().unwrap()
+}
+
+pub(crate) type Failure = &'static str;
+pub(crate) type Stepped<T> = Result<T, StepError<Failure>>;
+
+/// A gateway that remembers the keys it has seen.
+#[derive(Clone, Default)]
+pub(crate) struct Gateway(pub(crate) Arc<Mutex<Vec<String>>>);
+
+impl Gateway {
+    /// Charges, and returns the number of the charge.
+    pub(crate) async fn charge(&self, key: String) -> Result<usize, Failure> {
+        let mut keys = self.0.lock().unwrap();
+        keys.push(key);
+        Ok(keys.len())
+    }
+
+    pub(crate) fn charges(&self) -> usize {
+        self.0.lock().unwrap().len()
+    }
+}
+
+/// Runs work under the key `k`, and returns what became of it.
+pub(crate) async fn work<T, F>(
+    once: &Once,
+    work: impl FnOnce(Attempt) -> F + Send + 'static,
+) -> Result<T, OnceError<StepError<Failure>>>
+where
+    T: Serialize + DeserializeOwned + Send + 'static,
+    F: Future<Output = Stepped<T>> + Send + 'static,
+{
+    once.key("orders", "k").run(work).await.map(Ran::into_result)
+}
+
+#[track_caller]
+pub(crate) fn why<T: std::fmt::Debug>(result: Result<T, OnceError<StepError<Failure>>>) -> StepError<Failure> {
+    match result {
+        Err(OnceError::Failed(error)) => error,
+        other => panic!("no step failed: {other:?}"),
+    }
 }

@@ -1,20 +1,8 @@
-//! After a step in an item fails, that item starts no new step, but other items continue. Also what the guide says
-//! about concurrent loops, and about repeating an item.
+//! After a step in an item fails, that item starts no new step, but other items continue.
 
 use std::{collections::BTreeSet, sync::Mutex};
 
-use futures_util::{StreamExt, stream};
-use tower_idempotency::{
-    Settled,
-    testing::{Fault, Faulty, Operation},
-};
-
 use crate::engine::harness::*;
-
-/// Calls a step, or an item if `is_item` is set.
-async fn call(attempt: &Attempt, is_item: bool, name: &str, work: impl Future<Output = Result<(), ()>>) -> bool {
-    if is_item { attempt.item(name, |_| work).await.is_ok() } else { attempt.step(name, |_| work).await.is_ok() }
-}
 
 #[tokio::test(start_paused = true)]
 async fn no_new_step_of_an_item_begins_after_one_has_failed() {
@@ -23,24 +11,27 @@ async fn no_new_step_of_an_item_begins_after_one_has_failed() {
             let refunds = Runs::default();
             let own = refunds.clone();
             let handler = async move |attempt: Attempt| {
-                let book = call(&attempt, books_item, "book", async { attempt.is_rerun().then_some(()).ok_or(()) });
+                let book =
+                    step_or_item(&attempt, books_item, "book", async { attempt.is_rerun().then_some(()).ok_or(()) });
                 let line = async {
                     let is_booked = match depth {
-                        "join" => tokio::join!(call(&attempt, false, "mail", async { Ok(()) }), book).1,
+                        "join" => tokio::join!(step_or_item(&attempt, false, "mail", async { Ok(()) }), book).1,
                         _ => book.await,
                     };
                     if !is_booked {
-                        call(&attempt, refunds_item, "refund", async { Ok(_ = own.count()) }).await;
+                        step_or_item(&attempt, refunds_item, "refund", async { Ok(_ = own.count()) }).await;
                     }
                     is_booked.then_some(()).ok_or(())
                 };
                 let within = async {
                     match depth {
                         "item" | "join" => line.await,
-                        _ => call(&attempt, depth == "item in item", "part", line).await.then_some(()).ok_or(()),
+                        _ => {
+                            step_or_item(&attempt, depth == "item in item", "part", line).await.then_some(()).ok_or(())
+                        }
                     }
                 };
-                status(if call(&attempt, true, "line", within).await { 201 } else { 409 })
+                status(if step_or_item(&attempt, true, "line", within).await { 201 } else { 409 })
             };
             let case = format!("{depth}, {books_item}, {refunds_item}");
             assert_eq!((send(&in_memory(), handler).await, refunds.total()), ([503, 201], 0), "{case}");
@@ -59,12 +50,12 @@ async fn other_items_and_their_steps_go_on_at_any_depth() {
                 for line in 0..2 {
                     let book = async { ((order, line) != (0, 0)).then(|| _ = own.count()).ok_or(()) };
                     let name = format!("book {order} {line}");
-                    let steps = async { call(&attempt, false, &name, book).await.then_some(()).ok_or(()) };
-                    is_done &= call(&attempt, true, &format!("line {order} {line}"), steps).await;
+                    let steps = async { step_or_item(&attempt, false, &name, book).await.then_some(()).ok_or(()) };
+                    is_done &= step_or_item(&attempt, true, &format!("line {order} {line}"), steps).await;
                 }
                 is_done.then_some(()).ok_or(())
             };
-            call(&attempt, true, &format!("order {order}"), lines).await;
+            step_or_item(&attempt, true, &format!("order {order}"), lines).await;
         }
         FAILED
     };
@@ -76,10 +67,10 @@ async fn an_item_goes_on_without_a_step_that_it_skips() {
     let handler = async |attempt: Attempt| {
         let line = async {
             attempt.skip_step("mail");
-            call(&attempt, false, "mail", async { Err(()) }).await;
-            call(&attempt, false, "book", async { Ok(()) }).await.then_some(()).ok_or(())
+            step_or_item(&attempt, false, "mail", async { Err(()) }).await;
+            step_or_item(&attempt, false, "book", async { Ok(()) }).await.then_some(()).ok_or(())
         };
-        status(if call(&attempt, true, "line", line).await { 201 } else { 500 })
+        status(if step_or_item(&attempt, true, "line", line).await { 201 } else { 500 })
     };
     assert_eq!(send(&in_memory(), handler).await, [201]);
 }
@@ -97,14 +88,14 @@ async fn an_item_that_refunds_after_a_failed_gateway_step_is_booked_and_not_refu
                 attempt.is_rerun().then_some(()).ok_or(())
             };
             let line = async {
-                call(&attempt, false, "charge", async { Ok(()) }).await;
+                step_or_item(&attempt, false, "charge", async { Ok(()) }).await;
                 if attempt.step("book", book).await.is_ok() {
                     return Ok(());
                 }
-                call(&attempt, false, "refund", async { Ok(_ = refunds.count()) }).await;
+                step_or_item(&attempt, false, "refund", async { Ok(_ = refunds.count()) }).await;
                 Err(())
             };
-            status(if call(&attempt, true, "line", line).await { 201 } else { 409 })
+            status(if step_or_item(&attempt, true, "line", line).await { 201 } else { 409 })
         };
         assert_eq!(send(&in_memory(), handler).await, [503, 201]);
         assert_eq!((bookings.lock().unwrap().len(), refunds.total()), (1, 0), "the reply is lost: {is_reply_lost}");
@@ -119,12 +110,12 @@ async fn an_item_that_ignores_a_failed_notice_books_only_once_it_skips_that_step
         let own = bookings.clone();
         let handler = async move |attempt: Attempt| {
             let line = async {
-                if !call(&attempt, false, "notice", async { Err(()) }).await && skips {
+                if !step_or_item(&attempt, false, "notice", async { Err(()) }).await && skips {
                     attempt.skip_step("notice");
                 }
-                call(&attempt, false, "book", async { Ok(_ = own.count()) }).await.then_some(()).ok_or(())
+                step_or_item(&attempt, false, "book", async { Ok(_ = own.count()) }).await.then_some(()).ok_or(())
             };
-            status(if call(&attempt, true, "line", line).await { 201 } else { 500 })
+            status(if step_or_item(&attempt, true, "line", line).await { 201 } else { 500 })
         };
         assert_eq!((send(&layer, handler).await, bookings.total()), ([code; 2], booked));
     }
@@ -183,74 +174,29 @@ async fn a_concurrent_loop_of_steps_stays_stuck_after_an_outage_until_it_uses_it
     assert_eq!(pay_all_after_outage(outage, &[false, false, true]).await, (201, Vec::from_iter(0..6)));
 }
 
-/// What a handler repeats within the attempt after the inner step `label` has failed.
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Repeats {
-    Nothing,
-    Inner,
-    Outer,
-}
-
-/// Runs an outer step or item whose first inner step finishes, and whose second fails once. Returns the statuses of
-/// three requests, and the number of charges.
-async fn charge_and_label(is_item: bool, repeats: Repeats) -> ([u16; 3], usize) {
-    let charges = Runs::default();
-    let own = charges.clone();
-    let labels = Runs::default();
+#[tokio::test(start_paused = true)]
+async fn a_loop_goes_on_after_a_failed_item_and_the_retry_finishes_it() {
+    let refunds = Runs::default();
+    let own = refunds.clone();
     let handler = async move |attempt: Attempt| {
-        let label = || call(&attempt, false, "label", async { (labels.count() > 1).then_some(()).ok_or(()) });
-        let line = async || {
-            step(&attempt, "charge", &own).await.map_err(drop)?;
-            (label().await || repeats == Repeats::Inner && label().await).then_some(()).ok_or(())
-        };
-        let outer = || call(&attempt, is_item, "line", line());
-        status(if outer().await || repeats == Repeats::Outer && outer().await { 201 } else { 502 })
+        for line in 1..=3 {
+            let fails = line == 1 && !attempt.is_rerun();
+            drop(attempt.item(&format!("refund {line}"), async |_| (!fails).then(|| own.count()).ok_or(())).await);
+        }
+        assert_eq!(own.total(), if attempt.is_rerun() { 3 } else { 2 });
+        CREATED
     };
-    (send(&in_memory(), handler).await, charges.total())
+    assert_eq!((send(&in_memory(), handler).await, refunds.total()), ([503, 201], 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outer_call_finishes_if_its_error_is_passed_on_or_the_inner_step_is_repeated() {
-    for is_item in [false, true] {
-        assert_eq!(charge_and_label(is_item, Repeats::Nothing).await, ([502, 201, 201], 1), "{is_item}");
-        assert_eq!(charge_and_label(is_item, Repeats::Inner).await, ([201; 3], 1), "{is_item}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn repeating_an_outer_call_after_an_inner_step_has_finished_fails_every_retry() {
-    for is_item in [false, true] {
-        assert_eq!(charge_and_label(is_item, Repeats::Outer).await, ([502; 3], 1), "{is_item}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn after_a_finished_call_was_repeated_a_corrected_handler_fails_too_until_the_key_is_settled() {
-    for (is_item, is_nested) in [(false, false), (false, true), (true, false), (true, true)] {
-        let layer = in_memory();
-        let holds = Runs::default();
-        let handler = |tries: usize| {
-            let holds = holds.clone();
-            async move |attempt: Attempt| {
-                let seat = async || {
-                    let hold = call(&attempt, is_item, "hold", async { Ok(_ = holds.count()) });
-                    let confirm =
-                        call(&attempt, is_item, "confirm", async { attempt.is_rerun().then_some(()).ok_or(()) });
-                    (hold.await && confirm.await).then_some(()).ok_or(())
-                };
-                for _ in 0..tries {
-                    let is_seated =
-                        if is_nested { call(&attempt, is_item, "seat", seat()).await } else { seat().await.is_ok() };
-                    if is_seated {
-                        return status(201);
-                    }
-                }
-                status(502)
-            }
-        };
-        assert_eq!(send(&layer, handler(2)).await, [502]);
-        assert_eq!(send(&layer, handler(1)).await, [502; 2], "{is_item}, {is_nested}");
-        assert_eq!(layer.settle(&id("k"), &http::Response::default()).await.unwrap(), Settled::Done);
-        assert_eq!((send(&layer, handler(1)).await, holds.total()), ([200], 1));
-    }
+async fn after_a_failed_step_only_the_first_item_of_a_loop_waits_for_its_repeat() {
+    let handler = async |attempt: Attempt| {
+        failing(&attempt, "charge", 502).await.unwrap_err();
+        for line in 0..100 {
+            attempt.item(&format!("mail {line}"), async |_| Ok::<_, ()>(())).await.unwrap_err();
+        }
+        FAILED
+    };
+    assert_eq!(timeout(MINUTE / 6, send(&in_memory(), handler)).await, Ok([500]));
 }

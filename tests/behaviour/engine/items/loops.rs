@@ -1,88 +1,6 @@
-//! Resumable work together with a nested `Once`, loops, races and optional calls.
-
-use std::future::pending;
-
-use futures_util::future::{Either, FutureExt, select};
-use tokio::time::timeout;
+//! Items may run in any order, and a retry may omit those that have finished.
 
 use crate::engine::harness::*;
-
-#[tokio::test(start_paused = true)]
-async fn a_nested_once_makes_the_work_half_done_so_its_decision_holds() {
-    for (is_in_step, retries, code) in [(false, true, 500), (false, false, 500), (false, true, 404), (true, false, 500)]
-    {
-        let (store, calls, plans) = (Arc::new(MemoryStore::new()), Runs::default(), Runs::default());
-        let (once, own) = (Once::new(store.clone()).resumable(), calls.clone());
-        let fulfil = async move |attempt: Attempt, plan: usize| {
-            let pay_all = async {
-                for person in 0..3 {
-                    let calls = own.clone();
-                    let bank = async move |_| if calls.count() == 2 { Err("down") } else { Ok(()) };
-                    let payout = once.key("payouts", format!("{plan}-{person}"));
-                    payout.run(async move |inner| inner.step("pay", bank).await).await.map_err(|_| status(code))?;
-                }
-                Ok(())
-            };
-            if is_in_step {
-                attempt.step("pay all", |_| pay_all).await
-            } else {
-                pay_all.await.map_err(StepError::Failed)
-            }
-            .and(CREATED)
-        };
-        let layer = resumable(store).recover_from("payroll", fulfil.clone());
-        let handler = async move |attempt: Attempt| {
-            let plan = attempt.decide("payroll", async || Ok(plans.count())).await?;
-            fulfil(attempt, plan).await
-        };
-        assert_eq!(send(&layer, handler.clone()).await, [if code == 404 { 503 } else { 500 }]);
-        sleep(if retries { MINUTE } else { 60 * MINUTE }).await;
-        assert_eq!(fate(&layer).await, if retries { "interrupted" } else { "stored" });
-        assert_eq!((send(&layer, handler).await, calls.total()), ([201], 4));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_nested_once_that_has_done_nothing_leaves_the_key_free() {
-    let (layer, once) = (in_memory(), Once::new(MemoryStore::new()).resumable());
-    let handler = async move |_| {
-        once.key("seats", "7")
-            .run(async |_| Err::<(), _>("sold out"))
-            .await
-            .map_or(StatusCode::CONFLICT, |_| status(201))
-    };
-    assert_eq!((send(&layer, handler).await, fate(&layer).await), ([409], "free"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_business_error_of_a_nested_once_without_steps_reaches_the_client() {
-    for (seats, code, expected) in [(0, 409, "free"), (1, 409, "stored"), (0, 504, "interrupted")] {
-        let (layer, once) = (in_memory(), Once::new(MemoryStore::new()));
-        let handler = async move |_| {
-            for seat in 0..2 {
-                let reserved = if seat < seats { Ok(()) } else { Err("sold out") };
-                if once.key("seats", seat.to_string()).run(async move |_| reserved).await.is_err() {
-                    return status(code);
-                }
-            }
-            StatusCode::CREATED
-        };
-        assert_eq!((send(&layer, handler).await, fate(&layer).await), ([code], expected));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn once_returns_the_business_error_of_a_nested_once_without_steps() {
-    let (outer, inner) = (Once::new(MemoryStore::new()).resumable(), Once::new(MemoryStore::new()));
-    for _ in 0..2 {
-        let inner = inner.clone();
-        let ran = outer.key("orders", "k").run(async move |attempt| {
-            let reserved = inner.key("seats", "7").run(async |_| Err::<(), _>("sold out")).await;
-            reserved.map(drop).map_err(|_| attempt.number())
-        });
-        assert!(matches!(ran.nothing_done_if(|_| true).await, Err(OnceError::Failed(1))));
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn an_item_that_replaced_a_failed_one_is_logged_if_the_retry_leaves_it_out() {
@@ -121,50 +39,92 @@ async fn a_loop_comes_back_to_an_unfinished_item_if_its_list_is_a_decision_and_i
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn after_a_failed_step_only_the_first_item_of_a_loop_waits_for_its_repeat() {
-    let handler = async |attempt: Attempt| {
-        failing(&attempt, "charge", 502).await.unwrap_err();
-        for line in 0..100 {
-            attempt.item(&format!("mail {line}"), async |_| Ok::<_, ()>(())).await.unwrap_err();
-        }
-        FAILED
-    };
-    assert_eq!(timeout(MINUTE / 6, send(&in_memory(), handler)).await, Ok([500]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_race_of_two_steps_has_the_same_winner_in_each_attempt() {
-    for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
-        let handler = async |attempt: Attempt| {
-            let reserve = async |name, code, minutes| {
-                attempt.step(name, |_| sleep(minutes * MINUTE).map(Ok::<_, ()>)).await.map(|()| code).unwrap()
-            };
-            let (north, south) = (Box::pin(reserve("north", 201, 3)), Box::pin(reserve("south", 202, 1)));
-            let (Either::Left((winner, loser)) | Either::Right((winner, loser))) = select(north, south).await;
-            loser.await;
-            if attempt.is_rerun() { status(winner) } else { status(winner + 300) }
-        };
-        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
-        assert_eq!(send(&layer, handler).await, [502, 202]);
+#[tokio::test]
+async fn items_run_once_in_any_order_and_a_step_can_be_skipped() {
+    let (once, runs) = (Once::new(fresh_store()), Runs::default());
+    for (open, total) in [(vec![1, 2], 3), (vec![4, 2, 3], 5), (vec![], 6)] {
+        let own = runs.clone();
+        let ran = once.key("refunds", "k").run(async move |attempt| -> Stepped<usize> {
+            let call = async |_| Ok(own.count());
+            if attempt.is_rerun() {
+                attempt.skip_step("lock");
+            } else {
+                attempt.step("lock", call).await?;
+            }
+            let attempt = &attempt;
+            let refund =
+                |line| attempt.item(&format!("line {line}"), move |_| attempt.step(&format!("refund {line}"), call));
+            assert!(join_all(open.iter().map(refund)).await.iter().all(Result::is_ok));
+            if open.is_empty() { attempt.step("mail", call).await } else { Err(StepError::Failed("interrupted")) }
+        });
+        assert_eq!((ran.await.is_ok(), runs.total()), (total == 6, total));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_optional_call_may_be_skipped_before_or_after_it_fails_or_hangs() {
-    for (skips_before, hangs) in [(false, false), (false, true), (true, false), (true, true)] {
-        let layer = in_memory();
-        let handler = async move |attempt: Attempt| {
-            if skips_before {
-                attempt.skip_step("mail");
-            }
-            let mail = attempt.step("mail", async |_| if hangs { pending().await } else { Err::<(), _>(()) });
-            drop(timeout(MINUTE, mail).await);
-            if !skips_before {
-                attempt.skip_step("mail");
-            }
-            step(&attempt, "declined", &Runs::default()).await.and(Ok(StatusCode::PAYMENT_REQUIRED))
-        };
-        assert_eq!((send(&layer, handler).await, fate(&layer).await), ([402], "stored"), "{skips_before}, {hangs}");
+async fn an_error_is_stored_over_a_finished_item_only_if_the_retry_has_entered_the_loop() {
+    let second_card_pays = ("try { item visa { fail } }; item amex; fail", "ran visa, ran amex, 500");
+    let finished = ("item a; fail", "ran a, 500");
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check(mode, &[second_card_pays, ("skip visa; respond 404", "503")]).await;
+        check(mode, &[second_card_pays, ("item visa; respond 404", "ran visa, 404")]).await;
+        check(mode, &[finished, ("respond 404", "503")]).await;
+        check(mode, &[finished, ("item b; respond 404", "ran b, 404")]).await;
+        check(mode, &[finished, ("", "201")]).await;
+        check(mode, &[("step charge; fail", "ran charge, 500"), ("item a; respond 404", "ran a, 503")]).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_omits_a_finished_item_may_omit_the_steps_inside_it() {
+    let first = ("item a { try { step mail { fail } } }; item b { fail }", "ran a, ran mail, ran b, 500");
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check(mode, &[first, ("item b; respond 404", "ran b, 404")]).await;
+        check(mode, &[first, ("skip b; respond 404", "503")]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_success_without_any_item_may_omit_the_failed_step_of_a_finished_item() {
+    let ignored = ("item a { try { step mail { fail } } }; fail", "ran a, ran mail, 500");
+    let skipped = ("item a { skip mail; try { step mail { fail } } }; fail", "ran a, ran mail, 500");
+    let deeper = ("item a { step send { try { step mail { fail } } } }; fail", "ran a, ran send, ran mail, 500");
+    for first in [ignored, skipped, deeper] {
+        check(RESUMABLE, &[first, ("", "201"), ("fail", "201")]).await;
+    }
+    check(RESUMABLE, &[ignored, ("respond 404", "503")]).await;
+    check(RESUMABLE, &[skipped, ("respond 404", "503")]).await;
+    check(RESUMABLE, &[ignored, ("respond 404 Done", "503")]).await;
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check_warnings(mode, &[ignored, ("", "201")], &["step_left_out a", "stored_over_unresolved_step mail"]).await;
+    }
+
+    let unfinished = ("item a { step mail { fail } }", "ran a, ran mail, 500");
+    for first in [
+        unfinished,
+        ("item a { try { step mail { fail } }; retract a; fail }", "ran a, ran mail, 500"),
+        ("item a; item b { step mail { fail } }", "ran a, ran b, ran mail, 500"),
+        ("step a { try { step mail { fail } } }; fail", "ran a, ran mail, 500"),
+    ] {
+        check(RESUMABLE, &[first, ("", "503")]).await;
+    }
+    // The item has finished without replaying the step, so it has never seen that step fail.
+    check(RESUMABLE, &[unfinished, ("item a; fail", "ran a, 500"), ("", "503")]).await;
+    let in_decision = "step hold; decide a { try { step mail { fail } } }; step b; fail";
+    check(RESUMABLE, &[(in_decision, "ran hold, ran a, ran mail, ran b, 500"), ("step hold; step b", "503")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_success_may_not_omit_an_unfinished_step_of_an_item_that_an_operator_has_settled() {
+    let handler = "item a { step charge { fail } }";
+    let shop = check(RESUMABLE, &[(handler, "ran a, ran charge, 500")]).await;
+    assert_eq!(shop.operator().settle_step(&id("k"), "a", &()).await.unwrap(), Settled::Done);
+    shop.check(&[("", "503"), (handler, "201")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_plain_mode_an_item_does_not_excuse_the_step_inside_an_omitted_decision() {
+    let first = ("decide order { step charge }; item mail; fail", "ran order, ran charge, ran mail, 500");
+    check(PLAIN, &[first, ("item mail; step debit", "debit got Changed, 500")]).await;
+    check(PLAIN, &[first, ("decide order; step ship", "ran ship, 201")]).await;
 }

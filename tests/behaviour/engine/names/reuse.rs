@@ -75,13 +75,31 @@ async fn an_operators_result_is_valid_although_the_name_of_the_unfinished_step_w
     shop.check(&[("step a", "201")]).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_name_that_is_too_long_leaves_nothing_that_blocks_the_corrected_handler() {
-    let name = "n".repeat(256);
-    let report = format!("ran a, {name} got Changed, 500");
-    for mode in [PLAIN, RECOMMENDED, RESUMABLE] {
-        for first in [format!("step a; try {{ step {name} }}; crash"), format!("step a; step {name}")] {
-            check(mode, &[(&first, &report), ("step a; step b", "ran b, 201")]).await;
-        }
+#[tokio::test]
+async fn a_list_with_a_duplicate_id_stops_its_loop_midway_in_every_attempt() {
+    let once = Once::new(MemoryStore::new()).resumable();
+    let runs = Runs::default();
+    for _ in 0..3 {
+        let own = runs.clone();
+        let ran = once.key("payouts", "k").run(async move |attempt| -> Stepped<()> {
+            for id in [1, 2, 2, 3] {
+                attempt.item(&format!("pay {id}"), async |_| Ok(own.count())).await?;
+            }
+            Ok(())
+        });
+        assert!(ran.await.is_err());
+        assert_eq!(runs.total(), 2);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_step_does_not_run_because_it_could_not_read_the_list() {
+    let renamed = "store fails next lookup; try { step b }; item mail; step b";
+    check(PLAIN, &[("step a; fail", "ran a, 500"), (renamed, "b got Store, ran mail, b got Changed, 500")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_could_not_read_the_list_is_not_taken_for_a_renamed_step_later() {
+    let second = ("store fails next lookup; try { step a }; step b; fail", "a got Store, ran b, 500");
+    check(PLAIN, &[("fail", "500"), second, ("step a; step b", "ran a, 201")]).await;
 }

@@ -1,7 +1,5 @@
 //! Each step of a key needs a valid and unique name.
 
-use futures_util::future::join_all;
-
 use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
@@ -29,4 +27,15 @@ async fn of_concurrent_calls_with_one_name_the_first_runs_and_all_others_are_rej
         CREATED
     };
     assert_eq!(send(&in_memory(), handler).await, [503]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_is_too_long_leaves_nothing_that_blocks_the_corrected_handler() {
+    let name = "n".repeat(256);
+    let report = format!("ran a, {name} got Changed, 500");
+    for mode in [PLAIN, RECOMMENDED, RESUMABLE] {
+        for first in [format!("step a; try {{ step {name} }}; crash"), format!("step a; step {name}")] {
+            check(mode, &[(&first, &report), ("step a; step b", "ran b, 201")]).await;
+        }
+    }
 }

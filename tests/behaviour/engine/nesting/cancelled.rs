@@ -1,7 +1,5 @@
 //! Code that runs when a step is cancelled still belongs to that step.
 
-use tokio::time::timeout;
-
 use crate::engine::harness::*;
 
 /// Frees a seat in a job of its own when it is dropped.

@@ -1,9 +1,6 @@
 //! The copy of a nested result is never wrong, and is not left behind.
 
-use tower_idempotency::{
-    EncryptedStore, EncryptionKeys, Settled,
-    testing::{Fault, Operation},
-};
+use tower_idempotency::{EncryptedStore, EncryptionKeys};
 
 use crate::engine::harness::*;
 

@@ -2,39 +2,7 @@
 
 use std::future::pending;
 
-use tokio::time::timeout;
-use tower_idempotency::{
-    OnOutage,
-    testing::{Fault, Faulty, Operation},
-};
-
 use crate::engine::harness::*;
-
-#[tokio::test(start_paused = true)]
-async fn a_nested_run_starts_only_after_the_outer_work_has_recorded_it_even_if_it_fails_open() {
-    for (is_outer_down, is_nested_down) in [(false, true), (true, false), (true, true)] {
-        let [outer, nested] = [(); 2].map(|()| Arc::new(Faulty::new(MemoryStore::new())));
-        if is_outer_down {
-            outer.fail_all(Operation::Renew, Fault::BeforeEffect);
-        }
-        if is_nested_down {
-            nested.fail_all(Operation::Claim, Fault::BeforeEffect);
-        }
-        let layer = resumable(outer);
-        let payout = Once::new(nested.clone()).on_outage(OnOutage::Proceed).key("payouts", "anna");
-        let payouts = Runs::default();
-        let own = payouts.clone();
-        let handler = async move |_| {
-            let ran = payout.run(async move |_| Ok::<_, ()>(own.count())).await;
-            assert_eq!(matches!(ran, Err(OnceError::Refused(Rejection::StoreUnavailable))), is_outer_down);
-            FAILED
-        };
-        assert_eq!(send(&layer, handler).await, [500]);
-        let expected = if is_outer_down { ("free", 0) } else { ("interrupted", 1) };
-        assert_eq!((fate(&layer).await, payouts.total()), expected);
-        assert_eq!(nested.inner().len(), 0, "the nested key is not blocked");
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn after_a_nested_error_an_outcome_function_sees_a_5xx_as_an_interruption() {
@@ -103,4 +71,98 @@ async fn a_nested_result_that_is_not_stored_neither_blocks_the_response_nor_hide
         let expected = if has_payout { ([503], "interrupted") } else { ([402], "stored") };
         assert_eq!((send(&layer, handler).await, fate(&layer).await), expected, "{rate}, payout: {has_payout}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_once_makes_the_work_half_done_so_its_decision_holds() {
+    for (is_in_step, retries, code) in [(false, true, 500), (false, false, 500), (false, true, 404), (true, false, 500)]
+    {
+        let (store, calls, plans) = (Arc::new(MemoryStore::new()), Runs::default(), Runs::default());
+        let (once, own) = (Once::new(store.clone()).resumable(), calls.clone());
+        let fulfil = async move |attempt: Attempt, plan: usize| {
+            let pay_all = async {
+                for person in 0..3 {
+                    let calls = own.clone();
+                    let bank = async move |_| if calls.count() == 2 { Err("down") } else { Ok(()) };
+                    let payout = once.key("payouts", format!("{plan}-{person}"));
+                    payout.run(async move |inner| inner.step("pay", bank).await).await.map_err(|_| status(code))?;
+                }
+                Ok(())
+            };
+            if is_in_step {
+                attempt.step("pay all", |_| pay_all).await
+            } else {
+                pay_all.await.map_err(StepError::Failed)
+            }
+            .and(CREATED)
+        };
+        let layer = resumable(store).recover_from("payroll", fulfil.clone());
+        let handler = async move |attempt: Attempt| {
+            let plan = attempt.decide("payroll", async || Ok(plans.count())).await?;
+            fulfil(attempt, plan).await
+        };
+        assert_eq!(send(&layer, handler.clone()).await, [if code == 404 { 503 } else { 500 }]);
+        sleep(if retries { MINUTE } else { 60 * MINUTE }).await;
+        assert_eq!(fate(&layer).await, if retries { "interrupted" } else { "stored" });
+        assert_eq!((send(&layer, handler).await, calls.total()), ([201], 4));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_once_that_has_done_nothing_leaves_the_key_free() {
+    let (layer, once) = (in_memory(), Once::new(MemoryStore::new()).resumable());
+    let handler = async move |_| {
+        once.key("seats", "7")
+            .run(async |_| Err::<(), _>("sold out"))
+            .await
+            .map_or(StatusCode::CONFLICT, |_| status(201))
+    };
+    assert_eq!((send(&layer, handler).await, fate(&layer).await), ([409], "free"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_business_error_of_a_nested_once_without_steps_reaches_the_client() {
+    for (seats, code, expected) in [(0, 409, "free"), (1, 409, "stored"), (0, 504, "interrupted")] {
+        let (layer, once) = (in_memory(), Once::new(MemoryStore::new()));
+        let handler = async move |_| {
+            for seat in 0..2 {
+                let reserved = if seat < seats { Ok(()) } else { Err("sold out") };
+                if once.key("seats", seat.to_string()).run(async move |_| reserved).await.is_err() {
+                    return status(code);
+                }
+            }
+            StatusCode::CREATED
+        };
+        assert_eq!((send(&layer, handler).await, fate(&layer).await), ([code], expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn once_returns_the_business_error_of_a_nested_once_without_steps() {
+    let (outer, inner) = (Once::new(MemoryStore::new()).resumable(), Once::new(MemoryStore::new()));
+    for _ in 0..2 {
+        let inner = inner.clone();
+        let ran = outer.key("orders", "k").run(async move |attempt| {
+            let reserved = inner.key("seats", "7").run(async |_| Err::<(), _>("sold out")).await;
+            reserved.map(drop).map_err(|_| attempt.number())
+        });
+        assert!(matches!(ran.nothing_done_if(|_| true).await, Err(OnceError::Failed(1))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_run_without_a_side_effect_releases_the_key_only_if_no_other_has_run() {
+    let shop = || Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).resumable());
+    shop().check(&[("try { once b { fail } }; respond 402", "ran b, 402"), ("", "201")]).await;
+    shop().check(&[("once a; try { once b { fail } }; respond 402", "ran a, ran b, 402"), ("", "402")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_nested_run_is_stored_if_that_run_has_finished_steps_and_nothing_can_resume_it() {
+    check(RESUMABLE, &[("once anna { step hold; respond 402 }", "ran anna, ran hold, 402"), ("", "402")]).await;
+    check(RESUMABLE, &[("once anna { respond 402 }", "ran anna, 402"), ("", "201")]).await;
+    check(RESUMABLE, &[("once anna { step hold { respond 402 } }", "ran anna, ran hold, 503")]).await;
+    check(RESUMABLE, &[("try { once anna { fail } }", "ran anna, 201"), ("fail", "201")]).await;
+    let shop = Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).recover("payouts", async |_| Ok(())));
+    shop.check(&[("once anna { step hold; respond 402 }", "ran anna, ran hold, 503")]).await;
 }

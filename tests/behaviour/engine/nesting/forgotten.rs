@@ -2,12 +2,7 @@
 
 use std::future::pending;
 
-use tokio::time::timeout;
-use tower_idempotency::{
-    EncryptedStore, EncryptionKeys, Ran, Settled,
-    store::RecordId,
-    testing::{Fault, Faulty, Operation},
-};
+use tower_idempotency::{EncryptedStore, EncryptionKeys, store::RecordId};
 
 use crate::engine::harness::*;
 

@@ -2,13 +2,8 @@
 
 use std::sync::Mutex;
 
-use futures_util::{FutureExt, future::BoxFuture};
-use http::{HeaderValue, Response};
-use tower_idempotency::{
-    Settled, StoredResponse,
-    store::{Fenced, Lease, RecordId},
-    testing::{Fault, Faulty, Operation},
-};
+use futures_util::future::BoxFuture;
+use tower_idempotency::store::RecordId;
 
 use crate::engine::harness::*;
 

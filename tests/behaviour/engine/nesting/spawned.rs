@@ -2,8 +2,6 @@
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
-use futures_util::FutureExt;
-
 use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]

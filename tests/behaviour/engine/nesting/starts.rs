@@ -1,10 +1,4 @@
-//! When a nested run may start, and what it means for the response of the work around it.
-
-use support::prelude::{Fault, Gate, Operation, Watched};
-use tower_idempotency::{
-    Settled, StoredResponse,
-    store::{Fenced, Lease},
-};
+//! When a nested run may start or resume.
 
 use crate::engine::harness::*;
 
@@ -67,16 +61,6 @@ async fn an_operators_consent_to_run_expired_keys_holds_for_all_later_attempts()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_error_of_a_nested_run_is_stored_if_that_run_has_finished_steps_and_nothing_can_resume_it() {
-    check(RESUMABLE, &[("once anna { step hold; respond 402 }", "ran anna, ran hold, 402"), ("", "402")]).await;
-    check(RESUMABLE, &[("once anna { respond 402 }", "ran anna, 402"), ("", "201")]).await;
-    check(RESUMABLE, &[("once anna { step hold { respond 402 } }", "ran anna, ran hold, 503")]).await;
-    check(RESUMABLE, &[("try { once anna { fail } }", "ran anna, 201"), ("fail", "201")]).await;
-    let shop = Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).recover("payouts", async |_| Ok(())));
-    shop.check(&[("once anna { step hold; respond 402 }", "ran anna, ran hold, 503")]).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_nested_run_does_not_resume_until_its_earlier_steps_can_be_read() {
     let store = shared();
     let shop = Shop::new(RESUMABLE).with_once(Once::new(store.clone()));
@@ -112,4 +96,30 @@ async fn a_nested_run_with_its_own_store_does_not_wait_for_the_transaction_of_re
         Once::new(MemoryStore::new()).key("seats", "7").run(async |_| Ok::<_, ()>(())).await.map(drop)
     });
     work.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_run_starts_only_after_the_outer_work_has_recorded_it_even_if_it_fails_open() {
+    for (is_outer_down, is_nested_down) in [(false, true), (true, false), (true, true)] {
+        let [outer, nested] = [(); 2].map(|()| Arc::new(Faulty::new(MemoryStore::new())));
+        if is_outer_down {
+            outer.fail_all(Operation::Renew, Fault::BeforeEffect);
+        }
+        if is_nested_down {
+            nested.fail_all(Operation::Claim, Fault::BeforeEffect);
+        }
+        let layer = resumable(outer);
+        let payout = Once::new(nested.clone()).on_outage(OnOutage::Proceed).key("payouts", "anna");
+        let payouts = Runs::default();
+        let own = payouts.clone();
+        let handler = async move |_| {
+            let ran = payout.run(async move |_| Ok::<_, ()>(own.count())).await;
+            assert_eq!(matches!(ran, Err(OnceError::Refused(Rejection::StoreUnavailable))), is_outer_down);
+            FAILED
+        };
+        assert_eq!(send(&layer, handler).await, [500]);
+        let expected = if is_outer_down { ("free", 0) } else { ("interrupted", 1) };
+        assert_eq!((fate(&layer).await, payouts.total()), expected);
+        assert_eq!(nested.inner().len(), 0, "the nested key is not blocked");
+    }
 }

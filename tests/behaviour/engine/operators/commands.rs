@@ -2,13 +2,9 @@
 
 use std::sync::Mutex;
 
-use support::fresh::{Fresh, KINDS};
+use support::fresh::KINDS;
 use tokio::sync::Notify;
-use tower_idempotency::{
-    OnAbandoned, Settled, StoredResponse, Verdict,
-    store::{Fenced, Lease, StoreError},
-    testing::{Fault, Faulty, Operation},
-};
+use tower_idempotency::store::StoreError;
 
 use crate::engine::harness::*;
 

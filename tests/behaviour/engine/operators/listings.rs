@@ -1,10 +1,7 @@
 //! What an operator is told about the steps of a key, and about what will continue it.
 
 use futures_util::future::join;
-use tower_idempotency::{
-    Settled,
-    listing::{self, Entry, Outlook, Stage},
-};
+use tower_idempotency::listing::{self, Entry, Outlook, Stage};
 
 use crate::engine::harness::*;
 

@@ -1,10 +1,6 @@
 //! An operator's command relies on a lookup at the gateway, which may be outdated or wrong.
 
-use support::prelude::take_over_id;
-use tower_idempotency::{
-    OnAbandoned, Settled, Verdict,
-    store::{Record, StoreError},
-};
+use tower_idempotency::store::{Record, StoreError};
 
 use crate::engine::harness::*;
 

@@ -1,10 +1,6 @@
 //! A key changes after an operator's command has read its record.
 
 use futures_util::future::join;
-use tower_idempotency::{
-    Settled,
-    testing::{Fault, Faulty, Operation},
-};
 
 use crate::engine::harness::*;
 

@@ -1,7 +1,5 @@
 //! After an operator retracts a step, the work either finishes or stays partially completed.
 
-use tower_idempotency::Settled;
-
 use crate::engine::harness::*;
 
 /// What goes wrong in the two attempts after the operator's retraction.
@@ -62,5 +60,18 @@ async fn no_error_drops_work_that_an_operator_has_told_to_go_on() {
             assert_eq!(send(&layer, handler).await, [201]);
         }
         assert_eq!((fate(&layer).await, paid.total()), ("stored", 1), "{trouble:?}, recovered: {is_recovered}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumable_work_stores_an_error_over_a_step_that_an_operator_has_retracted_only_if_it_skips_that_step() {
+    for (mode, retry) in [
+        (RESUMABLE, ("respond 402", "503")),
+        (RESUMABLE, ("skip charge; respond 402", "402")),
+        (RECOMMENDED, ("respond 402", "402")),
+    ] {
+        let shop = check(mode, &[("step charge { fail }", "ran charge, 500")]).await;
+        assert_eq!(shop.operator().retract_step(&id("k"), "charge").await.unwrap(), Settled::Done);
+        shop.check(&[retry]).await;
     }
 }

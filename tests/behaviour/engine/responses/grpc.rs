@@ -3,13 +3,7 @@
 use std::ops::RangeInclusive;
 
 use axum::{body::Body, response::Response};
-use bytes::Bytes;
-use futures_util::stream;
-use http::{HeaderMap, Request};
-use http_body::Frame;
-use http_body_util::BodyExt;
-use support::prelude::framed;
-use tower::ServiceExt;
+use http::HeaderMap;
 
 use crate::engine::harness::*;
 

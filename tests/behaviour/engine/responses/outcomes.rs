@@ -1,5 +1,7 @@
 //! A resumable layer knows whether side effects have started, so it does not have to guess that from the status.
 
+use std::future::pending;
+
 use axum::Extension;
 
 use crate::engine::harness::*;
@@ -132,14 +134,32 @@ async fn an_error_of_once_frees_its_key_only_before_an_effect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_run_does_not_charge_after_a_retry_has_refused() {
-    let (store, charges) = (Arc::new(MemoryStore::new()), Runs::default());
-    let (own_store, own) = (store.clone(), charges.clone());
-    let late = async move |attempt: Attempt| {
-        // Its process stands still, while another one takes the key over.
-        end_lease_of(&own_store, &id("k")).await;
-        assert_eq!(send(&resumable(own_store), async |_| StatusCode::CONFLICT).await, [409]);
-        step(&attempt, "charge", &own).await.and(CREATED)
-    };
-    assert_eq!((send(&resumable(store), late).await, charges.total()), ([503], 0));
+async fn a_run_that_has_called_nothing_leaves_its_key_free_under_refuse() {
+    for trouble in [Some(Fault::HangBefore), Some(Fault::HangAfter), None] {
+        let (store, runs, payouts) = (Arc::new(Faulty::new(MemoryStore::new())), Runs::default(), Runs::default());
+        trouble.inspect(|fault| store.fail_next(Operation::Renew, *fault));
+        let own = payouts.clone();
+        let handler = async move |attempt: Attempt| {
+            let hangs = trouble.is_none() && runs.count() == 1;
+            attempt.decide("order", async || if hangs { pending().await } else { Ok(()) }).await?;
+            step(&attempt, "payout", &own).await.and(CREATED)
+        };
+        let layer = resumable(store).on_abandoned(OnAbandoned::Refuse);
+        assert_eq!((send(&layer, handler).await, payouts.total()), ([503, 201], 1), "{trouble:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_415_after_an_interruption_can_be_corrected_only_if_the_record_is_known_to_have_no_steps() {
+    for is_readable in [false, true] {
+        let (store, layer) = faulty();
+        let layer = layer.agentic_commerce(|_| Some("tenant".into()));
+        interrupt(&layer, "k").await;
+        if !is_readable {
+            store.fail_all(Operation::Lookup, Fault::BeforeEffect);
+        }
+        let unsupported = async |_| Ok(Response::builder().status(415).body(Full::default()).unwrap());
+        assert_eq!(call(&layer, "k", unsupported).await.unwrap().status, 415);
+        assert_eq!(charge(&layer, "k", &Charges::free()).await.is_replay(), !is_readable);
+    }
 }

@@ -1,10 +1,8 @@
-//! A streamed response that `not-committed` replaces.
+//! Streamed responses of work with steps.
 
 use std::sync::Mutex;
 
-use futures_util::{StreamExt, stream};
-use tokio::{sync::oneshot, time::timeout};
-use tower_idempotency::testing::{Fault, Faulty, Operation};
+use tokio::sync::oneshot;
 
 use crate::engine::harness::*;
 
@@ -24,4 +22,24 @@ async fn a_stream_that_is_not_sent_is_dropped_before_the_final_write() {
     };
     let (statuses, dropped) = tokio::join!(send(&layer, handler), timeout(Duration::from_secs(1), dropped));
     assert_eq!((statuses, dropped.is_ok()), ([503], true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_may_come_back_to_a_step_while_it_is_sent() {
+    use http_body_util::BodyExt;
+    use tower::ServiceExt;
+
+    let (layer, charges) = (in_memory(), Runs::default());
+    assert_eq!(send(&layer, async |attempt| failing(&attempt, "charge", 502).await).await, [502]);
+    let own = charges.clone();
+    let handler = async move |attempt: Attempt| {
+        axum::body::Body::from_stream(futures_util::stream::once(async move {
+            sleep(MINUTE).await;
+            step(&attempt, "charge", &own).await.map(|_| "charged").map_err(|error| error.to_string())
+        }))
+    };
+    let request = http::Request::post("/").header("idempotency-key", "k").body(String::new()).unwrap();
+    let response = Router::new().route("/", post(handler)).route_layer(layer.clone()).oneshot(request).await.unwrap();
+    assert_eq!(response.collect().await.unwrap().to_bytes(), "charged");
+    assert_eq!((charges.total(), fate(&layer).await), (1, "stored"));
 }

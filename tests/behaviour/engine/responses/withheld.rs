@@ -58,3 +58,29 @@ async fn no_success_is_sent_for_writes_that_are_rolled_back_after_a_failed_decis
     });
     assert!(matches!(work.await, Err(OnceError::Refused(Rejection::NotCommitted))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_not_sent_as_final_if_a_recovery_could_contradict_it() {
+    // What the response rests on, and what the client gets in a resumable and in a recommended layer.
+    for (reason, code, expected) in [
+        ("a step", 402, [402, 503]),
+        ("a decision", 409, [503, 503]),
+        ("a decision", 200, [503, 200]),
+        ("a step", 201, [201; 2]),
+    ] {
+        for (set_up, expected) in [IdempotencyLayer::resumable, IdempotencyLayer::recommended].into_iter().zip(expected)
+        {
+            let store = Arc::new(Faulty::new(MemoryStore::new()));
+            store.fail_all(Operation::Complete, Fault::BeforeEffect);
+            let handler = async move |attempt: Attempt| {
+                step(&attempt, "reserve", &Runs::default()).await?;
+                if reason == "a decision" {
+                    attempt.decide("is sold out", async || Ok(true)).await?;
+                }
+                Reply::Ok(status(code))
+            };
+            let layer = set_up(IdempotencyLayer::new(store).scope(|_| Some("tenant".into())));
+            assert_eq!(send(&layer, handler).await, [expected], "{code} after {reason}");
+        }
+    }
+}

@@ -9,9 +9,8 @@ use axum::{
     routing::MethodRouter,
 };
 use http::header::{ETAG, SET_COOKIE};
-use support::{calls::until, prelude::fresh_store};
-use tokio::time::timeout;
-use tower_idempotency::{Fingerprinter, KeySource, OnAbandoned, Settled, Verdict};
+use support::calls::until;
+use tower_idempotency::{Fingerprinter, KeySource};
 
 use crate::engine::harness::*;
 

@@ -1,7 +1,6 @@
 //! A retry that does not reach the steps of an inner resumable layer still leaves that work to a later attempt.
 
 use axum::{middleware::map_response, response::Response};
-use tower_idempotency::testing::{Fault, Faulty, Operation};
 
 use crate::engine::harness::*;
 
@@ -40,4 +39,18 @@ async fn middleware_that_turns_the_failure_of_a_retry_into_a_success_stores_noth
     for _ in 0..2 {
         assert_eq!((request(&app, "/", Some("k")).await, fate(&layer).await), (200, "interrupted"));
     }
+}
+
+/// The plain layer alone stands for middleware that responds before the retry reaches the inner layer.
+#[tokio::test(start_paused = true)]
+async fn the_first_commit_of_an_inner_layer_records_that_its_rules_apply() {
+    let mut shop = check(RESUMABLE_IN_PLAIN, &[("commit a; crash", "ran a, committed a, 500")]).await;
+    shop.mode = PLAIN;
+    shop.check(&[("respond 403", "503")]).await;
+    shop.mode = RESUMABLE_IN_PLAIN;
+    shop.check(&[("commit a", "201")]).await;
+    // Only that commit needs a write.
+    let two_commits = "commit a; store fails every renew; commit b";
+    check(RESUMABLE_IN_PLAIN, &[(two_commits, "ran a, committed a, ran b, committed b, 201")]).await;
+    check(RESUMABLE, &[("store fails every renew; commit a", "ran a, committed a, 201")]).await;
 }

@@ -1,5 +1,7 @@
 //! How the branches of a join affect each other, in one attempt and in its retry.
 
+use futures_util::future::{Either, join, select};
+
 use crate::engine::harness::*;
 
 #[tokio::test(start_paused = true)]
@@ -61,4 +63,88 @@ async fn the_winner_of_a_race_waits_for_neither_an_unfinished_step_nor_an_omitte
     let after_branch = format!("join {{ commit book {{ sleep 2s }}; do {{ sleep 1s; item mail }} }}; {race}");
     let shop = check(RECOMMENDED, &[(&after_branch, "ran book, ran mail, committed book, ran a, ran b, 500")]).await;
     shop.check(&[(&format!("commit book; {retry}"), "ran won, ran lost, 201")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_race_of_two_steps_has_the_same_winner_in_each_attempt() {
+    for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
+        let handler = async |attempt: Attempt| {
+            let reserve = async |name, code, minutes| {
+                attempt.step(name, |_| sleep(minutes * MINUTE).map(Ok::<_, ()>)).await.map(|()| code).unwrap()
+            };
+            let (north, south) = (Box::pin(reserve("north", 201, 3)), Box::pin(reserve("south", 202, 1)));
+            let (Either::Left((winner, loser)) | Either::Right((winner, loser))) = select(north, south).await;
+            loser.await;
+            if attempt.is_rerun() { status(winner) } else { status(winner + 300) }
+        };
+        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
+        assert_eq!(send(&layer, handler).await, [502, 202]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_may_replay_the_slower_step_of_a_join_before_it_calls_the_faster_one() {
+    let handler = async |attempt: Attempt| {
+        let book = |name, minutes| {
+            attempt.step(name, async move |_| {
+                sleep(minutes * MINUTE).await;
+                Ok::<_, StatusCode>(())
+            })
+        };
+        if attempt.is_rerun() {
+            timeout(Duration::from_secs(1), book("flight", 2)).await.unwrap()?;
+            return book("hotel", 1).await.and(CREATED);
+        }
+        let (hotel, flight) = join(book("hotel", 1), book("flight", 2)).await;
+        hotel.and(flight).and(FAILED)
+    };
+    assert_eq!(send(&in_memory(), handler).await, [500, 201]);
+}
+
+#[tokio::test]
+async fn steps_that_run_side_by_side_keep_their_places() {
+    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
+    for attempt in 1..=2 {
+        let own = gateway.clone();
+        let both = work(&once, async move |attempt| {
+            let slow = attempt.step(
+                "slow",
+                async |key| {
+                    if attempt.number() == 1 { Err("not yet") } else { own.charge(key).await }
+                },
+            );
+            // It begins second, and finishes alone.
+            let quick = attempt.step("quick", async |key| own.charge(key).await);
+            let (slow, quick) = tokio::join!(slow, quick);
+            Ok((slow?, quick?))
+        });
+        match both.await {
+            Ok(charges) => assert_eq!((attempt, charges), (2, (2, 1))),
+            error => assert!(matches!((attempt, why(error)), (1, StepError::Failed("not yet")))),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn steps_in_tasks_that_begin_in_any_order_run_once() {
+    for _ in 0..20 {
+        let (once, gateway) = (Once::new(MemoryStore::new()), Gateway::default());
+        for attempt in 1..=2 {
+            let own = gateway.clone();
+            let all = work(&once, async move |attempt| {
+                let tasks = (0..4).map(|item| {
+                    let (attempt, own) = (attempt.clone(), own.clone());
+                    tokio::spawn(async move {
+                        let charge = async |key| {
+                            if item == 2 && attempt.number() == 1 { Err("not yet") } else { own.charge(key).await }
+                        };
+                        attempt.step(&format!("item {item}"), charge).await
+                    })
+                });
+                join_all(tasks.collect::<Vec<_>>()).await.into_iter().map(Result::unwrap).collect::<Stepped<Vec<_>>>()
+            });
+            assert_eq!(all.await.is_ok(), attempt == 2);
+        }
+        assert_eq!(gateway.charges(), 4);
+    }
 }

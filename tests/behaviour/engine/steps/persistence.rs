@@ -79,25 +79,10 @@ async fn a_write_of_steps_reclaims_a_record_that_the_store_keeps_losing_only_onc
 }
 
 #[tokio::test(start_paused = true)]
-async fn resumable_work_that_fails_open_runs_its_steps_if_the_store_keeps_no_receipts() {
-    let store = shared();
-    store.fail_next(Operation::Claim, Fault::BeforeEffect);
-    let run = Run::start(&instance(&store).resumable().on_outage(OnOutage::Proceed)).await;
-    assert!(!run.attempt.is_protected());
-    assert_eq!(run.step("charge").await.unwrap(), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_415_after_an_interruption_can_be_corrected_only_if_the_record_is_known_to_have_no_steps() {
-    for is_readable in [false, true] {
-        let (store, layer) = faulty();
-        let layer = layer.agentic_commerce(|_| Some("tenant".into()));
-        interrupt(&layer, "k").await;
-        if !is_readable {
-            store.fail_all(Operation::Lookup, Fault::BeforeEffect);
-        }
-        let unsupported = async |_| Ok(Response::builder().status(415).body(Full::default()).unwrap());
-        assert_eq!(call(&layer, "k", unsupported).await.unwrap().status, 415);
-        assert_eq!(charge(&layer, "k", &Charges::free()).await.is_replay(), !is_readable);
-    }
+async fn an_unfinished_step_is_repeated_without_a_write_unless_it_has_a_new_decision() {
+    let lost = ("step a { fail }", "ran a, 500");
+    check(RESUMABLE, &[lost, ("store fails every renew; step a { store heals }", "ran a, 201")]).await;
+    check(RESUMABLE, &[lost, ("store fails every renew; decide price; step a", "ran price, a got Store, 500")]).await;
+    let decided = ("decide price; step a { crash }", "ran price, ran a, 500");
+    check(RESUMABLE, &[lost, decided, ("decide price; step a", "ran a, 201")]).await;
 }

@@ -1,55 +1,10 @@
 //! A finished step never runs again, and the next attempt resumes after it.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Mutex,
-};
+use std::collections::{HashMap, HashSet};
 
 use serde::{Serialize, de::DeserializeOwned};
-use support::prelude::*;
-use tower_idempotency::{Once, OnceError, Ran, StepError, StoredResponse, store::RecordId};
 
 use crate::engine::harness::*;
-
-type Failure = &'static str;
-type Stepped<T> = Result<T, StepError<Failure>>;
-
-/// A gateway that remembers the keys it has seen.
-#[derive(Clone, Default)]
-struct Gateway(Arc<Mutex<Vec<String>>>);
-
-impl Gateway {
-    /// Charges, and returns the number of the charge.
-    async fn charge(&self, key: String) -> Result<usize, Failure> {
-        let mut keys = self.0.lock().unwrap();
-        keys.push(key);
-        Ok(keys.len())
-    }
-
-    fn charges(&self) -> usize {
-        self.0.lock().unwrap().len()
-    }
-}
-
-/// Runs work under the key `k`, and returns what became of it.
-async fn work<T, F>(
-    once: &Once,
-    work: impl FnOnce(Attempt) -> F + Send + 'static,
-) -> Result<T, OnceError<StepError<Failure>>>
-where
-    T: Serialize + DeserializeOwned + Send + 'static,
-    F: Future<Output = Stepped<T>> + Send + 'static,
-{
-    once.key("orders", "k").run(work).await.map(Ran::into_result)
-}
-
-#[track_caller]
-fn why<T: std::fmt::Debug>(result: Result<T, OnceError<StepError<Failure>>>) -> StepError<Failure> {
-    match result {
-        Err(OnceError::Failed(error)) => error,
-        other => panic!("no step failed: {other:?}"),
-    }
-}
 
 #[tokio::test]
 async fn a_finished_step_never_runs_again_and_the_next_attempt_continues_after_it() {
@@ -115,30 +70,6 @@ async fn a_handler_continues_after_its_steps_even_if_it_said_that_nothing_was_do
         assert_eq!(called.await.unwrap().status, status);
     }
     assert_eq!(gateway.charges(), 1);
-}
-
-#[tokio::test]
-async fn steps_that_run_side_by_side_keep_their_places() {
-    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
-    for attempt in 1..=2 {
-        let own = gateway.clone();
-        let both = work(&once, async move |attempt| {
-            let slow = attempt.step(
-                "slow",
-                async |key| {
-                    if attempt.number() == 1 { Err("not yet") } else { own.charge(key).await }
-                },
-            );
-            // It begins second, and finishes alone.
-            let quick = attempt.step("quick", async |key| own.charge(key).await);
-            let (slow, quick) = tokio::join!(slow, quick);
-            Ok((slow?, quick?))
-        });
-        match both.await {
-            Ok(charges) => assert_eq!((attempt, charges), (2, (2, 1))),
-            error => assert!(matches!((attempt, why(error)), (1, StepError::Failed("not yet")))),
-        }
-    }
 }
 
 #[tokio::test]
@@ -208,30 +139,6 @@ async fn a_finished_step_is_found_in_any_order_and_within_another_one() {
     assert_eq!(gateway.charges(), 5, "each of them ran once");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn steps_in_tasks_that_begin_in_any_order_run_once() {
-    for _ in 0..20 {
-        let (once, gateway) = (Once::new(MemoryStore::new()), Gateway::default());
-        for attempt in 1..=2 {
-            let own = gateway.clone();
-            let all = work(&once, async move |attempt| {
-                let tasks = (0..4).map(|item| {
-                    let (attempt, own) = (attempt.clone(), own.clone());
-                    tokio::spawn(async move {
-                        let charge = async |key| {
-                            if item == 2 && attempt.number() == 1 { Err("not yet") } else { own.charge(key).await }
-                        };
-                        attempt.step(&format!("item {item}"), charge).await
-                    })
-                });
-                join_all(tasks.collect::<Vec<_>>()).await.into_iter().map(Result::unwrap).collect::<Stepped<Vec<_>>>()
-            });
-            assert_eq!(all.await.is_ok(), attempt == 2);
-        }
-        assert_eq!(gateway.charges(), 4);
-    }
-}
-
 #[tokio::test]
 async fn a_step_that_failed_or_was_dropped_may_be_tried_again_with_its_key() {
     let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
@@ -275,69 +182,17 @@ async fn a_step_is_written_again_until_the_store_is_back_and_reported_if_it_take
     assert_eq!((charge(0).await.unwrap(), gateway.charges()), (2, 2));
 }
 
-/// Takes over the record `k` from the run that has it. Returns the token of the new owner.
-async fn take_over_steps(store: &MemoryStore) -> (RecordId, Token) {
-    let id = RecordId::new(Scope::new("orders"), record("k").key().clone());
-    let held = store.lookup(&id).await.unwrap().unwrap();
-    let over = Lease { term: Duration::ZERO, unsettled: PATIENCE };
-    assert_eq!(store.renew(&id, held.token, over, None).await.unwrap(), Fenced::Applied);
-    let lease = Lease { term: PATIENCE, unsettled: PATIENCE };
-    let claim = Claim::new(Token::random(), held.fingerprint, lease).replacing(held.token);
-    assert!(matches!(store.claim(&id, &claim).await.unwrap(), Claimed::Acquired { attempt: 2 }));
-    (id, claim.token)
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_slow_run_that_has_its_record_back_keeps_the_steps_that_another_one_has_finished() {
-    let store = Arc::new(MemoryStore::new());
-    let once = Once::from(IdempotencyLayer::new(Arc::clone(&store)));
-    let shared = Arc::clone(&store);
-    let slow = work(&once, async move |attempt| {
-        attempt.step("one", async |_| Ok(1)).await?;
-        let (id, other) = take_over_steps(&shared).await;
-        let steps = StoredResponse::of(&Response::new("\"one\" 0 1\n\"two\" 1 20\n\"three\" 2 30".into()));
-        let over = Lease { term: Duration::ZERO, unsettled: PATIENCE };
-        assert_eq!(shared.renew(&id, other, over, Some(&steps)).await.unwrap(), Fenced::Applied);
-        attempt.step("two", async |_| Ok(2)).await?;
-        Err::<(), _>(StepError::Failed("interrupted"))
-    });
-    assert!(matches!(why(slow.await), StepError::Failed("interrupted")));
-    let next = work(&once, async |attempt| {
-        let mut results = Vec::new();
-        for step in ["one", "two", "three"] {
-            results.push(attempt.step(step, async |_| -> Result<i32, Failure> { panic!("it is finished") }).await?);
-        }
-        Ok(results)
-    });
-    assert_eq!(next.await.unwrap(), [1, 2, 30]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_step_after_another_run_has_taken_over_is_reported_and_nothing_is_kept() {
-    let store = Arc::new(MemoryStore::new());
-    let once = Once::from(IdempotencyLayer::new(Arc::clone(&store)));
-    let other = Arc::clone(&store);
-    let late = work(&once, async move |attempt| {
-        let (id, _) = take_over_steps(&other).await;
-        let charged = attempt.step("charge", async |_| Ok(7)).await;
-        assert_eq!(other.lookup(&id).await.unwrap().unwrap().steps, None);
-        charged
-    });
-    assert!(matches!(why(late.await), StepError::Lost));
-}
-
+/// Gateways store these keys, so the value never changes.
 #[tokio::test]
-async fn steps_stay_when_the_writes_in_the_transaction_are_rolled_back() {
-    let (ledger, gateway) = (Ledger::new(), Gateway::default());
-    let once = Once::transactional(ledger.clone());
-    for attempt in 1..=2 {
-        let own = gateway.clone();
-        let ordered = work(&once, async move |attempt| {
-            let charge = attempt.step("charge", async |key| own.charge(key).await).await?;
-            attempt.transaction::<Pen>().unwrap().write(format!("charge {charge} in attempt {}", attempt.number()));
-            if attempt.number() == 1 { Err(StepError::Failed("interrupted")) } else { Ok(()) }
-        });
-        assert_eq!(ordered.await.is_ok(), attempt == 2);
+async fn a_stable_key_depends_on_scope_key_and_name_alone() {
+    let key = async |scope, key, input: &str, name: &'static str| {
+        let work = Once::new(MemoryStore::new()).key(scope, key).input(input);
+        work.run(async move |attempt| Ok::<_, ()>(attempt.stable_key(name))).await.unwrap().into_result()
+    };
+    for input in ["one", "another"] {
+        assert_eq!(key("shop", "k", input, "charge").await, "b5b8600f08b6587b4da7745efc0ebea7");
     }
-    assert_eq!((ledger.entries(), gateway.charges()), (vec!["charge 1 in attempt 2".to_owned()], 1));
+    let others = [("shop", "k", "charge"), ("sho", "pk", "charge"), ("shop", "l", "charge"), ("shop", "k", "label")];
+    let keys = join_all(others.map(|(scope, id, name)| key(scope, id, "", name))).await;
+    assert_eq!(HashSet::<_>::from_iter(keys).len(), 4);
 }

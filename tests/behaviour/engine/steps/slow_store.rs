@@ -1,8 +1,7 @@
 //! A step starts only while its run holds the lease, and returns only when its result cannot be lost.
 
 use futures_util::future::join;
-use tokio::{sync::mpsc::unbounded_channel, time::timeout};
-use tower_idempotency::testing::{Fault, Faulty, Operation};
+use tokio::sync::mpsc::unbounded_channel;
 
 use crate::engine::harness::*;
 
@@ -44,26 +43,6 @@ async fn a_spawned_step_does_not_start_if_the_run_ends_while_its_intent_is_writt
     let result = timeout(MINUTE, result.recv()).await.unwrap();
     assert!(matches!(result, Some(Err(StepError::Lost))), "{result:?}");
     assert_eq!(charges.total(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_run_that_has_reclaimed_its_record_replays_the_step_that_a_retry_has_finished() {
-    let store = Arc::new(MemoryStore::new());
-    let plain = |store| IdempotencyLayer::new(store).scope(|_| Some("tenant".into())).lease(MINUTE);
-    let layer = plain(store.clone());
-    let charges = Runs::default();
-    let own = charges.clone();
-    let slow = async move |attempt: Attempt| {
-        end_lease_of(&store, &id("k")).await;
-        let other = own.clone();
-        let retry = async move |attempt| step(&attempt, "charge", &other).await.map(|_| (Outcome::Interrupted, FAILED));
-        assert_eq!(send(&plain(store.clone()), retry).await, [500]);
-        // The lease renewals reclaim the record in the meantime.
-        sleep(MINUTE).await;
-        assert!(matches!(plain(store).status(&id("k")).await.unwrap(), KeyStatus::Running));
-        step(&attempt, "charge", &own).await.and(CREATED)
-    };
-    assert_eq!((send(&layer, slow).await, charges.total()), ([201], 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,4 +102,32 @@ async fn concurrent_steps_share_the_write_of_their_intents() {
         FAILED
     };
     assert_eq!(send(&layer, handler).await, [500]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_step_starts_after_the_lease_has_ended() {
+    let store = Arc::new(MemoryStore::new());
+    let cut_off = Faulty::new(Arc::clone(&store));
+    cut_off.fail_all(Operation::Renew, Fault::BeforeEffect);
+    let charges = Runs::default();
+    let charge_after = |seconds| {
+        let charges = charges.clone();
+        async move |attempt: Attempt| {
+            sleep(Duration::from_secs(seconds)).await;
+            attempt.step("charge", async move |_| Ok::<_, ()>(charges.count())).await
+        }
+    };
+    let slow = tokio::spawn(Once::new(cut_off).lease(Duration::from_secs(3)).key("shop", "k").run(charge_after(10)));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(Once::new(store).key("shop", "k").run(charge_after(0)).await.unwrap().into_result(), 1);
+    let _ = slow.await.unwrap();
+    assert_eq!(charges.total(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_result_is_returned_that_a_write_which_has_timed_out_could_still_erase() {
+    let timed_out = "store hangs on next renew; join { step b { sleep 6s }; step a }";
+    let failed = "store fails next renew; join { step b { sleep 6s }; step a }";
+    check(PLAIN, &[(timed_out, "ran b, ran a, a got Store, b got Store, 500")]).await;
+    check(PLAIN, &[(failed, "ran b, ran a, 201")]).await;
 }

@@ -4,7 +4,6 @@
 use std::{collections::BTreeSet, sync::Mutex};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tower_idempotency::testing::{Fault, Faulty, Operation};
 
 use crate::engine::harness::*;
 

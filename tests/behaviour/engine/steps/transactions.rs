@@ -71,3 +71,19 @@ async fn work_with_a_transaction_is_polled_only_when_it_was_woken() {
     });
     assert_eq!(waited.await.unwrap(), Ran::Now(2));
 }
+
+#[tokio::test]
+async fn steps_stay_when_the_writes_in_the_transaction_are_rolled_back() {
+    let (ledger, gateway) = (Ledger::new(), Gateway::default());
+    let once = Once::transactional(ledger.clone());
+    for attempt in 1..=2 {
+        let own = gateway.clone();
+        let ordered = work(&once, async move |attempt| {
+            let charge = attempt.step("charge", async |key| own.charge(key).await).await?;
+            attempt.transaction::<Pen>().unwrap().write(format!("charge {charge} in attempt {}", attempt.number()));
+            if attempt.number() == 1 { Err(StepError::Failed("interrupted")) } else { Ok(()) }
+        });
+        assert_eq!(ordered.await.is_ok(), attempt == 2);
+    }
+    assert_eq!((ledger.entries(), gateway.charges()), (vec!["charge 1 in attempt 2".to_owned()], 1));
+}

@@ -1,7 +1,5 @@
 //! An error is final only if no other attempt can have started a step that it denies.
 
-use support::prelude::*;
-
 use crate::engine::harness::*;
 
 const LEASE: Duration = Duration::from_secs(30);

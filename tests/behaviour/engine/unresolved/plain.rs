@@ -1,16 +1,9 @@
 //! A step that an earlier attempt started is unresolved until the current attempt replays or skips it.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::future::pending;
 
-use axum::{Router, body::Body, response::IntoResponse};
-use http::{Request, StatusCode};
-use support::{calls::id, log::Log, sockets::Runs};
-use tokio::time::{advance, sleep};
-use tower::ServiceExt;
-use tower_idempotency::{
-    Attempt, IdempotencyLayer, KeyStatus, MemoryStore, Once, OnceError, Outcome, Rejection, StepError, Store,
-    store::StoredStep,
-};
+use axum::body::Body;
+use tower_idempotency::store::StoredStep;
 
 use crate::engine::harness::*;
 

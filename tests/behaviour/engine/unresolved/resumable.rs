@@ -1,7 +1,5 @@
 //! In resumable mode, no response is stored while a step has failed or is unresolved.
 
-use futures_util::future::join;
-
 use crate::engine::harness::*;
 
 /// The statuses that an error type may choose, and what the client gets then.
@@ -116,59 +114,6 @@ async fn an_optional_step_that_only_the_retry_needs_does_not_block_the_key() {
         step(&attempt, "charge", &Runs::default()).await.and(CREATED)
     };
     assert_eq!((send(&layer, handler).await, fate(&layer).await), ([500, 201], "stored"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_step_waits_for_another_branch_that_repeats_its_failed_call() {
-    let handler = async |attempt: Attempt| {
-        let repeating = async {
-            failing(&attempt, "charge", 502).await.unwrap_err();
-            sleep(Duration::from_secs(2)).await;
-            step(&attempt, "charge", &Runs::default()).await
-        };
-        let other = async {
-            sleep(Duration::from_secs(1)).await;
-            step(&attempt, "label", &Runs::default()).await
-        };
-        let (charged, labelled) = join(repeating, other).await;
-        charged.and(labelled).and(CREATED)
-    };
-    assert_eq!(send(&in_memory(), handler).await, [201]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_loop_goes_on_after_a_failed_item_and_the_retry_finishes_it() {
-    let refunds = Runs::default();
-    let own = refunds.clone();
-    let handler = async move |attempt: Attempt| {
-        for line in 1..=3 {
-            let fails = line == 1 && !attempt.is_rerun();
-            drop(attempt.item(&format!("refund {line}"), async |_| (!fails).then(|| own.count()).ok_or(())).await);
-        }
-        assert_eq!(own.total(), if attempt.is_rerun() { 3 } else { 2 });
-        CREATED
-    };
-    assert_eq!((send(&in_memory(), handler).await, refunds.total()), ([503, 201], 3));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_stream_may_come_back_to_a_step_while_it_is_sent() {
-    use http_body_util::BodyExt;
-    use tower::ServiceExt;
-
-    let (layer, charges) = (in_memory(), Runs::default());
-    assert_eq!(send(&layer, async |attempt| failing(&attempt, "charge", 502).await).await, [502]);
-    let own = charges.clone();
-    let handler = async move |attempt: Attempt| {
-        axum::body::Body::from_stream(futures_util::stream::once(async move {
-            sleep(MINUTE).await;
-            step(&attempt, "charge", &own).await.map(|_| "charged").map_err(|error| error.to_string())
-        }))
-    };
-    let request = http::Request::post("/").header("idempotency-key", "k").body(String::new()).unwrap();
-    let response = Router::new().route("/", post(handler)).route_layer(layer.clone()).oneshot(request).await.unwrap();
-    assert_eq!(response.collect().await.unwrap().to_bytes(), "charged");
-    assert_eq!((charges.total(), fate(&layer).await), (1, "stored"));
 }
 
 #[tokio::test(start_paused = true)]

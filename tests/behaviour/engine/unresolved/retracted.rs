@@ -1,13 +1,4 @@
-//! The response matches what really happens: calls that were never sent, unsaved business errors, and released keys.
-
-use std::future::pending;
-
-use futures_util::future::{FutureExt, join, try_join};
-use tokio::time::timeout;
-use tower_idempotency::{
-    OnAbandoned,
-    testing::{Fault, Faulty, Operation},
-};
+//! A call that its handler has retracted counts as never sent.
 
 use crate::engine::harness::*;
 
@@ -126,32 +117,6 @@ async fn a_call_that_was_never_sent_does_not_begin_after_another_attempt_has_tak
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_response_is_not_sent_as_final_if_a_recovery_could_contradict_it() {
-    // What the response rests on, and what the client gets in a resumable and in a recommended layer.
-    for (reason, code, expected) in [
-        ("a step", 402, [402, 503]),
-        ("a decision", 409, [503, 503]),
-        ("a decision", 200, [503, 200]),
-        ("a step", 201, [201; 2]),
-    ] {
-        for (set_up, expected) in [IdempotencyLayer::resumable, IdempotencyLayer::recommended].into_iter().zip(expected)
-        {
-            let store = Arc::new(Faulty::new(MemoryStore::new()));
-            store.fail_all(Operation::Complete, Fault::BeforeEffect);
-            let handler = async move |attempt: Attempt| {
-                step(&attempt, "reserve", &Runs::default()).await?;
-                if reason == "a decision" {
-                    attempt.decide("is sold out", async || Ok(true)).await?;
-                }
-                Reply::Ok(status(code))
-            };
-            let layer = set_up(IdempotencyLayer::new(store).scope(|_| Some("tenant".into())));
-            assert_eq!(send(&layer, handler).await, [expected], "{code} after {reason}");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_refusal_after_an_unsent_call_is_final_only_once_the_key_is_free() {
     for (fails, expected) in [(false, 422), (true, 503)] {
         let store = Arc::new(Faulty::new(MemoryStore::new()));
@@ -165,65 +130,37 @@ async fn a_refusal_after_an_unsent_call_is_final_only_once_the_key_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_decision_on_which_nothing_depends_is_made_anew() {
-    for ending in ["a 503", "the time limit", "a step that finishes beside it"] {
-        let polls = Runs::default();
-        let handler = async move |attempt: Attempt| {
-            let charge = attempt.step("charge", |_| sleep(MINUTE / 60).map(Ok::<_, StatusCode>));
-            let settled = attempt.decide("settled", || sleep(MINUTE / 120).map(|()| Ok(polls.count() > 1)));
-            let (charged, is_settled) = match ending {
-                "a step that finishes beside it" => join(charge, settled).await,
-                _ => (charge.await, settled.await),
-            };
-            match charged.and(is_settled)? {
-                true => step(&attempt, "ship", &Runs::default()).await.and(CREATED),
-                false if ending == "the time limit" => pending().await,
-                false => Ok(StatusCode::SERVICE_UNAVAILABLE),
-            }
-        };
-        assert_eq!(send(&in_memory(), handler).await, [503, 201], "{ending}");
+async fn an_omitted_unsent_call_blocks_the_work_after_a_crash_until_it_is_skipped_or_retracted() {
+    let blocked = [
+        ("step hold; step mail { retract mail; fail }", "ran hold, ran mail, 500"),
+        ("step hold; step ship { crash }", "ran ship, 500"),
+        ("step hold; step ship", "ran ship, 503"),
+    ];
+    let shop = check(RESUMABLE, &blocked).await;
+    shop.check(&[("step hold; skip mail; step ship", "201")]).await;
+
+    let shop = check(RESUMABLE, &blocked).await;
+    assert_eq!(shop.operator().retract_step(&id("k"), "mail").await.unwrap(), Settled::Done);
+    shop.check(&[("step hold; step ship", "201")]).await;
+}
+
+/// Such a release removes the flag `r` when it sends the call, and keeps the flag `n`, which it does not know.
+#[tokio::test(start_paused = true)]
+async fn an_unsent_step_that_an_earlier_release_has_sent_since_is_unresolved() {
+    for (notes, retry) in [("nr", "404"), ("n", "503")] {
+        let shop = check(RESUMABLE, &[("step a { fail }", "ran a, 500")]).await;
+        shop.rewrite("steps-notes", notes).await;
+        shop.check(&[("respond 404", retry)]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_decision_within_a_step_is_saved_before_that_step_acts_on_it() {
-    let store = Arc::new(MemoryStore::new());
-    let own = store.clone();
-    let handler = async move |attempt: Attempt| {
-        let charge = async |_| {
-            attempt.decide("price", async || Ok::<_, StatusCode>(1999)).await.unwrap();
-            assert_eq!(stored_steps(&own).await[1].result(), Some("1999"));
-            Ok(())
-        };
-        attempt.step("charge", charge).await.and(CREATED)
-    };
-    assert_eq!(send(&resumable(store), handler).await, [201]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_decision_that_is_dropped_while_it_reads_has_had_no_effect() {
-    for set_up in [std::convert::identity, IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
-        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
-        let handler = async |attempt: Attempt| {
-            let price = attempt.decide("price", pending::<Result<u32, StatusCode>>);
-            try_join(price, attempt.decide("show", async || Err::<(), _>(StatusCode::NOT_FOUND))).await.and(CREATED)
-        };
-        assert_eq!(send(&layer, handler).await, [404, 404]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_run_that_has_called_nothing_leaves_its_key_free_under_refuse() {
-    for trouble in [Some(Fault::HangBefore), Some(Fault::HangAfter), None] {
-        let (store, runs, payouts) = (Arc::new(Faulty::new(MemoryStore::new())), Runs::default(), Runs::default());
-        trouble.inspect(|fault| store.fail_next(Operation::Renew, *fault));
-        let own = payouts.clone();
-        let handler = async move |attempt: Attempt| {
-            let hangs = trouble.is_none() && runs.count() == 1;
-            attempt.decide("order", async || if hangs { pending().await } else { Ok(()) }).await?;
-            step(&attempt, "payout", &own).await.and(CREATED)
-        };
-        let layer = resumable(store).on_abandoned(OnAbandoned::Refuse);
-        assert_eq!((send(&layer, handler).await, payouts.total()), ([503, 201], 1), "{trouble:?}");
+async fn a_step_that_has_sent_nothing_never_gets_too_old() {
+    for (first, retry) in
+        [("step b; step a { retract a; fail }", "ran a, 201"), ("step b; step a { fail }", "a got Changed, 500")]
+    {
+        let shop = check(RESUMABLE, &[(first, "ran b, ran a, 500")]).await;
+        advance(DAY).await;
+        shop.check(&[("step b; step a", retry)]).await;
     }
 }

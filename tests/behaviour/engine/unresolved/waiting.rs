@@ -1,7 +1,6 @@
 //! A step waits only for a limited time for the calls that should come before it.
 
 use futures_util::future::join;
-use tokio::time::{Instant, timeout};
 
 use crate::engine::harness::*;
 
@@ -23,20 +22,28 @@ async fn after_a_failed_call_a_step_waits_five_seconds_and_an_optional_step_only
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_may_replay_the_slower_step_of_a_join_before_it_calls_the_faster_one() {
+async fn a_step_waits_again_for_a_failed_call_that_was_repeated_since_the_last_wait() {
+    let gives_up = "try { step a { fail } }; try { step b }";
+    let branches = "join { step b; do { sleep 1s; step a } }";
+    let repeats = format!("{gives_up}; try {{ step a {{ fail }} }}; {branches}");
+    check(RESUMABLE, &[(&repeats, "ran a, b got Changed, ran a, ran a, ran b, 201")]).await;
+    check(RESUMABLE, &[(&format!("{gives_up}; {branches}"), "ran a, b got Changed, b got Changed, ran a, 500")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_waits_for_another_branch_that_repeats_its_failed_call() {
     let handler = async |attempt: Attempt| {
-        let book = |name, minutes| {
-            attempt.step(name, async move |_| {
-                sleep(minutes * MINUTE).await;
-                Ok::<_, StatusCode>(())
-            })
+        let repeating = async {
+            failing(&attempt, "charge", 502).await.unwrap_err();
+            sleep(Duration::from_secs(2)).await;
+            step(&attempt, "charge", &Runs::default()).await
         };
-        if attempt.is_rerun() {
-            timeout(Duration::from_secs(1), book("flight", 2)).await.unwrap()?;
-            return book("hotel", 1).await.and(CREATED);
-        }
-        let (hotel, flight) = join(book("hotel", 1), book("flight", 2)).await;
-        hotel.and(flight).and(FAILED)
+        let other = async {
+            sleep(Duration::from_secs(1)).await;
+            step(&attempt, "label", &Runs::default()).await
+        };
+        let (charged, labelled) = join(repeating, other).await;
+        charged.and(labelled).and(CREATED)
     };
-    assert_eq!(send(&in_memory(), handler).await, [500, 201]);
+    assert_eq!(send(&in_memory(), handler).await, [201]);
 }
