@@ -138,7 +138,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
     /// Checks that the table exists and has this format.
     pub(super) async fn look_up(&self) -> Result<Arc<Resolved>, StoreError> {
-        let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        let mut session = self.connections.acquire().await.map_err(|error| self.failed_to_acquire(error))?;
         let found = timeout(MAINTENANCE_TIMEOUT, self.find(session.start()?)).await.map_err(|_| session.time_out())?;
         session.succeed();
         found?.map(Arc::new).ok_or_else(|| self.missing(None))

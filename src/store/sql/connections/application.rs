@@ -25,6 +25,11 @@ impl<DB: Database> Connections<DB> {
         first(self.wait_at_limit(), self.overtake_login()).await
     }
 
+    /// Returns whether a call gets this error only after it has waited for an open connection.
+    pub(crate) fn waits_after(&self, error: &Error) -> bool {
+        is_connection_limit(error) && self.current().has_open()
+    }
+
     /// Holds a refusal back while an open connection may become free. The caller waits for the stores' own meanwhile.
     async fn wait_at_limit(&self) -> Acquired<DB> {
         let deadline = Instant::now() + LIMIT_WAIT.min(self.application.options().get_acquire_timeout());

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::Isolation;
 use crate::store::{
     Filter, ReceiptStatement, SqlSettings, StoreError,
+    error::Retry,
     home::Home,
     sql::{
         TABLE,
@@ -120,6 +121,12 @@ impl<D: Dialect> Table<D> {
         D::failed(self, error)
     }
 
+    /// Converts an error from acquiring a connection.
+    pub(crate) fn failed_to_acquire(&self, error: Error) -> StoreError {
+        // PgBouncer's limit looks like a broken connection, but a resent call would wait at that limit a second time.
+        if self.connections.waits_after(&error) { self.failed(error).with(Retry::Never) } else { self.failed(error) }
+    }
+
     pub(crate) fn resolve(&self) -> impl Future<Output = Result<Arc<D::Resolved>, StoreError>> {
         D::resolve(self)
     }
@@ -167,7 +174,7 @@ impl<D: Dialect> Table<D> {
     }
 
     async fn prepared(&self, taken: Result<Session<D::Database>, Error>) -> Result<Session<D::Database>, StoreError> {
-        let mut session = taken.map_err(|error| self.failed(error))?;
+        let mut session = taken.map_err(|error| self.failed_to_acquire(error))?;
         if session.is_borrowed() && self.switchover.is_recent() {
             // This is rare, and without a box it would enlarge the future of every call.
             session = Box::pin(self.leave_old_primary(session)).await?;
@@ -187,7 +194,7 @@ impl<D: Dialect> Table<D> {
             session.discard();
             // Releases the session's permit, if it has one.
             drop(session);
-            session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+            session = self.connections.acquire().await.map_err(|error| self.failed_to_acquire(error))?;
         }
         Ok(session)
     }

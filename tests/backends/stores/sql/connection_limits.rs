@@ -95,7 +95,7 @@ mod mysql {
 mod postgres {
     use sqlx::Postgres;
     use support::postgres::PgBouncer;
-    use tower_idempotency::PostgresStore;
+    use tower_idempotency::{PostgresStore, Store};
 
     use super::*;
 
@@ -120,6 +120,35 @@ mod postgres {
         let account = Account::on(Server::<Postgres>::shared()).await;
         let _pooler = pooler(&account, "max_client_conn = 4");
         account.serves_at_the_limit("max_client_conn").await;
+    }
+
+    /// PgBouncer's refusal has the SQLSTATE of a broken connection, after which a call is sent again.
+    #[tokio::test]
+    async fn a_call_waits_only_once_at_the_limit_of_a_pooler() {
+        let account = Account::on(Server::<Postgres>::shared()).await;
+        let _pooler = pooler(&account, "max_client_conn = 1");
+        let pool = account.pool();
+        let new_store = || PostgresStore::new(pool.clone()).own_connections(0);
+        let knows_its_table = new_store();
+        until("the pooler has room", async || knows_its_table.lookup(&id("k")).await.ok()).await;
+        let _busy = until("the connection is idle", async || pool.try_acquire()).await;
+        in_three_tries(async || {
+            let start = Instant::now();
+            let write = async |store: PostgresStore| store.claim(&id("k"), &claim()).await.unwrap_err();
+            let read = async |store: PostgresStore| store.lookup(&id("k")).await.unwrap_err();
+            let errors = tokio::join!(
+                write(new_store()),
+                read(new_store()),
+                write(knows_its_table.clone()),
+                read(knows_its_table.clone())
+            );
+            for error in <[StoreError; 4]>::from(errors) {
+                assert_mentions(&told(&error), &["max_client_conn"]);
+            }
+            let time = start.elapsed();
+            if time < 2 * LIMIT_WAIT { Ok(()) } else { Err(format!("the calls took {time:?}")) }
+        })
+        .await;
     }
 
     #[tokio::test]
