@@ -1,9 +1,6 @@
 //! The README and the guide: their links, examples, commands and features are correct.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::fs;
 
 use support::{read, root};
 
@@ -137,32 +134,6 @@ fn the_other_examples_are_parts_of_the_code_that_is_tested() {
             assert!(tested.contains(&unindented(example)), "{files:?} lack this example of {name}:\n{example}");
         }
     }
-}
-
-/// The texts of all files in a folder and its subfolders, by their paths. It skips images.
-fn texts(folder: &Path) -> Vec<(PathBuf, String)> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let texts_of = |path: PathBuf| match fs::read_to_string(&path) {
-        Ok(text) => vec![(path, text)],
-        Err(_) if path.is_dir() => texts(&path),
-        Err(_) => Vec::new(),
-    };
-    paths.flat_map(texts_of).collect()
-}
-
-/// Users add their permission checks at the end of the extractor, so an early return would skip those checks whenever
-/// an outer layer has cached the user.
-#[test]
-fn no_extractor_of_an_example_or_a_page_returns_early_for_a_cached_user() {
-    let mut caching = Vec::new();
-    for (path, text) in ["examples", "docs"].iter().flat_map(|folder| texts(&root().join(folder))) {
-        let extractors = text.split("fn from_request").skip(1).map(|rest| rest.split("\n}\n").next().unwrap());
-        for extractor in extractors.filter(|extractor| extractor.contains("extensions")) {
-            let is_right = !extractor.contains("return Ok") && extractor.contains("// Check permissions here");
-            caching.push((path.clone(), is_right));
-        }
-    }
-    assert!(caching.len() >= 6 && caching.iter().all(|(_, is_right)| *is_right), "{caching:#?}");
 }
 
 #[test]

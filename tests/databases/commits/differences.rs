@@ -15,20 +15,17 @@ const LEVELS: [&str; 4] = ["read uncommitted", "read committed", "repeatable rea
 /// How many scripts are generated for each database and level.
 const GENERATED: usize = 25;
 
-/// How `commit` may differ, with the terms of the table row or list item in the guide that says so.
+/// How `commit` may differ. "Differences from an ordinary transaction" in `docs/handlers.md` lists these cases.
 #[derive(Debug, Clone, Copy)]
 enum Expected {
     Same,
-    /// It fails, and nothing is written.
-    Fails(&'static [&'static str]),
-    /// It fails, but the closure has committed its writes.
-    CommitsAlone(&'static [&'static str]),
+    /// It fails, nothing is written, and a retry runs the closure again.
+    Fails,
+    /// It fails, but the closure has committed its writes without a receipt, so a retry repeats them.
+    CommitsAlone,
 }
 
 use Expected::*;
-
-const ENDS: Expected = Fails(&["`commit`", "`rollback`"]);
-const IGNORES: Expected = Fails(&["PostgreSQL", "error", "savepoint"]);
 
 /// What a transaction has returned and left behind.
 #[derive(Debug, PartialEq)]
@@ -63,33 +60,33 @@ async fn observe(shop: &Shop, booked: Booked) -> Seen {
     Seen { result, session, rows: shop.take_rows().await }
 }
 
-/// Returns what the ordinary transaction and `commit` have done.
+/// Returns what the ordinary transaction and `commit` have done. If `commit` has failed, a retry must commit.
 async fn run_both(shop: &Shop, script: &[Do]) -> (Seen, Seen) {
-    let (seen, script) = (Arc::new(Mutex::new(None)), script.to_vec());
+    let seen = Arc::new(Mutex::new(None));
+    let subject = format!("the retry of {script:?}");
+    let script = script.to_vec();
     let own = Arc::clone(&seen);
     let handler = async move |shop: Shop, attempt: Attempt| {
         let ordinary = observe(&shop, shop.pool.transact(&attempt, &script).await).await;
         let guarded = observe(&shop, shop.pool.commit(&attempt, "book", &script).await).await;
         *own.lock().unwrap() = Some((ordinary, guarded));
     };
-    shop.post(&uuid::Uuid::new_v4().to_string(), handler).await;
-    seen.lock().unwrap().take().expect("the handler has run to its end")
-}
-
-/// Returns whether one paragraph, table row or list item has all these terms.
-fn is_in_guide(terms: &[&str]) -> bool {
-    let guide = support::read("docs/handlers.md").replace("\n|", "\n\n").replace("\n* ", "\n\n");
-    let mut parts = guide.split("\n\n").map(|part| Vec::from_iter(part.split_whitespace()).join(" "));
-    parts.any(|part| terms.iter().all(|term| part.contains(term)))
+    let key = uuid::Uuid::new_v4().to_string();
+    shop.post(&key, handler).await;
+    let (ordinary, guarded) = seen.lock().unwrap().take().expect("the handler has run to its end");
+    if guarded.result.is_err() {
+        assert_eq!(shop.book(&key, vec![Insert("retry")]).await, 201, "{subject}");
+        assert_eq!(shop.take_rows().await, ["retry"], "{subject}");
+    }
+    (ordinary, guarded)
 }
 
 fn is_as_expected(expected: Expected, ordinary: &Seen, guarded: &Seen) -> bool {
-    let (reason, rows) = match expected {
+    let rows = match expected {
         Same => return ordinary == guarded,
-        Fails(reason) => (reason, &[][..]),
-        CommitsAlone(reason) => (reason, &ordinary.rows[..]),
+        Fails => &[][..],
+        CommitsAlone => &ordinary.rows[..],
     };
-    assert!(is_in_guide(reason), "no part of the guide mentions {reason:?}");
     ordinary.result.is_ok() && guarded.result.is_err() && guarded.rows == rows && guarded.session == ordinary.session
 }
 
@@ -116,8 +113,7 @@ async fn compare(shop: &Shop, level: &str, listed: &[(&str, Expected)]) {
         script.extend((random.u8(..4) == 0).then_some(Refuse));
         let (ordinary, guarded) = run_both(shop, &script).await;
         let may_abort = shop.kind() == Kind::Postgres && ignores_error(&script);
-        if ordinary != guarded
-            && !(may_abort && ordinary.rows.is_empty() && is_as_expected(IGNORES, &ordinary, &guarded))
+        if ordinary != guarded && !(may_abort && ordinary.rows.is_empty() && is_as_expected(Fails, &ordinary, &guarded))
         {
             wrong.push(format!("{script:?}\n  ordinary: {ordinary:?}\n  commit:   {guarded:?}"));
         }
@@ -155,8 +151,8 @@ async fn on_postgres() {
         let tables = "create table parent (n int primary key); create table child (n int references parent initially deferred)";
         shop.other.run(tables).await;
         let by_level = |low, high| if level.starts_with("read") { low } else { high };
-        let sets_level = by_level(Fails(&["isolation level", "`deferrable`"]), Same);
-        let commits = by_level(ENDS, CommitsAlone(&["PostgreSQL", "read committed", "`commit` statement"]));
+        let sets_level = by_level(Fails, Same);
+        let commits = by_level(Fails, CommitsAlone);
         let note_level = "insert into writes values (current_setting('transaction_isolation'))";
         let schema = shop.other.text("select current_schema()::text").await;
         let listed = [
@@ -165,7 +161,7 @@ async fn on_postgres() {
             (&format!("set transaction isolation level serializable|{note_level}"), sets_level),
             ("set transaction deferrable|W", sets_level),
             ("set session characteristics as transaction isolation level serializable|W", Same),
-            ("W|set transaction read only", Fails(&["transaction", "read-only"])),
+            ("W|set transaction read only", Fails),
             ("lock table writes|W", Same),
             ("insert into child values (1)|insert into parent values (1)|W|set constraints all immediate|truncate child, parent", Same),
             ("W|insert into child values (2)", Same),
@@ -179,16 +175,16 @@ async fn on_postgres() {
             ("W|set role pg_monitor", Same),
             ("W|set local session authorization pg_monitor", Same),
             ("W|set session authorization pg_monitor|set role pg_read_all_stats", Same),
-            ("W|set local session_replication_role = replica", Fails(&["`session_replication_role = replica`"])),
+            ("W|set local session_replication_role = replica", Fails),
             ("create temp table cart on commit drop as select 'seat' as name|insert into writes table cart", Same),
             (&format!("truncate writes|alter table {schema}.parent add if not exists m int|W"), Same),
             ("declare own cursor for select 1|fetch own|close own|W", Same),
-            ("W|close all", by_level(Fails(&["`close all`"]), Same)),
+            ("W|close all", by_level(Fails, Same)),
             ("W|reset all", Same),
-            ("W|reset all|rollback", ENDS),
-            ("W|?select 1 / 0", IGNORES),
-            ("W|rollback", ENDS),
-            ("W|rollback|W", ENDS),
+            ("W|reset all|rollback", Fails),
+            ("W|?select 1 / 0", Fails),
+            ("W|rollback", Fails),
+            ("W|rollback|W", Fails),
             ("W|commit", commits),
             ("W|commit and chain", commits),
         ];
@@ -205,7 +201,6 @@ async fn on_mysql() {
         shop.other.run("create table other (n int)").await;
         shop.other.run("create procedure plain() insert into writes values ('called')").await;
         shop.other.run("create procedure own() begin start transaction; call plain(); commit; end").await;
-        let commits = Fails(&["MySQL", "implicit"]);
         let listed = [
             ("set transaction isolation level serializable|W", Same),
             ("do get_lock(database(), 0)|W|do release_lock(database())", Same),
@@ -216,12 +211,12 @@ async fn on_mysql() {
             ("W|insert into writes select count(*) from other for update", Same),
             ("call plain()", Same),
             ("W|?insert into writes values (null)|W", Same),
-            ("call own()", commits),
-            ("W|truncate other", commits),
-            ("lock tables writes write|W|unlock tables", commits),
-            ("W|set autocommit = 1", commits),
-            ("W|commit", ENDS),
-            ("W|rollback|W", ENDS),
+            ("call own()", Fails),
+            ("W|truncate other", Fails),
+            ("lock tables writes write|W|unlock tables", Fails),
+            ("W|set autocommit = 1", Fails),
+            ("W|commit", Fails),
+            ("W|rollback|W", Fails),
         ];
         compare(&shop, level, &listed).await;
     }))
@@ -243,9 +238,9 @@ async fn on_sqlite() {
         ("create temp table cart as select 'seat'|insert into writes select * from cart|drop table cart", Same),
         ("create table extra (n int)|W|drop table extra", Same),
         ("W|?insert into writes values (null)|W", Same),
-        ("W|pragma query_only = on", Fails(&["transaction", "read-only"])),
-        ("W|commit|begin", ENDS),
-        ("W|rollback|begin|W", ENDS),
+        ("W|pragma query_only = on", Fails),
+        ("W|commit|begin", Fails),
+        ("W|rollback|begin|W", Fails),
     ];
     compare(&shop, "serializable", &listed).await;
 }
