@@ -128,3 +128,13 @@ async fn in_plain_mode_an_item_does_not_excuse_the_step_inside_an_omitted_decisi
     check(PLAIN, &[first, ("item mail; step debit", "debit got Changed, 500")]).await;
     check(PLAIN, &[first, ("decide order; step ship", "ran ship, 201")]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn after_each_crash_in_a_loop_a_retry_in_another_order_runs_only_the_unfinished_items() {
+    let first = ("item a; item b; item c { crash }; item d", "ran a, ran b, ran c, 500");
+    let second = ("item d; item b; item c { crash }; item a", "ran d, ran c, 500");
+    let third = ("item c; item a; item d; item b", "ran c, 201");
+    for mode in [PLAIN, RECOMMENDED, RESUMABLE] {
+        check(mode, &[first, second, third]).await;
+    }
+}
