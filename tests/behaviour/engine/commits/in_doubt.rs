@@ -63,3 +63,14 @@ async fn a_slow_run_reclaims_its_record_during_a_commit_but_not_after_one_has_fa
     let after = "try { commit a { fail } }; retry { fail }; sleep 60s; commit a";
     check(PLAIN, &[(after, "ran a, retry { 500 }, a got Lost, 500")]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_retry_nor_a_recovery_repeats_a_failed_commit_that_has_arrived() {
+    for ending in ["fail", "crash"] {
+        let script = format!("decide order; step charge; {LOST_A}; arrive a; {ending}");
+        let first = (script.as_str(), "ran order, ran charge, ran a, committed a, 500");
+        check(RESUMABLE, &[first, ("decide order; step charge; commit a", "201")]).await;
+        check(RESUMABLE.with_recover(), &[first, ("recover { decide order; step charge; commit a }", "stored")]).await;
+        check(RESUMABLE.with_recover_from(), &[first, ("recover_from { step charge; commit a }", "stored")]).await;
+    }
+}
