@@ -166,3 +166,12 @@ async fn the_error_of_a_nested_run_is_stored_if_that_run_has_finished_steps_and_
     let shop = Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).recover("payouts", async |_| Ok(())));
     shop.check(&[("once anna { step hold; respond 402 }", "ran anna, ran hold, 503")]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_nested_run_is_replayed_if_an_outage_has_lost_the_result_of_the_step_around_it() {
+    let first = ("step pay { once anna; store is down }", "ran pay, ran anna, pay got Store, 500");
+    let retry = ("step pay { once anna }", "ran pay, 201");
+    for mode in [RESUMABLE, RECOMMENDED] {
+        check(mode, &[first, retry]).await;
+    }
+}
