@@ -9,6 +9,11 @@
 //!
 //! Each attempt runs on a new instance, and its lease ends with it. The test needs `start_paused = true`.
 //!
+//! # Modes
+//!
+//! `PLAIN`, `RECOMMENDED` and `RESUMABLE` configure the layer, and `RESUMABLE_IN_PLAIN` stacks two layers. No mode
+//! stores a 5xx. For a recovery, add `.with_recover()`, or `.with_recover_from()` and a decision with the name `order`.
+//!
 //! # Scripts
 //!
 //! Semicolons separate the statements. A script stops at its first error, and otherwise responds with 201. An unknown
@@ -36,7 +41,8 @@
 //! | `recover { }`, `recover_from { }` | as a whole script: no request comes, and this function runs the body |
 //!
 //! These statements act on the store. A `CALL` is `renew`, which also writes the steps, `complete` or `lookup`. A fault
-//! affects only the current instance.
+//! affects only the current instance, and not the store of its nested runs. To break that one, pass a `Once` on a
+//! `Faulty` store to [`Shop::with_once`].
 //!
 //! * `store is down`, `store fails every CALL` and `store heals`
 //! * `store fails next CALL`, `store hangs on next CALL` and `store delays next CALL by 2s`
@@ -76,7 +82,6 @@ use super::{database::Database, *};
 /// A script, and the report that it must have.
 pub(crate) type Row<'a> = (&'a str, &'a str);
 
-/// Like the other modes, it stores no 5xx.
 pub(crate) const PLAIN: Mode = Mode::of(Layers::Plain);
 pub(crate) const RECOMMENDED: Mode = Mode::of(Layers::Recommended);
 pub(crate) const RESUMABLE: Mode = Mode::of(Layers::Resumable);
@@ -133,6 +138,12 @@ pub(crate) async fn check_warnings(mode: Mode, attempts: &[Row<'_>], expected: &
     assert_eq!(warnings, expected, "{attempts:?} in {mode:?}");
 }
 
+fn is_time_paused() -> bool {
+    let start = Instant::now();
+    std::thread::sleep(Duration::from_micros(1));
+    start.elapsed().is_zero()
+}
+
 impl Mode {
     const fn of(layers: Layers) -> Self {
         Self { layers, has_recover: false, has_recover_from: false }
@@ -166,12 +177,15 @@ impl Shop {
     }
 
     pub(crate) async fn check(&self, attempts: &[Row<'_>]) {
+        assert!(is_time_paused(), "a script needs `#[tokio::test(start_paused = true)]`");
         for (number, (script, expected)) in (1..).zip(attempts) {
             let subject = format!("attempt {number} of {attempts:?} in {:?}", self.mode);
             let _deadline = Deadline::after(MINUTE, subject.clone());
             let (entry, block) = parse(script);
+            assert!(entry != Entry::Recover || self.mode.has_recover, "the mode needs `.with_recover()`");
+            assert!(entry != Entry::RecoverFrom || self.mode.has_recover_from, "the mode needs `.with_recover_from()`");
             let report = self.attempt(entry, block).await;
-            assert_eq!(report, *expected, "{subject}");
+            assert!(report == *expected, "{subject}\nexpected: {expected}\n     got: {report}");
         }
     }
 

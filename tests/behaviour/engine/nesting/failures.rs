@@ -1,4 +1,4 @@
-//! Failures around a nested `Once`: of its work, of the outer work, and of either store.
+//! What a failure of a nested `Once`, or of the work around it, means for the outer response and its retry.
 
 use std::future::pending;
 

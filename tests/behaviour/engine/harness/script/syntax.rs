@@ -92,7 +92,8 @@ fn split(text: &str) -> Vec<(&str, Option<&str>)> {
     let statements = text.split(is_end).map(str::trim).filter(|statement| !statement.is_empty());
     let parts = Vec::from_iter(statements.map(|statement| match statement.split_once('{') {
         Some((head, rest)) => {
-            let body = rest.strip_suffix('}').unwrap_or_else(|| panic!("{statement:?} does not end with its body"));
+            let body =
+                rest.strip_suffix('}').unwrap_or_else(|| panic!("{statement:?} lacks a `}}`, or a `;` after it"));
             (head.trim(), Some(body))
         }
         None => (statement, None),

@@ -34,6 +34,18 @@ async fn the_report_of_an_earlier_attempt_is_checked_too() {
     check(RESUMABLE, &[("step a; fail", "500"), ("step a", "201")]).await;
 }
 
+#[tokio::test]
+#[should_panic(expected = "start_paused")]
+async fn a_script_does_not_run_on_real_time() {
+    check(RESUMABLE, &[("step a", "ran a, 201")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "with_recover")]
+async fn a_recovery_needs_a_mode_with_its_function() {
+    check(RESUMABLE, &[("step a; fail", "ran a, 500"), ("recover { }", "not recovered")]).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_store_rejects_a_receipt_with_an_old_token_or_a_used_name() {
     let overtaken = "commit a { send; retry { fail }; arrive a; crash }";
