@@ -29,6 +29,8 @@ mod release_0_1_7;
 mod release_0_1_8;
 #[rustfmt::skip]
 mod release_0_1_9;
+#[rustfmt::skip]
+mod release_0_1_13;
 
 /// The generator cannot name the bound of `Attempt::commit`, which is new in 0.1.4.
 macro_rules! commit_on {
