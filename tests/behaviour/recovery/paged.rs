@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use async_trait::async_trait;
 use support::hooks::{Hooked, Hooks, Keeping};
-use tower_idempotency::store::{Cursor, Filter, Inspect, Page, Phase, Record, RecordId, State, StoreError, Token};
+use tower_idempotency::store::{
+    Claim, Claimed, Cursor, Filter, Inspect, Page, Phase, Record, RecordId, State, StoreError, Token,
+};
 
 use super::app::*;
 
@@ -29,8 +31,8 @@ pub(super) struct Paged<S> {
     pub(super) most_full_pages: usize,
     /// The keys on all pages so far.
     pub(super) listed: Mutex<Vec<String>>,
-    /// While a test holds this lock, only the first page of a listing is read.
-    pub(super) later_pages: tokio::sync::Mutex<()>,
+    /// While a test holds this lock, only the first page of a listing is read, and no recovery starts.
+    pub(super) pause: tokio::sync::Mutex<()>,
 }
 
 impl<S> Paged<S> {
@@ -49,7 +51,7 @@ impl<S> Paged<S> {
             full_pages,
             most_full_pages,
             listed,
-            later_pages: tokio::sync::Mutex::default(),
+            pause: tokio::sync::Mutex::default(),
         })
     }
 
@@ -62,6 +64,11 @@ impl<S> Paged<S> {
 impl<S: Inspect> Hooks for Paged<S> {
     fn inner(&self) -> &dyn Store {
         &self.inner
+    }
+
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        drop(self.pause.lock().await);
+        self.inner.claim(id, claim).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
@@ -80,7 +87,7 @@ impl<S: Inspect> Hooks for Paged<S> {
             return std::future::pending().await;
         }
         if after.is_some() {
-            drop(self.later_pages.lock().await);
+            drop(self.pause.lock().await);
         }
         sleep(self.delay).await;
         let mut page = self.inner.list(filter, after, self.size).await?;

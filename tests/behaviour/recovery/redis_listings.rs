@@ -79,7 +79,8 @@ async fn change_between_pages(store: Listed, change: impl FnOnce()) {
     let cursor = store.list(&Filter::new(), None, PAGE).await.unwrap().next;
     let erasing = Arc::new(Paged::new(store.clone(), PAGE));
     let scanning = Arc::new(Paged::new(store.clone(), PAGE));
-    let held = (erasing.later_pages.lock().await, scanning.later_pages.lock().await);
+    // An asynchronous replica could miss the writes of a recovery that ran during the change, which would then repeat.
+    let held = (erasing.pause.lock().await, scanning.pause.lock().await);
     let operator = layer(erasing.clone());
     let erased = tokio::spawn(async move { operator.erase_scope(&"tenant".into()).await });
     let (_scan, refunds) = start_scan(scanning.clone());
