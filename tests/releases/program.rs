@@ -12,6 +12,7 @@ pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
 /// A process that serves HTTP. It is killed as by `kill -9` when this is dropped.
 pub(super) struct Instance {
+    pub(super) program: String,
     pub(super) running: Running,
     pub(super) url: String,
     /// One connection for all orders, because a handshake costs more than most of them.
@@ -21,7 +22,7 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn start(program: &str, arguments: &[&str]) -> Self {
         let running = Running::start_quietly(Command::new(program).args(arguments));
-        Self { url: running.url(), running, http: Http::new(Version::Http2) }
+        Self { program: program.to_owned(), url: running.url(), running, http: Http::new(Version::Http2) }
     }
 }
 
