@@ -125,12 +125,19 @@ async fn a_purge_that_cannot_read_the_rows_it_has_locked_leaves_no_transaction_i
     claimed(&store, "k").await;
     pool.run("update idempotency_keys set expires_at = '2020-01-01', purge_at = '2020-01-01'").await;
 
-    // The statement succeeds, but the driver cannot parse a number in this encoding.
+    // The statement succeeds, but the driver cannot parse a number in this encoding. Only MariaDB encodes that number.
+    let is_mariadb = pool.text("select version()").await.contains("MariaDB");
     pool.run("set character_set_results = utf16").await;
-    let error = store.purge(1).await.unwrap_err();
-    assert!(error.is_damaged(), "{error:?}");
+    let purged = store.purge(1).await;
+    if is_mariadb {
+        assert!(purged.unwrap_err().is_damaged());
+    } else {
+        assert_eq!(purged.unwrap(), 1);
+    }
 
     pool.run("set character_set_results = utf8mb4").await;
     assert_eq!(pool.number(&format!("select {IN_TRANSACTION}")).await, 0);
-    until("the record is unlocked", async || (store.purge(1).await.unwrap() == 1).then_some(())).await;
+    if is_mariadb {
+        until("the record is unlocked", async || (store.purge(1).await.unwrap() == 1).then_some(())).await;
+    }
 }
