@@ -1,6 +1,6 @@
 //! The traits through which the receipt cases open an application's transactions.
 
-use std::{future::Future, pin::pin, time::Duration};
+use std::{array, future::Future, pin::pin, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::future::{join, maybe_done};
@@ -134,20 +134,23 @@ impl Entry {
 }
 
 impl HeadStart {
-    /// Times one call of each kind while no transaction is open, so that a slow call does not count as waiting.
+    /// Times the store's calls before a transaction begins, so that a slow call does not count as waiting.
+    ///
+    /// In a database with a single writer, a call is also slow while the transaction of another case pauses. A pause of
+    /// that length would make the next case measure even more. So slow calls are repeated, and the fastest counts.
     pub(super) async fn measure(application: &dyn Application) -> Self {
-        let store = application.store();
-        let start = Instant::now();
-        let old = run_of(application, LONG).await;
-        let new = old.with_new_token();
-        // Other cases check these results.
-        let _ = old.try_to_add(application, &Entry::new()).await;
-        let _ = store.renew(&old.id, old.claim.token, LONG, None).await;
-        let _ = store.replace_token(&new.id, &new.claim).await;
-        let _ = store.receipts(&new.id, new.claim.token).await;
-        new.make_room().await;
+        const ROUNDS: usize = 5;
+        const FAST: Duration = Duration::from_millis(100);
+        let mut fastest = latencies(application.store()).await;
+        for _ in 1..ROUNDS {
+            if fastest.iter().all(|latency| *latency <= FAST) {
+                break;
+            }
+            let next = latencies(application.store()).await;
+            fastest = array::from_fn(|call| fastest[call].min(next[call]));
+        }
         // A call that does wait for the transaction has to outlast the pause.
-        Self((Duration::from_millis(300) + start.elapsed()).min(DEADLINE / 2))
+        Self((Duration::from_millis(300) + fastest.iter().sum::<Duration>()).min(DEADLINE / 2))
     }
 
     /// Polls a call for this time, and returns whether it has finished.
@@ -162,6 +165,25 @@ impl HeadStart {
         }
         false
     }
+}
+
+/// Times each kind of call that a transaction pauses for. Other cases check the results.
+async fn latencies(store: &dyn Store) -> [Duration; 5] {
+    let old = Holder::new(store, LONG);
+    let new = old.with_new_token();
+    [
+        latency(store.claim(&old.id, &old.claim)).await,
+        latency(store.renew(&old.id, old.claim.token, LONG, None)).await,
+        latency(store.replace_token(&new.id, &new.claim)).await,
+        latency(store.receipts(&new.id, new.claim.token)).await,
+        latency(new.make_room()).await,
+    ]
+}
+
+async fn latency(call: impl Future) -> Duration {
+    let start = Instant::now();
+    call.await;
+    start.elapsed()
 }
 
 /// Claims a new record, and asks about receipts first, as a run does.

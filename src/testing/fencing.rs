@@ -122,20 +122,23 @@ pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn App
     let renew_other = || until_available(|| other.store.renew(&other.id, other.claim.token, LONG, None));
     let new = old.with_new_token();
     let head_start = HeadStart::measure(application).await;
-    let mut transaction = application.begin().await;
-    transaction.execute(old.statement(&Entry::new())).await.expect("the statement has the token and a new name");
-    // One renewal may only be slow, but with a single writer none gets past the transaction.
-    let mut has_many_writers = false;
+    // One renewal may only be slow, but with a single writer none gets past a transaction. In that case no transaction
+    // stays open, and both calls below have to succeed.
+    let mut open = None;
     for _ in 0..3 {
-        has_many_writers = has_many_writers || head_start.give(renew_other()).await;
+        let mut transaction = application.begin().await;
+        let executed = transaction.execute(old.statement(&Entry::new())).await;
+        executed.expect("the statement has the token and a new name");
+        if head_start.give(renew_other()).await {
+            open = Some(transaction);
+            break;
+        }
     }
     let mut replace = pin!(maybe_done(new.replace_token()));
     head_start.give(replace.as_mut()).await;
-    // With a single writer, both calls have to succeed after the rollback.
-    let transaction = has_many_writers.then_some(transaction);
     let renew_and_roll_back = async {
         let renewed = timeout(DEADLINE, renew_other()).await;
-        drop(transaction);
+        drop(open);
         renewed
     };
     let ((), renewed) = join(replace.as_mut(), renew_and_roll_back).await;

@@ -94,6 +94,7 @@ mod conformance {
     mod receipts_kit;
     #[cfg(feature = "sql")]
     mod shared_table;
+    mod single_writer;
     mod slow_stores;
     mod stores;
 }
