@@ -133,16 +133,22 @@ pub async fn a_cursor_of_another_store_is_refused(store: &dyn Inspect) {
 
 /// [`Stats::of`] agrees with the lists.
 pub async fn counts_tell_how_many_there_are_and_which_is_the_oldest(store: &dyn Inspect) {
-    for lifetime in lifetimes() {
-        if oldest_records_were_found(store, lifetime / 2).await {
+    let mut gaps = lifetimes().map(|lifetime| lifetime / 2).peekable();
+    while let Some(gap) = gaps.next() {
+        let (stats, listing_time) = stats_with_age_gap(store, gap).await;
+        // Pages and the nodes of a cluster are read one after the other, so an age can be off by the listing's time.
+        if listing_time + TOLERANCE <= gap || gaps.peek().is_none() {
+            let key = |record: &Option<Summary>| record.as_ref().map(|record| record.key.as_str().to_owned());
+            assert_eq!(key(&stats.oldest_abandoned).as_deref(), Some("d"), "{stats:?}");
+            // A store does not have to save when a record was created.
+            assert!(key(&stats.oldest_in_flight).is_none_or(|key| key == "a"), "{stats:?}");
             return;
         }
     }
-    panic!("`list`: no listing was fast enough to show which record is the oldest");
 }
 
-/// Checks the counts of records whose ages differ by `gap`. Returns `false` if a slow listing has hidden that gap.
-async fn oldest_records_were_found(store: &dyn Inspect, gap: Duration) -> bool {
+/// Checks the counts of records of which "a" and "d" are older by `gap`. Also returns how long the listing took.
+async fn stats_with_age_gap(store: &dyn Inspect, gap: Duration) -> (Stats, Duration) {
     let scope = fresh();
     let id = |key| id(scope.as_str(), key);
     claimed(store, id("a"), LONG).await;
@@ -156,16 +162,10 @@ async fn oldest_records_were_found(store: &dyn Inspect, gap: Duration) -> bool {
     // `Stats::of` reads the real clock, even if Tokio's is paused.
     let real_start = std::time::Instant::now();
     let stats = Stats::of(store, &Filter::new().scope(Scope::new(scope.as_str()))).await.expect("list");
-    let listing_time = start.elapsed() + real_start.elapsed();
+    let listing_time = start.elapsed().max(real_start.elapsed());
     assert_eq!((stats.in_flight, stats.abandoned, stats.completed, stats.unreadable), (2, 3, 1, 0));
     assert!(stats.response_bytes.is_none_or(|bytes| bytes >= created().as_encoded().len() as u64), "{stats:?}");
-    let is = |record: &Summary, key: &str| record.key.as_str() == key;
-    // A store does not have to save when a record was created.
-    let are_found = stats.oldest_abandoned.as_ref().is_some_and(|record| is(record, "d"))
-        && stats.oldest_in_flight.as_ref().is_none_or(|record| is(record, "a"));
-    // Pages and the nodes of a cluster are read one after the other, so an age can be off by the time of the listing.
-    assert!(are_found || listing_time + TOLERANCE > gap, "the oldest records are \"a\" and \"d\": {stats:?}");
-    are_found
+    (stats, listing_time)
 }
 
 /// Returns every record that matches the filter, in pages of about this size.

@@ -82,7 +82,11 @@ impl MapStore {
             Some("zero means for ever") if term.is_zero() => Duration::MAX,
             _ => term,
         };
-        moment.saturating_add(rounded)
+        let end = moment.saturating_add(rounded);
+        if self.has("rounds the end") {
+            return Duration::from_secs(end.saturating_add(Duration::from_millis(500)).as_secs());
+        }
+        end
     }
 
     fn row(&self, id: &RecordId) -> Option<Row> {

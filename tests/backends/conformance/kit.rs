@@ -20,6 +20,7 @@ pub(super) const FLAWS: &[(&str, &str)] = &[
     ("ends names at nul", "any_text_is_a_scope"),
     ("cuts names", "scope_and_key_are_never_mixed_up"),
     ("rounds up", "a_lease_is_not_rounded_to_seconds"),
+    ("rounds the end", "a_lease_is_not_rounded_to_seconds"),
     ("rounds down", "a_lease_is_not_rounded_to_seconds"),
     ("rounds to the nearest", "a_lease_is_not_rounded_to_seconds"),
     ("renewal keeps expiry", "renewing_extends_the_lease"),

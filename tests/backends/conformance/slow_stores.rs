@@ -1,6 +1,12 @@
 //! A store's latency changes no verdict of the conformance kit: a correct store passes, and a broken store fails.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use support::{
@@ -11,7 +17,7 @@ use support::{
 use tokio::time::{sleep, timeout};
 use tower_idempotency::{
     MemoryStore, Store, StoredResponse,
-    store::{Cursor, Fenced, Filter, Page, RecordId, State, StoreError, Token},
+    store::{Cursor, Fenced, Filter, Inspect, Page, Phase, RecordId, State, StoreError, Token},
     testing::{
         self, Application, ApplicationTransaction, CASES,
         Fault::{self, DelayAfter, DelayBefore},
@@ -140,7 +146,7 @@ async fn every_flaw_of_receipts_is_noticed() {
 async fn one_stalled_renewal_does_not_pass_for_a_database_with_one_writer() {
     let bank = SlowBank::new(Some("new token holds the connection"), DelayBefore(Duration::ZERO));
     // The case times the first renewal, and sends the second one during its transaction.
-    bank.store.fail_next(Renew, DelayBefore(Duration::from_millis(400)));
+    bank.store.fail_next(Renew, DelayBefore(Duration::ZERO));
     bank.store.fail_next(Renew, DelayBefore(Duration::from_secs(10)));
     assert!(!passes(async move { testing::a_new_token_that_waits_delays_no_other_record(&bank).await }).await);
 }
@@ -205,6 +211,34 @@ impl Hooks for SlowPages {
 #[tokio::test(start_paused = true)]
 async fn a_correct_store_passes_the_case_about_the_oldest_record() {
     testing::counts_tell_how_many_there_are_and_which_is_the_oldest(&Hooked(SlowPages(MemoryStore::new()))).await;
+}
+
+/// A store whose listing is slow, and shows the right record as the oldest only the first time.
+#[derive(Debug)]
+struct RightByChance(MemoryStore, AtomicBool);
+
+#[async_trait]
+impl Hooks for RightByChance {
+    fn inner(&self) -> &dyn Store {
+        &self.0
+    }
+
+    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        let mut page = Inspect::list(&self.0, filter, after, limit).await?;
+        if self.1.swap(true, SeqCst) {
+            let younger = page.records.iter_mut().find(|record| record.key.as_str() == "c").unwrap();
+            younger.phase = Phase::Abandoned { since: DAY };
+        }
+        sleep(Duration::from_secs(1)).await;
+        Ok(page)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_that_is_too_slow_to_show_the_oldest_record_passes_no_store() {
+    let store = Hooked(RightByChance(MemoryStore::new(), AtomicBool::new(false)));
+    let case = async move { testing::counts_tell_how_many_there_are_and_which_is_the_oldest(&store).await };
+    assert!(!passes(case).await);
 }
 
 #[tokio::test(start_paused = true)]
