@@ -162,8 +162,8 @@ impl Clients {
 pub async fn what_was_acknowledged_survives_a_kill<DB: Hosted + Stored>(server: &Server<DB>) {
     let database = server.database().await;
     let options = sqlx::pool::PoolOptions::<DB>::new().max_connections(8).acquire_timeout(Duration::from_secs(2));
-    let store = DB::store(options.connect(database.url()).await.unwrap());
-    store.migrate().await.unwrap();
+    let store = DB::store(options.connect_lazy(database.url()).unwrap());
+    until("the store is migrated", async || store.migrate().await.ok()).await;
     let clients = Clients::start(&store);
     for _ in 0..2 {
         clients.until_charged(200).await;

@@ -63,7 +63,8 @@ impl App {
         set: impl FnOnce(Layer) -> Layer,
         routes: Router<Arc<Shop>>,
     ) -> Arc<Self> {
-        store.migrate().await.unwrap();
+        // Some tests give the store short timeouts.
+        until("the store is migrated", async || store.migrate().await.ok()).await;
         pool.run(match pool.kind() {
             Kind::MySql => "create table if not exists charges (name varchar(100) primary key)",
             Kind::Postgres => {

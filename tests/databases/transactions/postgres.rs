@@ -34,9 +34,10 @@ fn new_role() -> String {
 async fn a_handler_that_never_touches_the_transaction_costs_no_connection() {
     let database = Server::shared().database().await;
     let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(Duration::from_secs(3));
-    let pool = pool.connect(database.url()).await.unwrap();
-    let _held = pool.acquire().await.unwrap();
-    let app = App::with(Arc::new(database.pool(1).await), Arc::new(PostgresStore::new(pool)), |layer| layer).await;
+    let pool = pool.connect_lazy(database.url()).unwrap();
+    let _held = until("the pool connects", async || pool.acquire().await.ok()).await;
+    let store = Arc::new(PostgresStore::new(pool).statement_time(PATIENCE));
+    let app = App::with(Arc::new(database.pool(1).await), store, |layer| layer.store_timeout(PATIENCE)).await;
     app::only_a_handler_that_writes_needs_a_connection(&app).await;
 }
 
