@@ -85,23 +85,37 @@ async fn a_lease_below_one_and_a_half_failovers_can_run_a_slow_handler_twice() {
     assert_eq!(runs_in_failover(None, (59, 200), 125).await, 2);
 }
 
+/// Returns how often a slow handler runs at most, whenever in its lease the outage starts.
+async fn most_runs(lease: u32, outage: u32, fault: Fault) -> usize {
+    let mut most_runs = 0;
+    for start in (1..=lease / 2).step_by(if lease > 60 { 3 } else { 1 }) {
+        let runs = Runs::default();
+        let [owner, other] = Instance::pair(Some(lease * SECOND), 2 * lease, &runs);
+        owner.lose_store_after(start).await;
+        owner.fail_store(fault);
+        sleep(outage * SECOND).await;
+        owner.store.heal();
+        assert_eq!(other.retry(RetryPolicy::new().deadline(600 * SECOND)).await, 200);
+        most_runs = most_runs.max(runs.total());
+    }
+    most_runs
+}
+
 /// A renewal that has hung is repeated only after a delay, during which the lease can end.
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_outlasts_the_failover_needs_a_lease_of_two_failovers() {
-    for (lease, expected) in [(180, 2), (240, 1)] {
-        let mut most_runs = 0;
-        for start in (1..=100).step_by(3) {
-            let runs = Runs::default();
-            let [owner, other] = Instance::pair(Some(lease * SECOND), 400, &runs);
-            owner.lose_store_after(start).await;
-            owner.fail_store(Fault::HangBefore);
-            sleep(120 * SECOND).await;
-            owner.store.heal();
-            assert_eq!(other.retry(for_five_minutes()).await, 200);
-            most_runs = most_runs.max(runs.total());
+    assert_eq!(most_runs(180, 120, Fault::HangBefore).await, 2);
+    for lease in [40, 50, 60, 90, 180, 240] {
+        for fault in [Fault::BeforeEffect, Fault::HangBefore] {
+            assert_eq!(most_runs(lease, lease / 2, fault).await, 1, "{lease} {fault:?}");
         }
-        assert_eq!(most_runs, expected, "{lease}");
     }
+}
+
+/// The store timeout of a renewal that hangs is a large part of a short lease.
+#[tokio::test(start_paused = true)]
+async fn a_short_lease_may_not_cover_a_failover_of_half_its_length() {
+    assert_eq!(most_runs(18, 9, Fault::HangBefore).await, 2);
 }
 
 #[tokio::test(start_paused = true)]
