@@ -78,6 +78,17 @@ async fn until_refunded(refunds: &Runs, payments: usize) {
     assert_eq!(refunds.total(), payments, "a payment was refunded twice");
 }
 
+/// Limits the number of pages instead of the time, because the scan sleeps 50 times as long as each page has taken.
+async fn until_pages_lead_to_all_refunds<S>(scanning: &Paged<S>, refunds: &Runs) {
+    let is_done = || refunds.total() >= PAYMENTS;
+    while !is_done() {
+        let pages = scanning.pages.load(SeqCst);
+        assert!(pages < 1000, "only {} payments are refunded after {pages} pages", refunds.total());
+        until("the scan reads a page", async || (is_done() || scanning.pages.load(SeqCst) > pages).then_some(())).await;
+    }
+    until_all_are_refunded(refunds).await;
+}
+
 /// Changes the servers after the first page of a listing, of `erase_scope` and of a recovery scan. The first two have
 /// to fail, and to succeed when they are repeated.
 async fn change_between_pages(store: Listed, change: impl FnOnce()) {
@@ -98,7 +109,7 @@ async fn change_between_pages(store: Listed, change: impl FnOnce()) {
     assert!(listed.as_ref().is_err_and(StoreError::is_rejected), "{listed:?}");
     let erased = erased.await.unwrap();
     assert!(erased.is_err(), "{erased:?}");
-    until_all_are_refunded(&refunds).await;
+    until_pages_lead_to_all_refunds(&scanning, &refunds).await;
     assert_eq!(count(&store, None).await.unwrap(), RESPONSES + PAYMENTS);
     assert_erases_all(&store).await;
 }
@@ -279,8 +290,9 @@ async fn the_scan_recovers_everything_on_a_server_that_rejects_cursors_that_it_h
         let connection = server.connect_patiently().await;
         let strict = Strict { connection, cursors: Arc::default(), disconnects, rejections: Runs::default() };
         fill(RedisStore::new(strict.clone())).await;
-        let (_scan, refunds) = start_scan(Paged::new(RedisStore::new(strict.clone()), PAGE));
-        until_all_are_refunded(&refunds).await;
+        let scanning = Arc::new(Paged::new(RedisStore::new(strict.clone()), PAGE));
+        let (_scan, refunds) = start_scan(scanning.clone());
+        until_pages_lead_to_all_refunds(&scanning, &refunds).await;
         assert!(strict.rejections.total() > 0);
         assert_eq!(log.events("store_call_failed", &[]).is_empty(), !disconnects);
     }
