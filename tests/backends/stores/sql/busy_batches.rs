@@ -10,20 +10,16 @@ use support::{
 };
 use tower_idempotency::{PostgresStore, Store, store::Fenced};
 
-const BLOCKED: &str =
-    "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'relation'";
-
 #[tokio::test]
 async fn a_borrowed_connection_returns_to_its_pool_between_two_batches() {
     const RENEWALS: usize = 20;
     let database = Server::shared().database().await;
     let pool = database.pool(1).await;
-    let admin = database.pool(2).await;
-    let store = PostgresStore::new(pool.clone()).own_connections(0).statement_time(PATIENCE).table("keys").unwrap();
+    let store = PostgresStore::new(pool.clone()).own_connections(0).statement_time(PATIENCE);
     store.migrate().await.unwrap();
     let token = claimed(&store, "k").await;
     let renewed = Cell::new(0);
-    let locked = admin.hold("lock table keys").await;
+    let mut held = pool.acquire().await.unwrap();
 
     // A batch has one call for each record, so each of these needs its own.
     let renewals = (0..RENEWALS).map(async |_| {
@@ -31,13 +27,16 @@ async fn a_borrowed_connection_returns_to_its_pool_between_two_batches() {
         renewed.set(renewed.get() + 1);
     });
     tokio::join!(join_all(renewals), async {
-        // The application asks during the first batch, and keeps the connection while the renewals are counted.
-        until("the first batch is blocked", async || (admin.number(BLOCKED).await == 1).then_some(())).await;
-        let mut acquire = pin!(pool.acquire());
-        assert!(acquire.as_mut().now_or_never().is_none(), "the batch has not borrowed the connection");
-        drop(locked);
-        let _held = acquire.await.unwrap();
-        assert!(renewed.get() < RENEWALS, "the application has waited for all batches");
+        while renewed.get() < RENEWALS {
+            let before = renewed.get();
+            // The pool is fair, and the application is back in its queue before the store can get the connection.
+            let mut acquire = pin!(pool.acquire());
+            assert!(acquire.as_mut().now_or_never().is_none());
+            drop(held);
+            held = acquire.await.unwrap();
+            let batches = renewed.get() - before;
+            assert!(batches < RENEWALS / 2, "the application has waited for {batches} batches");
+        }
     });
 }
 
@@ -54,10 +53,12 @@ async fn a_batch_of_claims_does_not_take_the_connection_that_is_kept_for_renewal
     claimed(&other, "k").await;
     let _held = pool.acquire().await.unwrap();
     let locked = admin.hold("lock table other").await;
+    let blocked =
+        "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'relation'";
 
     let lookups = (0..2).map(async |_| other.lookup(&id("k")).await);
     tokio::join!(join_all(lookups), async {
-        until("reads are blocked", async || (admin.number(BLOCKED).await == 2).then_some(())).await;
+        until("reads are blocked", async || (admin.number(blocked).await == 2).then_some(())).await;
         let mut new = pin!(async { store.claim(&id("new"), &claim()).await });
         for _ in 0..3 {
             assert!(new.as_mut().now_or_never().is_none(), "the claim has found a connection");
