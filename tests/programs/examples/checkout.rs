@@ -23,6 +23,7 @@ use support::{
     example::Running,
     postgres::{Database, Server},
     proxy::Proxy,
+    sockets::Runs,
     sql::SqlPool,
 };
 
@@ -50,6 +51,7 @@ struct Shop {
     gateway_url: String,
     proxy: Proxy,
     instance: Mutex<(Running, String)>,
+    restarts: Runs,
     pool: Arc<dyn SqlPool>,
     database: Database,
     http: Client,
@@ -79,7 +81,7 @@ impl Shop {
         pool.run("insert into tokens values ('anna', 1, 'infinity')").await;
         pool.run("insert into orders select n, 1, 1000 + n from generate_series(0, 99) n").await;
         let instance = Mutex::new(listening(&database, Some(proxy.port())));
-        Self { gateway, gateway_url, proxy, instance, pool, database, http: Client::new() }
+        Self { gateway, gateway_url, proxy, instance, restarts: Runs::default(), pool, database, http: Client::new() }
     }
 
     /// The same, but its events wait for `deliver`.
@@ -96,6 +98,22 @@ impl Shop {
             .run("update idempotency_keys set lease_until = now() where scope = '1' and lease_until > now()")
             .await;
         *self.instance.lock().unwrap() = tokio::task::block_in_place(|| listening(&self.database, gateway));
+        self.restarts.count();
+    }
+
+    /// As [`until`], but each restart renews the time limit. On a slow machine, every process can be killed before it
+    /// has finished a request.
+    async fn until<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+        loop {
+            let restarts = self.restarts.total();
+            let done_or_restarted = async || {
+                let done = attempt().await;
+                (done.is_some() || self.restarts.total() > restarts).then_some(done)
+            };
+            if let Some(done) = until(what, done_or_restarted).await {
+                return done;
+            }
+        }
     }
 
     async fn send(&self, request: impl FnOnce(&str) -> reqwest::RequestBuilder) -> Option<(u16, Value)> {
@@ -173,7 +191,7 @@ impl Shop {
 
     async fn order(&self, order: usize) -> Value {
         let get = async || self.send(|url| self.http.get(format!("{url}/v1/orders/{order}"))).await;
-        until("the order's page", async || get().await.filter(|(status, _)| *status == 200)).await.1
+        self.until("the order's page", async || get().await.filter(|(status, _)| *status == 200)).await.1
     }
 
     /// Delivers the events of an order that have this type, and waits until the shop has acknowledged them.
@@ -354,11 +372,11 @@ async fn customer(shop: &Shop, order: usize, methods: &[&str], is_patient: bool)
             assert!(!is_final || second == first || matches!(second, 0 | 409 | 500..), "{first}, {second}");
             (is_final || !is_patient).then_some(is_final)
         };
-        if !until("a final response", click).await {
+        if !shop.until("a final response", click).await {
             return;
         }
         let is_known = async || Some(shop.order(order).await).filter(|order| order["status"] != "processing");
-        until("the outcome", is_known).await;
+        shop.until("the outcome", is_known).await;
     }
     assert_eq!(shop.order(order).await["status"], "paid");
 }
