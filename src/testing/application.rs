@@ -135,28 +135,42 @@ impl Entry {
 
 impl HeadStart {
     /// Times the store's calls before a transaction begins, so that a slow call does not count as waiting.
-    ///
+    pub(super) async fn for_store_calls(application: &dyn Application) -> Self {
+        Self::measure(|| latencies(application.store())).await
+    }
+
+    /// Times a whole transaction, because the application's connections can be slower than those of the store.
+    pub(super) async fn for_transaction(application: &dyn Application) -> Self {
+        Self::measure(|| async move {
+            let holder = run_of(application, LONG).await;
+            [latency(holder.try_to_add(application, &Entry::new())).await]
+        })
+        .await
+    }
+
     /// In a database with a single writer, a call is also slow while the transaction of another case pauses. A pause of
     /// that length would make the next case measure even more. So slow calls are repeated, and the fastest counts.
-    pub(super) async fn measure(application: &dyn Application) -> Self {
+    async fn measure<const CALLS: usize, F: Future<Output = [Duration; CALLS]>>(time_calls: impl Fn() -> F) -> Self {
         const ROUNDS: usize = 5;
-        const FAST: Duration = Duration::from_millis(100);
-        let mut fastest = latencies(application.store()).await;
+        const FAST: Duration = Duration::from_millis(20);
+        // Allows for jitter. SQLite's lock is not fair, so the pauses of all cases have to fit into one lock timeout.
+        const MARGIN: Duration = Duration::from_millis(150);
+        let mut fastest = time_calls().await;
         for _ in 1..ROUNDS {
             if fastest.iter().all(|latency| *latency <= FAST) {
                 break;
             }
-            let next = latencies(application.store()).await;
+            let next = time_calls().await;
             fastest = array::from_fn(|call| fastest[call].min(next[call]));
         }
         // A call that does wait for the transaction has to outlast the pause.
-        Self((Duration::from_millis(300) + fastest.iter().sum::<Duration>()).min(DEADLINE / 2))
+        Self((MARGIN + fastest.iter().sum::<Duration>()).min(DEADLINE / 2))
     }
 
     /// Polls a call for this time, and returns whether it has finished.
     pub(super) async fn give(self, call: impl Future) -> bool {
         // If the process stalls, that uses up only one slice.
-        const SLICES: u32 = 30;
+        const SLICES: u32 = 10;
         let mut call = pin!(call);
         for _ in 0..SLICES {
             if timeout(self.0 / SLICES, call.as_mut()).await.is_ok() {
@@ -225,9 +239,9 @@ impl Holder<'_> {
         application: &dyn Application,
         entry: &Entry,
         pause: Pause,
+        head_start: HeadStart,
         other: impl Future<Output = T>,
     ) -> Race<T> {
-        let head_start = HeadStart::measure(application).await;
         let mut transaction = application.begin().await;
         if matches!(pause, Pause::BeforeCommit) {
             transaction.execute(self.statement(entry)).await.expect("the statement has the token and a new name");

@@ -46,7 +46,8 @@ pub async fn no_receipt_commits_after_a_release(application: &dyn Application) {
     for pause in PAUSES {
         let old = run_of(application, LONG).await;
         let release = until_available(|| old.store.release(&old.id, old.claim.token));
-        let race = old.race(application, &Entry::new(), pause, release).await;
+        let head_start = HeadStart::for_store_calls(application).await;
+        let race = old.race(application, &Entry::new(), pause, head_start, release).await;
         assert!(!(race.was_overtaken && race.commit.is_ok()), "{pause:?}: a receipt committed without its record");
         let new = old.rival(LONG);
         acquired(new.claim().await, 1);
@@ -121,7 +122,7 @@ pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn App
     let other = run_of(application, LONG).await;
     let renew_other = || until_available(|| other.store.renew(&other.id, other.claim.token, LONG, None));
     let new = old.with_new_token();
-    let head_start = HeadStart::measure(application).await;
+    let head_start = HeadStart::for_store_calls(application).await;
     // One renewal may only be slow, but with a single writer none gets past a transaction. In that case no transaction
     // stays open, and both calls below have to succeed.
     let mut open = None;
@@ -167,7 +168,8 @@ async fn assert_decides(
         change.await;
         new.receipts().await.expect("the new token should read the receipts")
     };
-    let race = old.race(application, &entry, pause, change_and_read).await;
+    let head_start = HeadStart::for_store_calls(application).await;
+    let race = old.race(application, &entry, pause, head_start, change_and_read).await;
     let is_read = race.other.contains(&entry.receipt);
     assert_eq!(is_read, race.commit.is_ok(), "{pause:?}: the new owner read {:?}, but {:?}", race.other, race.commit);
 }

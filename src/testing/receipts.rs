@@ -109,7 +109,8 @@ pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: 
         let holder = run_of(application, LONG).await;
         let one = Entry::new();
         let other = Entry::named(&one.name_hash);
-        let race = holder.race(application, &one, pause, holder.try_to_add(application, &other)).await;
+        let head_start = HeadStart::for_transaction(application).await;
+        let race = holder.race(application, &one, pause, head_start, holder.try_to_add(application, &other)).await;
         assert_ne!(race.commit.is_ok(), race.other.is_ok(), "{pause:?}: {:?} and {:?}", race.commit, race.other);
         holder.assert_has(&[if race.commit.is_ok() { &one } else { &other }]).await;
     }
@@ -148,7 +149,8 @@ pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(applica
         let entry = Entry::new();
         let steps = response("steps");
         let renew = until_available(|| holder.store.renew(&holder.id, holder.claim.token, LONG, Some(&steps)));
-        let race = holder.race(application, &entry, pause, renew).await;
+        let head_start = HeadStart::for_store_calls(application).await;
+        let race = holder.race(application, &entry, pause, head_start, renew).await;
         race.commit.expect("a renewal should not fail a transaction");
         assert_eq!(race.other, Fenced::Applied);
         holder.assert_has(&[&earlier, &entry]).await;

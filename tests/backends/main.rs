@@ -96,6 +96,7 @@ mod conformance {
     mod shared_table;
     mod single_writer;
     mod slow_stores;
+    mod slow_transactions;
     mod stores;
 }
 

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use support::hooks::{Hooked, Hooks, Written};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tower_idempotency::{
     Store, StoredResponse,
@@ -24,21 +24,33 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct SingleWriter {
     bank: Bank,
-    lock: Arc<Mutex<()>>,
+    /// Guards the total time for which its holders have paused.
+    lock: Arc<Mutex<Duration>>,
 }
 
 struct Shop(Hooked<SingleWriter>);
 
 struct Transaction {
     inner: Box<dyn ApplicationTransaction>,
-    _lock: OwnedMutexGuard<()>,
+    _lock: Held,
+}
+
+struct Held {
+    total: OwnedMutexGuard<Duration>,
+    since: Instant,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        *self.total += self.since.elapsed();
+    }
 }
 
 impl SingleWriter {
-    async fn lock(&self) -> OwnedMutexGuard<()> {
-        let lock = timeout(LOCK_TIMEOUT, Arc::clone(&self.lock).lock_owned()).await.expect("the database is locked");
+    async fn lock(&self) -> Held {
+        let total = timeout(LOCK_TIMEOUT, Arc::clone(&self.lock).lock_owned()).await.expect("the database is locked");
         sleep(Duration::from_millis(2)).await;
-        lock
+        Held { total, since: Instant::now() }
     }
 }
 
@@ -103,4 +115,15 @@ async fn parallel_cases_keep_no_call_waiting_until_its_lock_timeout() {
         }))
         .await;
     }
+}
+
+/// SQLite's lock is not fair, so one call can wait through the pauses of all cases. Version 0.1.13 paused eleven times
+/// for 300 ms, which left just enough of the default lock timeout for the writes.
+#[tokio::test(start_paused = true)]
+async fn the_pauses_of_all_cases_together_fit_into_one_lock_timeout() {
+    let lock = Arc::default();
+    let shop = Shop(Hooked(SingleWriter { bank: Bank::new(None), lock: Arc::clone(&lock) }));
+    join_all(FLAWS.iter().map(|(_, case, _)| case(&shop))).await;
+    let paused = *lock.lock().await;
+    assert!(paused <= 11 * Duration::from_millis(300), "{paused:?}");
 }

@@ -45,7 +45,7 @@ fn slow<S>(store: S, delay: Fault) -> Faulty<S> {
     store
 }
 
-async fn passes(case: impl Future<Output = ()> + Send + 'static) -> bool {
+pub(super) async fn passes(case: impl Future<Output = ()> + Send + 'static) -> bool {
     timeout(DAY, tokio::spawn(case)).await.expect("a case ends, whatever the store does").is_ok()
 }
 
