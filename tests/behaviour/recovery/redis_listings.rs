@@ -80,10 +80,13 @@ async fn until_refunded(refunds: &Runs, payments: usize) {
 
 /// Limits the number of pages instead of the time, because the scan sleeps 50 times as long as each page has taken.
 async fn until_pages_lead_to_all_refunds<S>(scanning: &Paged<S>, refunds: &Runs) {
-    let is_done = || refunds.total() >= PAYMENTS;
+    // The scan needs the rest of its first pass, and a second one. The others allow for pages that are not full.
+    const MOST_PAGES: usize = 4 * (RESPONSES + PAYMENTS) / PAGE;
+    let listed = || HashSet::<String>::from_iter(scanning.listed.lock().unwrap().clone()).len();
+    let is_done = || listed() >= PAYMENTS;
     while !is_done() {
         let pages = scanning.pages.load(SeqCst);
-        assert!(pages < 1000, "only {} payments are refunded after {pages} pages", refunds.total());
+        assert!(pages < MOST_PAGES, "only {} payments are listed after {pages} pages", listed());
         until("the scan reads a page", async || (is_done() || scanning.pages.load(SeqCst) > pages).then_some(())).await;
     }
     until_all_are_refunded(refunds).await;
