@@ -90,12 +90,12 @@ async fn most_runs(lease: u32, outage: u32, fault: Fault) -> usize {
     let mut most_runs = 0;
     for start in (1..=lease / 2).step_by(if lease > 60 { 3 } else { 1 }) {
         let runs = Runs::default();
-        let [owner, other] = Instance::pair(Some(lease * SECOND), 2 * lease, &runs);
+        let [owner, other] = Instance::pair(Some(lease * SECOND), lease + 160, &runs);
         owner.lose_store_after(start).await;
         owner.fail_store(fault);
         sleep(outage * SECOND).await;
         owner.store.heal();
-        assert_eq!(other.retry(RetryPolicy::new().deadline(600 * SECOND)).await, 200);
+        assert_eq!(other.retry(for_five_minutes()).await, 200);
         most_runs = most_runs.max(runs.total());
     }
     most_runs
