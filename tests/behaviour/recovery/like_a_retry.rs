@@ -8,7 +8,7 @@ use crate::engine::harness::*;
 
 /// Returns a service whose handler decides, and then calls the function of its recovery.
 fn shop<F>(
-    layer: IdempotencyLayer<MemoryStore>,
+    layer: IdempotencyLayer<impl Store>,
     fulfil: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
 ) -> Router
 where
@@ -54,6 +54,36 @@ async fn an_unfinished_step_is_repeated_only_with_the_consent_that_a_retry_needs
         assert_eq!((request(&app, "/", Some("k")).await, payouts.total()), (expected, payouts_made));
         assert_eq!(!log.events("step_repeat_blocked", &["ERROR", "payout"]).is_empty(), is_refuse);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_continues_if_its_renewals_have_failed_only_during_the_callback() {
+    let store = Arc::new(Faulty::new(MemoryStore::new()));
+    let callbacks = Runs::default();
+    let ask = OnAbandoned::ask({
+        let store = Arc::clone(&store);
+        let callbacks = callbacks.clone();
+        move |_| {
+            let store = Arc::clone(&store);
+            let is_first = callbacks.count() == 1;
+            async move {
+                if is_first {
+                    store.fail_all(Operation::Renew, Fault::BeforeEffect);
+                    sleep(45 * SECOND).await;
+                    store.heal();
+                }
+                Verdict::Rerun
+            }
+        }
+    });
+    let layer = IdempotencyLayer::new(store).resumable().scope(|_| Some("tenant".into())).lease(30 * SECOND);
+    let payouts = Runs::default();
+    let own = payouts.clone();
+    let app = shop(layer.on_abandoned(ask), |attempt| pay_out(attempt, own));
+    assert_eq!(request(&app, "/", Some("k")).await, 504);
+    sleep(HOUR).await;
+    assert_eq!((callbacks.total(), payouts.total()), (1, 2));
+    assert_eq!(request(&app, "/", Some("k")).await, 201);
 }
 
 #[tokio::test(start_paused = true)]
