@@ -320,7 +320,10 @@ async fn a_server_that_is_killed_and_comes_back_is_used_again_with_what_it_had()
     assert_eq!(kept(&store, "done").await.unwrap(), answer("{}"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// Runs on one thread. If the driver's task ends while another thread queues a command, that command gets no reply
+/// until its timeout (<https://github.com/tokio-rs/tokio/issues/7714>). The store's own connection is replaced when it
+/// is silent, so `connections.rs` tests that one with several threads.
+#[tokio::test]
 async fn a_connection_that_the_server_ended_while_it_was_idle_fails_no_call() {
     let server = Server::start(&[]);
     let store = RedisStore::new(server.connect_patiently().await);
