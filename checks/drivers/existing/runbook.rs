@@ -22,7 +22,7 @@ use super::{
 /// that a retry gets in the end.
 type Case = (&'static str, &'static str, Fault, Option<&'static str>, u16);
 
-const CASES: [Case; 20] = [
+const CASES: [Case; 21] = [
     ("charged", "/payments", LostReply, None, 200),
     ("mistyped", "/payments", LostReply, None, 200),
     ("declined", "/payments", LostReply, Some("failed"), 400),
@@ -31,6 +31,7 @@ const CASES: [Case; 20] = [
     ("charge-error", "/payments", StoredError, None, 400),
     ("charged-with-error", "/payments", LostReply, Some("success"), 200),
     ("enclosed", "/bundles", LostReply, None, 200),
+    ("around-decision", "/invoices", Down, None, 200),
     ("refunded", "/tickets", LostReply, None, 400),
     ("unsent-refund", "/tickets", Down, None, 400),
     ("failed-refund", "/tickets", LostReply, Some("failed"), 400),
@@ -46,7 +47,7 @@ const CASES: [Case; 20] = [
 ];
 
 /// The keys for which the table says to omit the line.
-const OMITTED: [&str; 4] = ["failed-refund", "refund-error", "slow-charge", "slow-payout"];
+const OMITTED: [&str; 5] = ["around-decision", "failed-refund", "refund-error", "slow-charge", "slow-payout"];
 
 /// A request that the outage has interrupted.
 struct Interrupted {
@@ -96,6 +97,11 @@ async fn the_table_of_the_runbook_creates_and_loses_no_money(mut shop: Shop) {
         let result = shop.refund_manually(&operator.result_of(line, "steps", "charge")["Ok"]["reference"]).await;
         operator.settle_step(line, "refund", &result);
     }
+    for line in operator.list().iter().filter(|line| line["unfinished"][0]["name"] == "prepare") {
+        let decision = operator.result_of(line, "steps", "payment");
+        shop.prepare_manually(&line["unfinished"][0]["key"], &decision).await;
+        operator.settle_step(line, "prepare", &decision);
+    }
     reconcile(&mut operator, &[]).await;
 
     assert!(operator.unused_rows.is_empty(), "{:?}", operator.unused_rows);
@@ -108,7 +114,8 @@ async fn the_table_of_the_runbook_creates_and_loses_no_money(mut shop: Shop) {
     }
     let booked: Vec<String> = sqlx::query_scalar("select reference from payments").fetch_all(&shop.pool).await.unwrap();
     let refunded = shop.gateway.refunded();
-    assert_eq!((booked.len(), refunded.len()), (7, 4));
+    assert_eq!((booked.len(), refunded.len()), (8, 4));
+    assert_eq!(shop.gateway.ledger().checkouts.len(), 1);
     assert_eq!(sorted(shop.gateway.charges()), sorted([booked, refunded].concat()));
 }
 
@@ -176,6 +183,12 @@ impl Shop {
         let charge = charge.as_str().unwrap();
         let order = Order { email: email(0), cents: 100 };
         json!(self.gateway.refund(&format!("manual-{charge}"), charge, &order).await.unwrap())
+    }
+
+    /// Does what the step `prepare` does after its decision.
+    async fn prepare_manually(&self, key: &Value, decision: &Value) {
+        let order = serde_json::from_value(decision[1].clone()).unwrap();
+        self.gateway.open_checkout(key.as_str().unwrap().into(), &order).await.unwrap();
     }
 
     /// Returns an instance whose recovery scan runs until it is dropped.

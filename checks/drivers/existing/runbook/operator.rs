@@ -51,6 +51,7 @@ impl Facts {
         let meanings = [
             ("`wrong-result`", self.has_wrong_result),
             ("`unfinished` is empty", step.is_none()),
+            ("encloses the decision", step == Some("prepare")),
             ("only encloses", step == Some("all")),
             ("in progress", status == Some("pending")),
             ("declined or reversed", has_failed && step != Some("refund")),

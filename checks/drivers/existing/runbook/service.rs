@@ -1,4 +1,4 @@
-//! The service that the operator reconciles: the guide's payment and payout, a refund, and a step around other steps.
+//! The service that the operator reconciles: the guide's payment and payout, a refund, and steps around other calls.
 
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ pub(super) async fn start(shop: &Shop, runs_scan: bool) -> Router {
         .route("/payouts", post(create_payout))
         .route("/tickets", post(create_ticket))
         .route("/bundles", post(create_bundle))
+        .route("/invoices", post(create_invoice))
         .route_layer(if runs_scan { layer } else { layer.without_search() })
         .with_state(state)
 }
@@ -78,4 +79,20 @@ async fn create_bundle(
 async fn pay_within_step(attempt: Attempt, state: AppState, decision: (i64, Order)) -> Result<Json<Payment>, ApiError> {
     let work = async |_| Ok(pay(attempt.clone(), state, decision).await?.0);
     Ok(Json(attempt.step("all", work).await?))
+}
+
+/// Decides within a step, whose remaining work a recovery cannot reach.
+async fn create_invoice(
+    user: User,
+    attempt: Attempt,
+    State(state): State<AppState>,
+    Json(order): Json<Order>,
+) -> Result<Json<Payment>, ApiError> {
+    let prepare = async |key| {
+        let decision = attempt.decide("payment", async || Ok((user.id, order))).await?;
+        state.gateway.open_checkout(key, &decision.1).await?;
+        Ok(decision)
+    };
+    let decision = attempt.step("prepare", prepare).await?;
+    pay(attempt, state, decision).await
 }
