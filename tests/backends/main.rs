@@ -74,6 +74,8 @@ mod stores {
     mod monitor;
     #[cfg(feature = "mysql")]
     mod mysql_locks;
+    #[cfg(feature = "mysql")]
+    mod mysql_receipts_check;
     #[cfg(feature = "sqlite")]
     mod sqlite;
     #[cfg(feature = "sqlite")]

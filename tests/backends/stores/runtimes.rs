@@ -23,11 +23,11 @@ use tower_idempotency::{
 
 type Shared = Arc<dyn Store>;
 
-fn worker() -> Runtime {
+pub(super) fn worker() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-fn run<T>(worker: &Runtime, work: impl Future<Output = T>) -> T {
+pub(super) fn run<T>(worker: &Runtime, work: impl Future<Output = T>) -> T {
     worker.block_on(async { timeout(PATIENCE, work).await.expect("the worker is not stalled") })
 }
 
