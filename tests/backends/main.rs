@@ -97,6 +97,7 @@ mod conformance {
     #[cfg(feature = "sql")]
     mod shared_table;
     mod single_writer;
+    mod slow_connections;
     mod slow_stores;
     mod slow_transactions;
     mod stores;
