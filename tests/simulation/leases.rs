@@ -46,8 +46,6 @@ struct Holding {
     /// Whether the process has reclaimed the record, and has had no reply to a renewal since.
     is_reclaimed: bool,
     was_ended: bool,
-    /// Whether the store has rejected the steps in a write that would have ended the lease.
-    is_end_rejected: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,10 +75,6 @@ impl Leases {
         let mut entries = self.lock();
         let latest = entries.troubled_until.entry(id.clone()).or_insert(until);
         *latest = until.max(*latest);
-    }
-
-    pub(super) fn note_rejected_end(&self, token: Token) {
-        self.lock().tokens.entry(token).or_default().is_end_rejected = true;
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {
@@ -160,7 +154,6 @@ impl LeaseWrite {
         let is_limit = self.kind == Kind::Cleanup
             || holding.is_replacement && holding.confirmed_until.is_none()
             || holding.is_reclaimed
-            || holding.is_end_rejected
             || is_unknown_renewal && (holding.was_ended || holding.confirmed_until < Some(due));
         let mut ledger = self.link.ledger.lock();
         let reply = if is_unconfirmed { "unconfirmed" } else { "confirmed" };

@@ -15,6 +15,7 @@ mod nested;
 mod network;
 mod operator;
 mod outages;
+mod overload;
 pub(crate) mod program;
 pub(crate) mod recovery;
 pub(crate) mod report;

@@ -1,0 +1,19 @@
+//! A store of limited capacity returns from an outage, and the writes that have waited for it do not overload it.
+//!
+//! The plans stay within the conditions that docs/guarantees.md states for that promise, and nothing is excused.
+
+mod history;
+mod plan;
+mod store;
+
+use super::histories::{for_each_seed, on_paused_time};
+
+#[test]
+fn the_backlog_of_an_outage_fails_no_new_job_and_costs_no_lease_and_no_response() {
+    let report = for_each_seed(120, 5_000, |seed, report| {
+        let plan = plan::Plan::generate(seed);
+        let ledger = on_paused_time(seed, history::play(seed, &plan));
+        report.lock().unwrap().add_history(seed, &plan, &ledger);
+    });
+    report.require(plan::all_choices());
+}
