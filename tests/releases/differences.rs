@@ -67,6 +67,7 @@ const ACCEPTED: &[Accepted] = &[
         change: Change::Repeats { feature: "repeated end of a lease" },
         changelog: "or counts in `warnings_left_out`",
     },
+    Accepted { release: "0.1.14", change: Change::Code("run_slow"), changelog: "no longer logs `run_slow`" },
 ];
 
 /// In what a scenario differs.

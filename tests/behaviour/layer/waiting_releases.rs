@@ -1,11 +1,14 @@
 //! The store has failed the release of a key under which nothing was done. That release waits in the background.
 //! `simulation/overload.rs` tests thousands of them on a store of limited capacity.
 
+use std::future::pending;
+
 use support::{
     calls::id,
     hooks::{Hooked, Hooks, Written},
     prelude::*,
 };
+use tokio::runtime::Builder;
 use tower_idempotency::{
     Once, OnceError, Ran, Rejection,
     store::{RecordId, StoreError},
@@ -129,6 +132,78 @@ async fn releases_are_sent_one_by_one_unless_the_timeout_is_over_four_times_thei
         store.fail_all(Operation::Release, Fault::DelayBefore(SECOND));
         assert_eq!(once.drain(20 * SECOND).await, if is_drained { 0 } else { 481 });
     }
+}
+
+/// Each call for a key that starts with `dead` hangs.
+#[derive(Debug)]
+struct DeadShard(Faulty<MemoryStore>);
+
+impl DeadShard {
+    async fn reach(&self, id: &RecordId) {
+        if id.key().as_str().starts_with("dead") {
+            pending::<()>().await;
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Hooks for DeadShard {
+    fn inner(&self) -> &dyn Store {
+        &self.0
+    }
+
+    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        self.reach(id).await;
+        self.0.claim(id, claim).await
+    }
+
+    async fn release(&self, id: &RecordId, token: Token) -> Written {
+        self.reach(id).await;
+        self.0.release(id, token).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_overtakes_those_that_keep_hanging_on_a_dead_shard_also_in_a_drain() {
+    let store = Arc::new(Hooked(DeadShard(Faulty::new(MemoryStore::new()))));
+    let once = Once::new(Arc::clone(&store)).on_abandoned(OnAbandoned::Refuse);
+    for second in 0..300 {
+        tokio::spawn(once.key("tenant", format!("dead-{second}")).run(async |_| Ok::<_, ()>(())));
+        for shard in 0..3 {
+            run(&once, &format!("{shard}-{second}")).await.unwrap();
+            sleep(SECOND / 3).await;
+        }
+    }
+    store.0.0.fail_next(Operation::Release, Fault::BeforeEffect);
+    do_nothing(&once, "k").await;
+    assert_eq!(once.drain(20 * SECOND).await, 300, "only the dead shard's keys are left");
+    assert_eq!(store.lookup(&id("k")).await.unwrap(), None);
+}
+
+/// A worker is blocked whenever the test is outside its `block_on`.
+#[test]
+fn a_blocked_worker_delays_neither_the_releases_nor_the_renewals_of_another() {
+    let worker = || Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let blocked = worker();
+    let healthy = worker();
+    let (store, once) = without_releases(Fault::HangBefore);
+    let once = once.on_abandoned(OnAbandoned::Refuse);
+    store.fail_next(Operation::Renew, Fault::HangBefore);
+    blocked.block_on(async {
+        do_nothing(&once, "blocked").await;
+        while store.calls(Operation::Renew) == 0 {
+            sleep(SECOND / 10).await;
+        }
+    });
+    healthy.block_on(async {
+        do_nothing(&once, "k").await;
+        sleep(2 * LEASE).await;
+        let record = store.lookup(&id("k")).await.unwrap().unwrap();
+        assert!(matches!(record.state, State::InFlight { .. }), "{record:?}");
+        store.heal();
+        assert_eq!(once.drain(LEASE).await, 1);
+        assert_eq!(store.lookup(&id("k")).await.unwrap(), None);
+    });
 }
 
 /// Limits the size of a step list, and counts the writes that it rejects.
