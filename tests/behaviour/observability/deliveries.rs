@@ -1,5 +1,7 @@
 //! The warnings about webhooks.
 
+use std::time::Duration;
+
 use axum::{Router, routing::post};
 use http::Request;
 use tower::ServiceExt;
@@ -33,5 +35,79 @@ async fn a_delivery_that_may_be_lost_or_doubled_logs_one_warning() {
             assert_eq!(log.events(code, &[reason]), warnings);
             assert!(!warnings[0].contains("secret"), "{warnings:?}");
         }
+    }
+}
+
+/// Delivers a body, and returns whether the response is a replay.
+async fn is_replay(app: &Router, body: &str) -> bool {
+    let response = app.clone().oneshot(Request::post("/").body(body.to_owned()).unwrap()).await.unwrap();
+    assert_eq!(response.status(), 200, "{body}");
+    response.headers().contains_key("idempotent-replayed")
+}
+
+fn bank(id: KeySource) -> Router {
+    let layer = IdempotencyLayer::new(MemoryStore::new()).webhook("secret", id, |_, _| true);
+    Router::new().route("/", post(async || ())).route_layer(layer)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_with_an_empty_or_missing_part_logs_one_warning() {
+    // An empty part merges two bodies into one event, and a missing part tells them apart.
+    for (number, cause, is_one_event) in [
+        (r#""number":"","#, Some("empty"), true),
+        (r#""number":" ","#, Some("empty"), true),
+        (r#""number":"\t","#, Some("empty"), true),
+        (r#""number":null,"#, Some("missing"), false),
+        ("", Some("missing"), false),
+        (r#""number":0,"#, None, true),
+        (r#""number":false,"#, None, true),
+        (r#""number":"é","#, None, true),
+    ] {
+        for pointers in [["/type", "/number"], ["/number", "/type"]] {
+            let (log, _guard) = Log::start();
+            let app = bank(KeySource::json_fields(pointers));
+            let event = |cents: u32| format!(r#"{{"type":"secret",{number}"cents":{cents}}}"#);
+            assert!(!is_replay(&app, &event(500)).await);
+            assert_eq!(is_replay(&app, &event(700)).await, is_one_event, "{number}");
+            let warnings = log.lines(&["WARN"]);
+            assert_eq!(warnings.len(), usize::from(cause.is_some()), "{number} {warnings:?}");
+            if let Some(cause) = cause {
+                assert_eq!(log.events("webhook_id_incomplete", &[&format!("cause=\"{cause}\"")]), warnings);
+            }
+            assert!(!log.text().contains("secret"), "{}", log.text());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_part_hides_no_empty_part_and_each_is_logged_once_a_minute() {
+    let (log, _guard) = Log::start();
+    let app = bank(KeySource::json_fields(["/type", "/number"]));
+    for minute in 1..=2 {
+        for body in [r#"{"type":"credit"}"#, r#"{"type":"credit","number":""}"#].repeat(3) {
+            is_replay(&app, body).await;
+        }
+        for cause in [r#"cause="missing""#, r#"cause="empty""#] {
+            assert_eq!(log.events("webhook_id_incomplete", &[cause]).len(), minute, "{}", log.text());
+        }
+        tokio::time::sleep(Duration::from_secs(125)).await;
+    }
+}
+
+#[tokio::test]
+async fn an_id_that_is_wholly_empty_or_lacks_a_spelling_is_not_called_incomplete() {
+    for (id, body, has_id) in [
+        (KeySource::json_fields(["/type", "/number"]), r#"{"type":"","number":" "}"#, false),
+        (KeySource::json_fields(["/type", "/number"]), r#"{"type":""}"#, false),
+        (KeySource::json("/id"), r#"{"id":""}"#, false),
+        (KeySource::form("id"), "id=", false),
+        (KeySource::json_any(["/id", "/ID"]), r#"{"id":"","ID":"é"}"#, true),
+        (KeySource::json_any(["/id", "/ID"]), r#"{"ID":"é"}"#, true),
+    ] {
+        let (log, _guard) = Log::start();
+        let app = bank(id);
+        assert_eq!([is_replay(&app, body).await, is_replay(&app, body).await], [false, has_id], "{body}");
+        assert_eq!(log.lines(&["WARN"]).len(), usize::from(!has_id), "{}", log.text());
+        assert_eq!(log.events("webhook_without_id", &[]), log.lines(&["WARN"]));
     }
 }

@@ -167,3 +167,15 @@ async fn an_event_that_a_dead_instance_holds_does_not_delay_the_others() {
 fn an_empty_secret_is_a_mistake() {
     let _ = recipe::webhook(MemoryStore::new(), "bank", "");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_event_with_an_empty_id_is_never_acknowledged_as_another_one() {
+    for id in ["", " "] {
+        let app = app(MemoryStore::new(), "bank");
+        for kind in ["credit", "debit"] {
+            let body = serde_json::json!({ "events": [{ "id": id, "type": kind }] }).to_string();
+            assert_eq!(send(&app, Some(&sign(SECRET, &body)), &body).await, 503, "{id:?} {kind}");
+        }
+    }
+    assert_eq!(calls(), [""; 0]);
+}

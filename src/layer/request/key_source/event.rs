@@ -10,8 +10,12 @@ use super::{Fields, KeySource, Place, form};
 use crate::{
     fingerprint::hex,
     key::{IdempotencyKey, KeyError, KeySyntax, json},
+    observe::IdGap,
     reject::Rejection,
 };
+
+/// The start of the key for an ID that is not a valid key.
+const DIGEST_PREFIX: &str = "sha256-";
 
 impl KeySource {
     /// Returns the key of a verified delivery. An ID that is not a valid key is replaced by its digest.
@@ -32,6 +36,20 @@ impl KeySource {
             )) if !syntax.uuid_only => Ok(digest(&self.parts(head, body)?, body)),
             key => key,
         }
+    }
+
+    /// Returns what is incomplete in the ID from which [`event`](Self::event) has derived this key.
+    pub(crate) fn gap(&self, key: &IdempotencyKey, head: &Parts, body: &Bytes) -> Option<IdGap> {
+        // An incomplete ID is never a valid key, so an ordinary delivery is not parsed again.
+        if !matches!(self.place, Place::Json(_, Fields::Parts, _)) || !key.as_str().starts_with(DIGEST_PREFIX) {
+            return None;
+        }
+        let parts = self.parts(head, body).ok()?;
+        // With the body in the digest, an empty part cannot merge two events.
+        if parts.contains(&None) {
+            return Some(IdGap::Missing);
+        }
+        parts.iter().any(|part| is_blank(part.as_deref())).then_some(IdGap::Empty)
     }
 
     /// Returns the parts of an ID as they were sent, with `None` for those that are missing.
@@ -68,7 +86,7 @@ fn digest(parts: &[Option<Vec<u8>>], body: &[u8]) -> Option<IdempotencyKey> {
         hash.update((bytes.len() as u64).to_be_bytes());
         hash.update(bytes);
     }
-    Some(IdempotencyKey::new(&format!("sha256-{}", hex(&hash.finalize()))).expect("it is short and printable"))
+    Some(IdempotencyKey::new(&format!("{DIGEST_PREFIX}{}", hex(&hash.finalize()))).expect("it is short and printable"))
 }
 
 fn is_blank(part: Option<&[u8]>) -> bool {
