@@ -56,8 +56,8 @@ pub(crate) async fn pay(
 
 pub(crate) async fn fulfil(attempt: Attempt, shop: Shop, it: Purchase) -> Reply {
     let charge = attempt.step("charge", async |key| {
-        let result = shop.gateway.charge(&key, &it, attempt.is_rerun()).await;
-        if let Err(CallError::NotExecuted(_)) = result {
+        let result = shop.gateway.charge(&key, &it).await;
+        if let Err(CallError::Invalid(_) | CallError::NotExecuted(_)) = result {
             // This releases the key, unless an earlier call may have arrived.
             attempt.retract_step("charge");
         }

@@ -1,4 +1,8 @@
 //! The gateway's HTTP client, which classifies each reply.
+//!
+//! It follows the table in `docs/payments.md`, except that it does not send
+//! `error_on_requires_action`, and returns the whole intent, because this shop runs
+//! 3-D Secure challenges and accepts payments that are still processing.
 
 use std::{error::Error, fmt, time::Duration};
 
@@ -43,6 +47,8 @@ pub(crate) enum Status {
 /// Why a call has no result.
 #[derive(Debug)]
 pub(crate) enum CallError {
+    /// The gateway has rejected this call's fields. An earlier call may have charged.
+    Invalid(String),
     /// This call had no side effect, but an earlier call may have had one.
     NotExecuted(String),
     /// The gateway may have executed this call.
@@ -71,8 +77,20 @@ impl Gateway {
         &self,
         key: &str,
         it: &Purchase,
-        is_rerun: bool,
     ) -> Result<Intent, CallError> {
+        match self.create(key, it).await {
+            // Only a replay proves that this key has charged nothing, so ask again.
+            Err(CallError::Invalid(_)) => match self.create(key, it).await {
+                // The first rejection may be saved.
+                Err(CallError::NotExecuted(why)) => Err(CallError::Unknown(why)),
+                other => other,
+            },
+            other => other,
+        }
+    }
+
+    /// Never retries, because a later error would hide an earlier request's charge.
+    async fn create(&self, key: &str, it: &Purchase) -> Result<Intent, CallError> {
         let request = self.http.post(&self.url).form(&it.fields(key));
         let reply =
             send(request.header("idempotency-key", it.gateway_key(key))).await?;
@@ -89,13 +107,15 @@ impl Gateway {
                 tracing::info!(order = ?it.order, "declined: {reason}");
                 Ok(Intent::read(intent).unwrap_or(failed))
             }
-            // Only a replayed reply proves that the earlier call was invalid too.
-            400..=404 if is_rejected && is_rerun && reply.is_replay => {
+            // The gateway has saved this failure, so the key can never charge.
+            400 if is_rejected && reply.is_replay => {
                 tracing::error!(order = ?it.order, "the charge was invalid: {reason}");
                 Ok(failed)
             }
-            400 if is_rejected => Err(CallError::NotExecuted(reason)),
-            401 | 403 | 404 | 429 => Err(CallError::NotExecuted(reason)),
+            400 if kind == Some("invalid_request_error") => {
+                Err(CallError::Invalid(reason))
+            }
+            401 | 403 | 429 => Err(CallError::NotExecuted(reason)),
             // A 409 or an `idempotency_error` means that an earlier call has arrived,
             // so the outcome is unknown.
             _ => reply.into_intent(),
@@ -168,6 +188,7 @@ impl From<reqwest::Error> for CallError {
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Invalid(why) => write!(f, "the gateway rejected the call: {why}"),
             Self::NotExecuted(why) => write!(f, "the gateway did nothing: {why}"),
             Self::Unknown(why) => write!(f, "the gateway may have acted: {why}"),
         }

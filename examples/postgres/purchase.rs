@@ -1,4 +1,4 @@
-//! A payment's decision, which holds the gateway key's suffix and the charge's fields.
+//! A payment's decision, which holds the charge's fields.
 //!
 //! Adapt these parts of the call to your own shop:
 //!
@@ -17,8 +17,6 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use axum::http::HeaderMap;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use sha2::{Digest, Sha256};
 
 use crate::checkout::Click;
 
@@ -40,6 +38,7 @@ pub(crate) struct Purchase {
     cents: i64,
     #[serde(default = "options_of_older_purchases")]
     options: Fields,
+    /// Only older decisions have a suffix. A new shop does not need this.
     #[serde(default)]
     key_suffix: String,
 }
@@ -60,14 +59,11 @@ impl Purchase {
         if kind.is_empty() || WITH_MANDATE.contains(&&*kind) {
             options.extend(mandate(head));
         }
-        let digest = Sha256::digest(json!([method, options]).to_string());
-        let key_suffix = format!("-{}", hex::encode(&digest[..8]));
-        Self { order, round, method, cents, options, key_suffix }
+        Self { order, round, method, cents, options, key_suffix: String::new() }
     }
 
-    /// Returns the idempotency key for the gateway. After a rejected call, the next
-    /// click has new fields but the same step key, which the gateway may remember with
-    /// the old fields. The suffix gives those new fields their own key.
+    /// Returns the idempotency key for the gateway. It must not depend on the card,
+    /// or another card could pay the round again if the store lost the record.
     pub(crate) fn gateway_key(&self, step_key: &str) -> String {
         format!("{step_key}{}", self.key_suffix)
     }

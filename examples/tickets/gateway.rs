@@ -3,6 +3,10 @@
 //! Its ledger is the table `gateway_ledger`, so it survives a crash of the shop. It
 //! declines a card token that contains `declined`, and loses its first reply for one
 //! that contains `timeout`.
+//!
+//! This fake never rejects a request, so the shop lacks the cases `Invalid` and
+//! `NotExecuted` of the table in `docs/payments.md`. With a real gateway, replace the
+//! step `charge` with that page's `charge_card`, which handles them.
 
 use std::io::ErrorKind;
 

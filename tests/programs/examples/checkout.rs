@@ -161,7 +161,11 @@ impl Shop {
         intent["status"] = kind.replace("payment_failed", "requires_payment_method").into();
         intent.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         let (id, kind) = (uuid::Uuid::new_v4().to_string(), format!("payment_intent.{kind}"));
-        let body = json!({ "id": id, "type": kind, "data": { "object": intent } }).to_string();
+        self.send_event(&json!({ "id": id, "type": kind, "data": { "object": intent } })).await
+    }
+
+    async fn send_event(&self, event: &Value) -> u16 {
+        let body = event.to_string();
         let time = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
         let mac = Hmac::<Sha256>::new_from_slice(b"whsec_example").unwrap().chain_update(format!("{time}.{body}"));
         let signature = format!("t={time},v1={}", hex::encode(mac.finalize().into_bytes()));
@@ -330,13 +334,13 @@ async fn a_card_or_a_blik_payment_carries_no_mandate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_type_leaves_the_round_open_and_a_page_without_types_can_still_debit() {
+async fn a_wrong_type_leaves_the_order_open_and_a_page_without_types_can_still_debit() {
     let shop = Shop::without_events().await;
-    for (method, kind) in [("pm_bank", "card"), ("pm_blik", "sepa_debit")] {
-        let mistyped = json!({ "order": "0", "round": 0, "method": method, "type": kind });
-        assert_eq!(shop.post("charges", mistyped).await.0, 500);
+    for (round, method, kind) in [(0, "pm_bank", "card"), (1, "pm_blik", "sepa_debit")] {
+        let mistyped = json!({ "order": "0", "round": round, "method": method, "type": kind });
+        assert_eq!(shop.post("charges", mistyped).await.0, 402);
     }
-    let untyped = json!({ "order": "0", "round": 0, "method": "pm_bank" });
+    let untyped = json!({ "order": "0", "round": 2, "method": "pm_bank" });
     assert_eq!((shop.post("charges", untyped).await.0, shop.assert_balanced().await), (202, 1));
 }
 

@@ -1,11 +1,11 @@
-//! Calls that the gateway rejects. None of them is a decline.
+//! Calls that the gateway rejects. Only a rejection that it has saved under the key starts a new round.
 
 use super::{Shop, count};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_call_is_logged_and_leaves_its_round_to_another_card() {
     let shop = Shop::without_events().await;
-    let statuses = [400, 401, 403, 404, 429];
+    let statuses = [400, 401, 403, 429];
     for (order, status) in statuses.into_iter().enumerate() {
         shop.reject(Some(status)).await;
         assert_eq!(shop.click(order, 0, "pm_card").await, 500, "{status}");
@@ -14,20 +14,30 @@ async fn a_rejected_call_is_logged_and_leaves_its_round_to_another_card() {
         assert_eq!(shop.click(order, 0, "pm_card-2").await, 201);
     }
     let log = shop.log();
-    assert_eq!(statuses.map(|status| count(&log, &["ERROR", &format!("reason {status}")])), [1; 5], "{log:#?}");
-    assert_eq!(shop.assert_balanced().await, 5);
+    assert_eq!(statuses.map(|status| count(&log, &["ERROR", &format!("reason {status}")])), [1; 4], "{log:#?}");
+    assert_eq!(shop.assert_balanced().await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_other_status_leaves_the_outcome_unknown_and_keeps_the_first_card() {
+    let shop = Shop::without_events().await;
+    shop.reject(Some(404)).await;
+    assert_eq!((shop.click(0, 0, "pm_card").await, shop.half_done().len()), (500, 1));
+    shop.reject(None).await;
+    assert_eq!((shop.click(0, 0, "pm_declined").await, shop.assert_balanced().await), (201, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stored_rejection_blocks_neither_another_card_nor_a_corrected_price() {
     let shop = Shop::without_events().await;
-    assert_eq!([shop.click(0, 0, "pm_unknown").await, shop.click(0, 0, "pm_unknown").await], [500, 500]);
-    assert_eq!(shop.click(0, 0, "pm_card").await, 201);
+    assert_eq!([shop.click(0, 0, "pm_unknown").await, shop.click(0, 0, "pm_card").await], [402, 402]);
+    assert_eq!(shop.state(0).await, ("open".into(), 1));
+    assert_eq!(shop.click(0, 1, "pm_card").await, 201);
 
     shop.pool.run("update orders set cents = 0 where id = '1'").await;
-    assert_eq!(shop.click(1, 0, "pm_card").await, 500);
+    assert_eq!(shop.click(1, 0, "pm_card").await, 402);
     shop.pool.run("update orders set cents = 1001 where id = '1'").await;
-    assert_eq!((shop.click(1, 0, "pm_card").await, shop.assert_balanced().await), (201, 2));
+    assert_eq!((shop.click(1, 1, "pm_card").await, shop.assert_balanced().await), (201, 2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,8 +70,20 @@ async fn a_replayed_rejection_proves_that_the_lost_call_has_failed() {
 async fn the_reason_of_the_gateway_is_logged_and_cannot_forge_a_line() {
     let shop = Shop::without_events().await;
     assert_eq!(shop.click(0, 0, "pm_declined").await, 402);
-    assert_eq!(shop.click(1, 0, "pm_x\r\nforged \u{1b}[2K\u{85}\u{2028}").await, 500);
+    assert_eq!(shop.click(1, 0, "pm_x\r\nforged \u{1b}[2K\u{85}\u{2028}").await, 402);
     let log = shop.log();
     assert_eq!([count(&log, &["card_declined"]), count(&log, &["payment method", "forged"])], [1, 1], "{log:#?}");
     assert!(log.concat().chars().all(|letter| matches!(letter, ' '..='~')), "{log:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_lost_record_another_card_does_not_pay_the_round_again() {
+    let shop = Shop::without_events().await;
+    shop.proxy.lose_answers_to(Some(b"amount="));
+    assert_eq!(shop.click(0, 0, "pm_card").await, 500);
+    shop.proxy.heal();
+    shop.pool.run("delete from idempotency_keys").await;
+    let second = shop.click(0, 0, "pm_card-2").await;
+    assert_eq!((second, shop.pool.number("select count(*) from gateway.intents").await), (500, 1));
+    assert_eq!(shop.assert_balanced().await, 1);
 }
