@@ -7,7 +7,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde_json::Value;
 use sha2::Sha256;
 use sqlx::query_as;
-use tower_idempotency::Attempt;
+use tower_idempotency::{Attempt, Outcome};
 
 use crate::gateway::{Intent, Status};
 use crate::orders::book;
@@ -32,11 +32,14 @@ pub(crate) async fn notice(
     attempt: Attempt,
     State(shop): State<Shop>,
     Json(event): Json<Value>,
-) -> Result<(), AnyError> {
-    let Some((order, round, intent)) = read(&event) else { return Ok(()) };
+) -> Result<Outcome, AnyError> {
+    // `NothingDone` responds with 200 but stores nothing, so the event can be resent.
+    let Some((order, round, intent)) = read(&event) else {
+        return Ok(Outcome::NothingDone);
+    };
     let object = &event["data"]["object"];
     if !attempt.decide("is ours", async || is_ours(&shop, order, object).await).await? {
-        return Ok(());
+        return Ok(Outcome::NothingDone);
     }
     let status = attempt
         .commit("book", &shop.pool, async |tx| book(tx, order, round, &intent).await);
@@ -49,11 +52,16 @@ pub(crate) async fn notice(
             .commit("close", &shop.pool, async |tx| book(tx, order, round, &end).await);
         close.await?;
     }
-    Ok(())
+    Ok(Outcome::Done)
 }
 
 /// Returns the order, the round and the payment, if the event updates a payment.
 fn read(event: &Value) -> Option<(&str, i64, Intent)> {
+    // This shop charges on its own account. To accept a connected account, also check
+    // `livemode`, because a live Connect endpoint receives test events too.
+    if !event["account"].is_null() {
+        return None;
+    }
     let object = &event["data"]["object"];
     let intent = Intent::read(object)?;
     let order = object["metadata"]["order"].as_str()?;

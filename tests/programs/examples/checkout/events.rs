@@ -86,3 +86,33 @@ async fn the_failure_of_another_intent_does_not_end_a_round() {
         assert_eq!(shop.state(0).await, ("processing".into(), 0));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ignored_event_is_handled_if_it_is_resent_once_the_shop_wants_it() {
+    let shop = Shop::without_events().await;
+    shop.proxy.lose_answers_to(Some(b"amount="));
+    assert_eq!(shop.click(0, 0, "pm_card").await, 500);
+    let intent = shop.intent(0, 0).await;
+    // The changed bodies stand for a changed handler, because the layer compares only the event's ID.
+    let wanted = json!({ "id": "evt_1", "type": "payment_intent.succeeded", "data": { "object": intent } });
+    for (pointer, value) in [("/type", "payment_intent.created"), ("/data/object/metadata/shop", "another")] {
+        let mut ignored = wanted.clone();
+        *ignored.pointer_mut(pointer).unwrap() = value.into();
+        assert_eq!((shop.send_event(&ignored).await, shop.state(0).await), (200, ("open".into(), 0)));
+    }
+    assert_eq!((shop.send_event(&wanted).await, shop.state(0).await), (200, ("paid".into(), 0)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_of_a_connected_account_ships_nothing() {
+    let shop = Shop::without_events().await;
+    assert_eq!(shop.click(0, 0, "pm_bank").await, 202);
+    let mut event = json!({ "type": "payment_intent.succeeded", "account": "acct_1" });
+    event["data"]["object"] = shop.intent(0, 0).await;
+    event["data"]["object"]["status"] = "succeeded".into();
+    for livemode in [false, true] {
+        event["id"] = format!("evt_{livemode}").into();
+        event["livemode"] = livemode.into();
+        assert_eq!((shop.send_event(&event).await, shop.state(0).await), (200, ("processing".into(), 0)));
+    }
+}
