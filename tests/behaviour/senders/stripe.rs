@@ -11,16 +11,19 @@ pub(super) const ENDPOINT: &str = "webhook/stripe";
 pub(super) const PATH: &str = "/webhooks/stripe";
 pub(super) const SECRET: &str = "whsec_test";
 
-/// Signs an event with this secret, and delivers it. As in a redelivery, the signature and the body are new each time.
-pub(super) async fn deliver_with(secret: &str, app: &Router, event: &Value) -> StatusCode {
+/// Signs an event with this secret. As in a redelivery, the signature and the body are new each time.
+pub(super) fn signed(secret: &str, event: &Value) -> Request<String> {
     let mut event = event.clone();
     event["pending_webhooks"] = fastrand::u32(..).into();
     let body = format!("{event:#}");
     let time = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap().chain_update(format!("{time}.{body}"));
     let signature = format!("t={time},v1={}", hex::encode(mac.finalize().into_bytes()));
-    let request = Request::post(PATH).header("stripe-signature", signature).body(body).unwrap();
-    app.clone().oneshot(request).await.unwrap().status()
+    Request::post(PATH).header(JSON.0, JSON.1).header("stripe-signature", signature).body(body).unwrap()
+}
+
+pub(super) async fn deliver_with(secret: &str, app: &Router, event: &Value) -> StatusCode {
+    app.clone().oneshot(signed(secret, event)).await.unwrap().status()
 }
 
 pub(super) async fn deliver(app: &Router, event: &Value) -> StatusCode {

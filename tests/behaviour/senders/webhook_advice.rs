@@ -1,4 +1,4 @@
-//! The options and the dependencies that `docs/webhooks.md` names in its text.
+//! The layer of `docs/webhooks.md` with further options, and the dependencies that the page names.
 
 use axum::routing::post;
 use support::read;
@@ -61,7 +61,8 @@ fn the_page_names_the_versions_that_its_code_is_tested_with() {
     let manifest = read("checks/Cargo.toml");
     let printed = page.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
     let version = |line: &str| line.split('"').nth(1).unwrap().to_owned();
-    let dependencies = Vec::from_iter(printed.lines().filter_map(|line| line.split_once(" = ")));
+    let in_text = page.split('`').find(|code| code.starts_with("standardwebhooks = ")).unwrap();
+    let dependencies = Vec::from_iter(printed.lines().chain([in_text]).filter_map(|line| line.split_once(" = ")));
     assert!(!dependencies.is_empty());
     for (name, printed) in dependencies {
         let tested = manifest.lines().find_map(|line| line.strip_prefix(&format!("{name} = "))).expect(name);

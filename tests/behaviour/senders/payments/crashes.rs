@@ -10,14 +10,17 @@ use std::{
 
 use futures_util::future::join;
 use sqlx::PgPool;
-use support::{calls::until, example::Running, postgres, prelude::eventually, sql::SqlPool};
+use support::{calls::until, example::Running, log::Log, postgres, prelude::eventually, sql::SqlPool};
 use tokio::time::{advance, pause, resume, timeout};
 use tower_idempotency::store::{Lease, State};
 
 use super::shop::{
-    LOCK_WALLETS, SERVICE, Service, Shop, calls, notifications, paid, printed_app, record, redeliver_until,
+    LOCK_WALLETS, SERVICE, Service, Shop, calls, notifications, paid, printed_app, recipe, record, redeliver_until,
 };
-use crate::senders::{Duration, Store, stripe::deliver};
+use crate::senders::{
+    Duration, Store,
+    stripe::{ENDPOINT, SECRET, deliver},
+};
 
 const DATABASE: &str = "TEST_WEBHOOK_DATABASE";
 
@@ -155,4 +158,43 @@ async fn a_call_that_hangs_holds_its_event_for_two_minutes_at_most() {
     redeliver_until(200, &shop.app, &event).await;
     assert_eq!(shop.ledger().await, (1, 500));
     assert_eq!(notifications(), 1);
+}
+
+#[tokio::test]
+async fn the_caller_can_drain_a_handler_whose_sender_has_disconnected() {
+    let shop = Shop::open().await;
+    let (app, layer) = recipe::payments(shop.database.pool(5).await, ENDPOINT, SECRET.to_owned()).await.unwrap();
+    let event = paid("evt_1", "pi_1");
+    SERVICE.set(Service::Hangs);
+    tokio::select! {
+        () = redeliver_until(200, &app, &event) => panic!("the call does not hang"),
+        () = eventually(|| notifications() == 1) => {}
+    }
+    assert_ne!(layer.drain(Duration::ZERO).await, 0);
+    SERVICE.set(Service::Replies);
+    assert_eq!(layer.drain(Duration::from_secs(60)).await, 0);
+    assert_eq!(shop.pool.number("select count(*) from idempotency_keys where status = 'COMPLETED'").await, 1);
+}
+
+#[tokio::test]
+async fn a_booked_event_is_stuck_after_five_minutes_without_a_redelivery_which_still_finishes_it() {
+    let (log, _guard) = Log::start();
+    let shop = Shop::open().await;
+    let (app, layer) = recipe::payments(shop.database.pool(5).await, ENDPOINT, SECRET.to_owned()).await.unwrap();
+    let event = paid("evt_1", "pi_1");
+    SERVICE.set(Service::Fails);
+    while calls().is_empty() {
+        redeliver_until(500, &app, &event).await;
+    }
+    assert_eq!(layer.drain(Duration::from_secs(60)).await, 0);
+    shop.pool.run("update idempotency_keys set lease_until = now() - interval '301 s'").await;
+
+    // A new instance scans the store at once.
+    let restarted = printed_app(shop.database.pool(5).await).await;
+    eventually(|| !log.events("key_stuck", &["no-recovery"]).is_empty()).await;
+    SERVICE.set(Service::Replies);
+    redeliver_until(200, &restarted, &event).await;
+    assert_eq!((shop.ledger().await, notifications()), ((1, 500), 1));
+    let unfinished = "select count(*) from idempotency_keys where status <> 'COMPLETED'";
+    until("the event is finished", async || (shop.pool.number(unfinished).await == 0).then_some(())).await;
 }

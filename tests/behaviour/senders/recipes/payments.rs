@@ -1,18 +1,18 @@
-use std::time::Duration;
-
 use super::{notify, stripe};
+
+use std::{error::Error, time::Duration};
 
 use axum::{Router, body::Bytes, extract::State, http::StatusCode, routing::post};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sqlx::{PgConnection, PgPool, query};
-use tower_idempotency::{Attempt, PostgresStore, store::StoreError};
+use tower_idempotency::{Attempt, IdempotencyLayer, Outcome, PostgresStore};
 
 pub async fn payments(
     pool: PgPool,
     endpoint: &str,
     secret: String,
-) -> Result<Router, StoreError> {
+) -> Result<(Router, IdempotencyLayer<PostgresStore>), Box<dyn Error>> {
     let store = PostgresStore::new(pool.clone()); // The database of your own tables.
     store.migrate_receipts().await?; // Creates all of the store's tables.
     let layer = stripe(store, endpoint, secret)
@@ -20,36 +20,48 @@ pub async fn payments(
         .lease(Duration::from_secs(30)) // A second run repeats nothing that finished.
         .run_timeout(Duration::from_secs(120)); // Frees the event if a call hangs.
     let routes = Router::new().route("/webhooks/stripe", post(receive));
-    Ok(routes.route_layer(layer).with_state(pool))
+    Ok((routes.route_layer(layer.clone()).with_state(pool), layer))
 }
 
 pub async fn receive(
     attempt: Attempt,
     State(pool): State<PgPool>,
     body: Bytes,
-) -> Result<(), StatusCode> {
+) -> Result<Outcome, StatusCode> {
     let event: Event = serde_json::from_slice(&body).map_err(failed)?;
     if event.r#type != "payment_intent.succeeded" {
-        return Ok(()); // After an error status, Stripe would redeliver the event.
+        return Ok(Outcome::NothingDone);
+    }
+    // A live Connect endpoint also receives test events, and a connected account
+    // can name any wallet. So list the accounts that you trust.
+    if let Some(account) = event.account.as_deref()
+        && !(event.livemode && ["acct_1"].contains(&account))
+    {
+        tracing::warn!(account, event.livemode, "a payment was ignored");
+        return Ok(Outcome::NothingDone);
     }
     let object = event.data.object.get();
     let payment: Payment = serde_json::from_str(object).map_err(failed)?;
+    let Some(wallet) = &payment.metadata.wallet else {
+        return Ok(Outcome::NothingDone); // This payment is for something else.
+    };
 
     // Every write goes through `tx`. A redelivery gets the saved `is_new`.
-    let booked = attempt.commit("book", &pool, async |tx| book(tx, &payment).await);
-    let is_new = booked.await.map_err(failed)?;
+    let work = async |tx: &mut _| book(tx, &payment, wallet).await;
+    let is_new = attempt.commit("book", &pool, work).await.map_err(failed)?;
     // A second event for this payment has another step key, so it must not call.
     if is_new {
         attempt.step("notify", |key| notify(key, &payment.id)).await.map_err(failed)?;
     }
-    Ok(())
+    Ok(Outcome::Done)
 }
 
 /// Returns whether this call has credited the payment.
-pub async fn book(tx: &mut PgConnection, payment: &Payment) -> sqlx::Result<bool> {
-    let Some(wallet) = &payment.metadata.wallet else {
-        return Ok(false); // Your Stripe account took this payment for something else.
-    };
+pub async fn book(
+    tx: &mut PgConnection,
+    payment: &Payment,
+    wallet: &str,
+) -> sqlx::Result<bool> {
     // Stripe can report one payment in two events, so the payment's ID is unique.
     let insert = "insert into payments (id, wallet) values ($1, $2)
         on conflict (id) do nothing";
@@ -72,7 +84,7 @@ fn failed(error: impl std::fmt::Display) -> StatusCode {
 }
 
 #[derive(Deserialize)]
-struct Event { r#type: String, data: Data }
+struct Event { r#type: String, livemode: bool, account: Option<String>, data: Data }
 
 #[derive(Deserialize)]
 struct Data { object: Box<RawValue> } // Its fields depend on the event's type.
