@@ -159,10 +159,13 @@ async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let other = send(&mut payments, "anna", Some("invoice-17"), 2999).await.unwrap_err();
     println!("mismatch: {:?}, {}", other.code(), other.message());
     assert_eq!(other.code(), Code::InvalidArgument);
+    // The name tells the client that this is no validation error, and that the first call may have succeeded.
+    assert_eq!(other.metadata().get("idempotency-rejection").unwrap(), "key-reused");
 
     let zero = send(&mut payments, "anna", Some("invoice-18"), 0).await.unwrap_err();
     println!("invalid:  {:?}, {}", zero.code(), zero.message());
     assert_eq!(zero.code(), Code::InvalidArgument);
+    assert!(!zero.metadata().contains_key("idempotency-rejection"));
     // Nothing was charged, so the key was released, and the corrected request can use it.
     assert_eq!(send(&mut payments, "anna", Some("invoice-18"), 500).await?.get_ref().amount, 500);
 
