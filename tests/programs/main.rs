@@ -43,6 +43,17 @@ mod examples {
     mod tutorial;
 }
 
+/// The retry policy of docs/grpc.md, with grpcio and grpc-js, and the retry loop for tonic.
+#[cfg(unix)]
+mod grpc {
+    mod clients;
+    mod gateway;
+    mod lost_replies;
+    mod outages;
+    mod server;
+    mod shop;
+}
+
 /// Processes, networks, servers and clocks that break while clients pay.
 #[cfg(unix)]
 mod faults {
