@@ -1,39 +1,35 @@
 //! The store has failed the release of a key under which nothing was done. That release waits in the background.
-//! `simulation/overload.rs` tests thousands of them on a store of limited capacity.
-
-use std::future::pending;
 
 use support::{
     calls::id,
     hooks::{Hooked, Hooks, Written},
     prelude::*,
 };
-use tokio::runtime::Builder;
 use tower_idempotency::{
     Once, OnceError, Ran, Rejection,
     store::{RecordId, StoreError},
 };
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// The default.
-const LEASE: Duration = Duration::from_secs(30);
+pub(super) const LEASE: Duration = Duration::from_secs(30);
 
 type Shaky = Arc<Faulty<MemoryStore>>;
 
 /// Returns a store that fails each release, and an instance on it.
-fn without_releases(fault: Fault) -> (Shaky, Once) {
+pub(super) fn without_releases(fault: Fault) -> (Shaky, Once) {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     store.fail_all(Operation::Release, fault);
     (Arc::clone(&store), Once::new(store).no_wait())
 }
 
-async fn do_nothing(once: &Once, key: impl ToString) {
+pub(super) async fn do_nothing(once: &Once, key: impl ToString) {
     let work = once.key("tenant", key.to_string()).run(async |_| Err::<u32, _>(()));
     assert!(matches!(work.nothing_done_if(|()| true).await, Err(OnceError::Failed(()))));
 }
 
 /// Runs a key, and returns the number of the attempt.
-async fn run(once: &Once, key: &str) -> Result<Ran<u32>, OnceError<()>> {
+pub(super) async fn run(once: &Once, key: &str) -> Result<Ran<u32>, OnceError<()>> {
     once.key("tenant", key).run(async |attempt| Ok(attempt.number())).await
 }
 
@@ -90,120 +86,6 @@ async fn a_lease_is_renewed_if_a_recovery_would_send_a_retracted_call() {
     assert_eq!(once.drain(LEASE).await, 0);
     assert_eq!(recoveries.total(), 0);
     assert_eq!(store.lookup(&id("k")).await.unwrap(), None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_response_is_stored_in_full_and_at_once_behind_any_number_of_releases() {
-    let (store, once) = without_releases(Fault::HangBefore);
-    join_all((0..1100).map(|key| do_nothing(&once, key))).await;
-    store.fail_next(Operation::Complete, Fault::BeforeEffect);
-    assert_eq!(run(&once, "paid").await.unwrap(), Ran::Now(1));
-    sleep(SECOND).await;
-    assert_eq!(run(&once, "paid").await.unwrap(), Ran::Earlier(1));
-}
-
-#[tokio::test(start_paused = true)]
-async fn quick_claims_let_a_release_pass_those_that_hang_but_replays_do_not() {
-    let (store, once) = without_releases(Fault::HangBefore);
-    let once = once.store_timeout(100 * LEASE).lease(1000 * LEASE);
-    run(&once, "paid").await.unwrap();
-    join_all((0..3).map(|key| do_nothing(&once, key))).await;
-    sleep(SECOND).await;
-    store.heal();
-    let is_released = async |key: u32| store.lookup(&id(&key.to_string())).await.unwrap().is_none();
-    let released = async || join_all((0..3).map(is_released)).await.into_iter().filter(|it| *it).count();
-
-    run(&once, "paid").await.unwrap();
-    sleep(SECOND).await;
-    assert_eq!(released().await, 0, "a replay may come from a cache");
-    run(&once, "new").await.unwrap();
-    sleep(SECOND).await;
-    assert_eq!(released().await, 2, "only the release that hangs is left");
-}
-
-/// The rustdoc of `store_timeout` states this limit, and its remedy.
-#[tokio::test(start_paused = true)]
-async fn releases_are_sent_one_by_one_unless_the_timeout_is_over_four_times_their_latency() {
-    for (store_timeout, is_drained) in [(4 * SECOND, false), (5 * SECOND, true)] {
-        let (store, once) = without_releases(Fault::BeforeEffect);
-        let once = once.store_timeout(store_timeout);
-        join_all((0..500).map(|key| do_nothing(&once, key))).await;
-        store.heal();
-        store.fail_all(Operation::Release, Fault::DelayBefore(SECOND));
-        assert_eq!(once.drain(20 * SECOND).await, if is_drained { 0 } else { 481 });
-    }
-}
-
-/// Each call for a key that starts with `dead` hangs.
-#[derive(Debug)]
-struct DeadShard(Faulty<MemoryStore>);
-
-impl DeadShard {
-    async fn reach(&self, id: &RecordId) {
-        if id.key().as_str().starts_with("dead") {
-            pending::<()>().await;
-        }
-    }
-}
-
-#[async_trait::async_trait]
-impl Hooks for DeadShard {
-    fn inner(&self) -> &dyn Store {
-        &self.0
-    }
-
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.reach(id).await;
-        self.0.claim(id, claim).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Written {
-        self.reach(id).await;
-        self.0.release(id, token).await
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_release_overtakes_those_that_keep_hanging_on_a_dead_shard_also_in_a_drain() {
-    let store = Arc::new(Hooked(DeadShard(Faulty::new(MemoryStore::new()))));
-    let once = Once::new(Arc::clone(&store)).on_abandoned(OnAbandoned::Refuse);
-    for second in 0..300 {
-        tokio::spawn(once.key("tenant", format!("dead-{second}")).run(async |_| Ok::<_, ()>(())));
-        for shard in 0..3 {
-            run(&once, &format!("{shard}-{second}")).await.unwrap();
-            sleep(SECOND / 3).await;
-        }
-    }
-    store.0.0.fail_next(Operation::Release, Fault::BeforeEffect);
-    do_nothing(&once, "k").await;
-    assert_eq!(once.drain(20 * SECOND).await, 300, "only the dead shard's keys are left");
-    assert_eq!(store.lookup(&id("k")).await.unwrap(), None);
-}
-
-/// A worker is blocked whenever the test is outside its `block_on`.
-#[test]
-fn a_blocked_worker_delays_neither_the_releases_nor_the_renewals_of_another() {
-    let worker = || Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let blocked = worker();
-    let healthy = worker();
-    let (store, once) = without_releases(Fault::HangBefore);
-    let once = once.on_abandoned(OnAbandoned::Refuse);
-    store.fail_next(Operation::Renew, Fault::HangBefore);
-    blocked.block_on(async {
-        do_nothing(&once, "blocked").await;
-        while store.calls(Operation::Renew) == 0 {
-            sleep(SECOND / 10).await;
-        }
-    });
-    healthy.block_on(async {
-        do_nothing(&once, "k").await;
-        sleep(2 * LEASE).await;
-        let record = store.lookup(&id("k")).await.unwrap().unwrap();
-        assert!(matches!(record.state, State::InFlight { .. }), "{record:?}");
-        store.heal();
-        assert_eq!(once.drain(LEASE).await, 1);
-        assert_eq!(store.lookup(&id("k")).await.unwrap(), None);
-    });
 }
 
 /// Limits the size of a step list, and counts the writes that it rejects.
